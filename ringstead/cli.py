@@ -343,7 +343,6 @@ def config_check(files: tuple[Path, ...]) -> None:
 
 
 def main() -> NoReturn:
-    """The entry point of `ringstead`."""
     # numpy would start a thread for each processor, for products of matrices, of which there are none here.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     _spare_collections(sys.argv[1:])

@@ -20,8 +20,6 @@ class ConfigError(RingsteadError):
 
 
 class UsageError(RingsteadError):
-    """The command was asked for something that it does not do."""
-
     exit_code = 2
 
 

@@ -22,22 +22,20 @@ class Companion(Enum):
     """The root disk that a rebuild prepares."""
 
     def of(self, root_disk_id: str) -> str:
-        """Its disk id."""
         return f"{root_disk_id}-{self.value}"
 
 
 def is_companion(disk_id: str) -> bool:
-    """Whether it is a `Companion` of some root disk."""
     return any(disk_id.endswith(each.of("")) for each in Companion)
 
 
 def data_disk_id(root_disk_id: str, number: int) -> str:
-    """Of a further disk that came with a server's template, counted from 1."""
+    """The id of a further disk that came with a server's template, counted from 1."""
     return f"{root_disk_id}-{number}"
 
 
 def cache_disk_id(image_id: str, sr: str, first_disk_id: str) -> str:
-    """Of an image's copy on an SR. It depends on the disk that first needs it, so two tasks never write to one copy."""
+    """The id of an image's copy on an SR. It depends on the first disk to need it, so two tasks never write to one copy."""
     return f"image-{image_id}-{hashlib.sha256(f'{sr}/{first_disk_id}'.encode()).hexdigest()[:8]}"
 
 

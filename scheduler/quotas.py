@@ -39,7 +39,6 @@ def limits_of(connection: Connection, project: str) -> Mapping[str, int]:
 
 
 def count(connection: Connection, project: str, kind: str) -> int:
-    """How much of a quota the project uses."""
     if (through := COUNTED[kind].through) is None:
         return store.count_of(connection, KINDS[kind], project=project)
     column, parents = store.TABLES[KINDS[kind]].c[through[0]], store.TABLES[kinds.BY_NAME[through[1]].record].c

@@ -38,7 +38,7 @@ class _Driver(sqlite3.Connection):
 
 
 class SqliteReader:
-    """For one thread. It connects at its first use, and closes when the engine is disposed of."""
+    """A reader for one thread. It connects at its first use, and closes when the engine is disposed of."""
 
     def __init__(self, engine: Engine) -> None:
         self._uri = f"{Path(engine.url.database or ':memory:').absolute().as_uri()}?mode=rw"

@@ -18,7 +18,6 @@ _MAPS = (dict, Mapping)
 
 
 def text(record: Record | None, name: str) -> str:
-    """A field of text; empty if it is not there."""
     value = record.get(name) if record is not None else None
     return value if isinstance(value, str) else ""
 
@@ -32,13 +31,11 @@ def number(record: Record | None, name: str) -> int:
 
 
 def refs(record: Record | None, name: str) -> list[str]:
-    """A set of references."""
     value = record.get(name) if record is not None else None
     return [item for item in value if isinstance(item, str)] if isinstance(value, list) else []
 
 
 def mapping(record: Record | None, name: str) -> dict[str, str]:
-    """A map from text to text."""
     value = record.get(name) if record is not None else None
     return {str(key): str(item) for key, item in value.items()} if isinstance(value, _MAPS) else {}
 

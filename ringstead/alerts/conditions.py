@@ -46,7 +46,7 @@ def observation_of(
 
 
 def of_controller_failover(previous: str, time_s: float, now_s: float) -> list[Finding]:
-    """For the last takeover from a controller that had failed, if it is recent."""
+    """The condition for the last takeover from a controller that had failed, if it is recent."""
     if abs(now_s - time_s) > FAILOVER_SHOWN_S:
         return []
     text = f"{previous} failed, and a standby took over at {time_text(time_s)}"

@@ -34,8 +34,6 @@ _FIGURE: Final = re.compile(r"(?<![\w.-])\d[\d.,]*")
 
 @dataclass(frozen=True)
 class Condition:
-    """Something that is wrong now."""
-
     key: str
     level: int
     text: str
@@ -48,8 +46,6 @@ class Condition:
 
 @dataclass(frozen=True)
 class Observation:
-    """The result of one look at the cluster."""
-
     conditions: Sequence[Condition]
     knows: Callable[[str], bool]
     """Whether a condition with that key would have been seen."""
@@ -72,7 +68,6 @@ class Debouncer:
     def raised(
         self, ledger: Ledger, seen: Observation, settings: AlertSettings, elapsed_s: float, now_s: float
     ) -> list[Alert]:
-        """The alerts that open or are updated now."""
         destinations, delay_s = settings.destinations, settings.delay_s
         history: dict[str, list[Alert]] = defaultdict(list)
         for alert in ledger.alerts.values():
@@ -100,7 +95,6 @@ class Debouncer:
     def ended(
         self, ledger: Ledger, seen: Observation, settings: AlertSettings, elapsed_s: float, now_s: float
     ) -> list[Alert]:
-        """The alerts that end now."""
         present = {one.key for one in seen.conditions}
         gone = [one for one in ledger.alerts.values() if one.is_open and one.key not in present and seen.knows(one.key)]
         self._quiet_s = {one.id: self._quiet_s.get(one.id, 0) + elapsed_s for one in gone}

@@ -42,12 +42,11 @@ class Alert:
 
     @property
     def id(self) -> str:
-        """The same in every message about this alert."""
+        """The id is the same in every message about this alert."""
         return f"{self.key}#{self.number}"
 
     @property
     def is_open(self) -> bool:
-        """Whether it has not ended."""
         return self.ended_s is None
 
     def is_owed_to(self, destination: str) -> bool:
@@ -59,7 +58,7 @@ class Alert:
         return not self.is_open and not any(map(self.is_owed_to, destinations))
 
     def confirmed_by(self, destination: str) -> Alert:
-        """After a delivery."""
+        """The alert after a delivery to `destination`."""
         return replace(self, confirmed={**self.confirmed, destination: self.revision})
 
 
@@ -85,7 +84,6 @@ class Ledger:
 
     @classmethod
     def of(cls, plain: Mapping[str, Any]) -> Ledger:
-        """The reverse of `dataclasses.asdict`."""
         return replace(cls(**plain), alerts={name: Alert(**one) for name, one in plain["alerts"].items()})
 
     def with_alerts(self, alerts: Iterable[Alert]) -> Ledger:
@@ -103,7 +101,7 @@ class Ledger:
         return sorted(owed, key=lambda alert: (not alert.is_open, -alert.level, alert.id))
 
     def pruned(self, destinations: Collection[str], now_s: float) -> Ledger:
-        """Without what was finished long ago."""
+        """The ledger without what was finished long ago."""
         old = {
             name: alert.number
             for name, alert in self.alerts.items()

@@ -38,7 +38,6 @@ class Message:
 
     @property
     def body(self) -> str:
-        """A paragraph for each alert."""
         paragraphs = [_paragraph(alert) for alert in self._latest] or ["Test: alerts will arrive here."]
         return "\n\n".join([*paragraphs, f"Sent by {self.node}. `ringstead status` shows the present state."])
 
@@ -59,7 +58,7 @@ class Message:
 
 
 def alert_json(alert: Alert) -> dict[str, Any]:
-    """For webhooks and `--json`."""
+    """The fields for webhooks and `--json`."""
     kind, _, subject = alert.key.partition(":")
     return {
         "id": alert.id,
@@ -75,13 +74,13 @@ def alert_json(alert: Alert) -> dict[str, Any]:
 
 
 def one_line(text: str, chars_max: int = 500) -> str:
-    """Printable, and of bounded length."""
+    """The text as one printable line of bounded length."""
     cut = text if len(text) <= chars_max else text[: chars_max - 3] + "..."
     return "".join(char if char.isprintable() else " " for char in cut)
 
 
 def time_text(time_s: float) -> str:
-    """As in RFC 3339."""
+    """The time as in RFC 3339."""
     return f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 

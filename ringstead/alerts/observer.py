@@ -28,8 +28,6 @@ log = structlog.get_logger("ringstead.alerts")
 
 
 class Observer:
-    """Looks at the cluster from this node."""
-
     def __init__(self, config: ServiceConfig, store: ObjectStore, cluster_key: bytes) -> None:
         self._config = config
         self._store = store
@@ -37,7 +35,7 @@ class Observer:
         self._trend = StorageTrend(store)
 
     async def observe(self, delay_s: float) -> Observation:
-        """Does not raise."""
+        """Observe the cluster. Never raises."""
         try:
             with trio.fail_after(OBSERVE_S_MAX):
                 return await self._observe(delay_s)

@@ -28,7 +28,7 @@ _MAGIC, _VERSION = b"RSALERTS", 1
 
 
 def pack(value: AlertSettings | Ledger | Known) -> bytes:
-    """With a version and a checksum."""
+    """Pack a value with a version and a checksum."""
     return seal(_MAGIC, _VERSION, 0, {"json": json.dumps(asdict(value)).encode()})
 
 
@@ -47,28 +47,25 @@ def in_time() -> Iterator[None]:
 
 
 class AlertRecords:
-    """Those of one cluster (a `ringstead.alerts.sender.Records`). Every method raises StoreError."""
+    """The alert records of one cluster (a `ringstead.alerts.sender.Records`). Every method raises StoreError."""
 
     def __init__(self, store: ObjectStore) -> None:
         self._store = store
 
     async def settings(self) -> AlertSettings:
-        """See Records."""
         with in_time():
             return _settings_of((await self._store.records.read(SETTINGS)).data)
 
     async def change_settings(self, change: Callable[[AlertSettings], AlertSettings]) -> AlertSettings:
-        """Compare and swap."""
+        """Store the change by compare-and-swap."""
         record = await self._store.records.change(SETTINGS, lambda data: pack(change(_settings_of(data))))
         return _settings_of(record.data)
 
     async def ledger(self) -> Ledger:
-        """See Records."""
         with in_time():
             return self._ledger_of((await self._store.records.read(LEDGER)).data)
 
     async def change_ledger(self, change: Callable[[Ledger], Ledger]) -> Ledger:
-        """See Records."""
         with in_time():
             record = await self._store.records.change(LEDGER, lambda data: pack(change(self._ledger_of(data))))
         return self._ledger_of(record.data)

@@ -25,8 +25,6 @@ UNWATCHED_S: Final = 300.0
 
 @dataclass(frozen=True)
 class AlertReport:
-    """Whether alerts reach anybody."""
-
     targets: list[str]
     open_count: int
     problems: dict[str, str]
@@ -36,7 +34,6 @@ class AlertReport:
 
     @classmethod
     def of(cls, known: Known, now_s: float) -> AlertReport:
-        """From what a node knows."""
         settings, ledger = known.settings, known.ledger
         failing = [name for name in settings.destinations if ledger.problems.get(name) and ledger.owed_to(name)]
         return cls(

@@ -48,12 +48,10 @@ class Known:
 
     @classmethod
     def of(cls, plain: Mapping[str, Any]) -> Known:
-        """The reverse of `dataclasses.asdict`."""
         return cls(AlertSettings.of(plain["settings"]), Ledger.of(plain["shared"]), Ledger.of(plain["own"]))
 
     @property
     def ledger(self) -> Ledger:
-        """The ledger as this node sees it."""
         return self.shared.merged(self.own)
 
 
@@ -61,13 +59,13 @@ class Records(Protocol):
     """What the nodes share. Every method raises StoreError."""
 
     async def settings(self) -> AlertSettings:
-        """As a majority has them."""
+        """The settings as a majority has them."""
 
     async def ledger(self) -> Ledger:
-        """As a majority has it."""
+        """The ledger as a majority has it."""
 
     async def change_ledger(self, change: Callable[[Ledger], Ledger]) -> Ledger:
-        """Compare and swap."""
+        """Store the change by compare-and-swap."""
 
 
 class Surroundings(Protocol):

@@ -47,7 +47,6 @@ class AlertService:
         self.sender = AlertSender(f"{config.node} {secrets.token_hex(4)}", self._saved, AlertRecords(store), self)
 
     async def run(self) -> None:
-        """Until cancelled."""
         while True:
             try:
                 await self.sender.run_round()
@@ -61,11 +60,9 @@ class AlertService:
         return {"known": asdict(self.sender.known)}
 
     def now_s(self) -> float:
-        """See Surroundings."""
         return self._store.now_us() / 1e6
 
     def rank(self) -> int:
-        """See Surroundings."""
         answering = {replica.device.node for replica in self._store.cluster.replicas.values() if replica.reachable}
         return sum(node < self._config.node for node in answering)
 
@@ -80,11 +77,9 @@ class AlertService:
                 log.warning("this node's copy of the alerts can't be written", reason=str(error))
 
     async def observe(self, settings: AlertSettings) -> Observation:
-        """See Surroundings."""
         return await self._observer.observe(settings.delay_s)
 
     async def deliver(self, settings: AlertSettings, destination: Destination, alerts: Sequence[Alert]) -> str:
-        """See Surroundings."""
         message = Message(settings.cluster_name, self._config.node, alerts)
         if problem := await deliver(destination, message, self._cluster_key):
             log.warning("alerts were not delivered", target=destination.name, reason=problem)

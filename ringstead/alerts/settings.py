@@ -65,7 +65,7 @@ class Destination:
 
 @dataclass(frozen=True)
 class AlertSettings:
-    """The same on every node."""
+    """The settings of alerts, the same on every node."""
 
     targets: Mapping[str, AlertTarget] = field(default_factory=dict)
     cluster_name: str = ""
@@ -76,7 +76,6 @@ class AlertSettings:
 
     @classmethod
     def of(cls, plain: Mapping[str, Any]) -> AlertSettings:
-        """The reverse of `dataclasses.asdict`."""
         targets = {
             name: replace(AlertTarget(**one), recipients=tuple(one["recipients"]))
             for name, one in plain["targets"].items()
@@ -85,7 +84,7 @@ class AlertSettings:
 
     @property
     def destinations(self) -> dict[str, Destination]:
-        """Those of all targets, by name."""
+        """The destinations of all targets, by name."""
         return {one.name: one for target in self.targets.values() for one in target.destinations}
 
     @property

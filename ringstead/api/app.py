@@ -24,6 +24,5 @@ OPENSTACK_APIS: Final = (IDENTITY, USAGE, COMPUTE, VOLUME, IMAGE, NETWORK, PLACE
 
 
 def make_app(backend: Backend) -> ASGIApp:
-    """The application for one cluster."""
     routes = [route for api in OPENSTACK_APIS for route in api.mounted(backend)]
     return IndexedRouter([*console_routes(backend), *routes, *ec2_routes(backend)])

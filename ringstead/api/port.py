@@ -53,7 +53,7 @@ class ApiPort:
         await self.request_rates.run(self.proxy.socket_dir)
 
     async def wait_for_client(self) -> None:
-        """Until a connection waits to be accepted."""
+        """Wait until a connection waits to be accepted."""
 
         async def watch(listener: socket.socket) -> None:
             await trio.lowlevel.wait_readable(listener)

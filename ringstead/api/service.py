@@ -62,7 +62,6 @@ class LateApp:
         self._app: ASGIApp | None = None
 
     def set(self, app: ASGIApp) -> None:
-        """Let this application answer."""
         self._app = app
         self._loaded.set()
 

@@ -31,8 +31,6 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class Target:
-    """Which cluster a command speaks to."""
-
     data: Path
     config: Path | None = None
     """A proxy's settings, instead of a data directory."""

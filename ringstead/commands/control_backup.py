@@ -116,7 +116,6 @@ def restore(
 
 
 def _folder(data: Path, config: Path | None) -> Path:
-    """The cluster's folder on this machine."""
     if config is None:
         return data.absolute()
     folder = config.absolute().parent

@@ -25,7 +25,6 @@ def canonical_name(word: str, names: Collection[str]) -> str:
 
 
 def first_sentence(text: str) -> str:
-    """The first sentence of a help text, on one line."""
     sentence, stop, _ = " ".join(text.partition("\n\n")[0].split()).partition(". ")
     return sentence + stop.strip()
 

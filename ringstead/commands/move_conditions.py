@@ -21,7 +21,7 @@ _ASK_S: Final = 10.0
 
 
 def conditions_of(settings: ProxyConfig) -> Conditions:
-    """As of now. Raises RingsteadError."""
+    """Raises RingsteadError."""
 
     async def ask() -> Conditions:
         async with open_cluster(settings) as cluster:

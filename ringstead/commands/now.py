@@ -23,8 +23,6 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Now:
-    """What the devices say."""
-
     rings: tuple[Ring, ...]
     """In force, newest first."""
     states: Mapping[int, DeviceState]
@@ -48,7 +46,6 @@ class Now:
 
     @property
     def down(self) -> frozenset[int]:
-        """Devices that do not answer."""
         return frozenset(number for number, state in self.states.items() if not state.up)
 
     def titles(self, ids: Collection[int]) -> list[str]:

@@ -92,7 +92,6 @@ def service_option(function: F) -> F:
 
 
 def json_option(function: F) -> F:
-    """`--json`: for programs."""
     return click.option("--json", "as_json", is_flag=True, help="Print JSON.")(function)
 
 

@@ -51,8 +51,6 @@ class SavedRecord:
 
 @dataclass(frozen=True, slots=True)
 class Places:
-    """Where things were on the machine that was backed up."""
-
     folder: Path
     proxy_file: Path
     key_file: Path
@@ -61,7 +59,7 @@ class Places:
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """Everything but objects."""
+    """A backup of everything but objects."""
 
     time_s: int
     node: str
@@ -73,7 +71,6 @@ class Backup:
 
 
 def dumps(backup: Backup) -> bytes:
-    """The file's content."""
     places = backup.places
     manifest = {
         "format": FORMAT,
@@ -101,7 +98,7 @@ def dumps(backup: Backup) -> bytes:
 
 
 def loads(content: bytes) -> Backup:
-    """The reverse. Raises UsageError."""
+    """The reverse of `dumps`. Raises UsageError."""
     try:
         members = _members(content)
         manifest = json.loads(members["manifest.json"])

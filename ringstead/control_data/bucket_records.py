@@ -36,7 +36,7 @@ BUCKET_KINDS: Final = (BUCKETS, "service-containers")
 
 
 async def read_buckets(store: ObjectStore, project: str) -> list[SavedRecord]:
-    """Those of a project. Raises StoreError."""
+    """The records of a project's buckets. Raises StoreError."""
     claims, records = BucketNames(store, store.now_us), []
     for kind, account in zip(BUCKET_KINDS, accounts_of(project), strict=True):
         for bucket in await _names(store, account):

@@ -88,7 +88,6 @@ class Marker:
 
 
 def marker_path(database: Path) -> Path:
-    """Where the marker of that database is."""
     return database.with_name(f"{database.name}.replica")
 
 

@@ -56,8 +56,6 @@ _SCHEDULER: Final = "the scheduler's records"
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One line of the plan."""
-
     verb: str
     subject: str
     action: Callable[[], None] | SavedRecord
@@ -121,7 +119,7 @@ def record_steps(
     *,
     overwrite: bool,
 ) -> list[Step]:
-    """For records that the store lacks or has with another content. Raises UsageError, KeysUnavailable."""
+    """The steps for records that the store lacks or has with another content. Raises UsageError, KeysUnavailable."""
     stored = {(one.kind, one.name): one.data for one in present}
     steps = []
     for one in saved:
@@ -153,7 +151,7 @@ def has_saved_database(backup: Backup, config: ControllerConfig) -> bool:
 
 
 def scheduler_step(backup: Backup, config: ControllerConfig, *, overwrite: bool) -> Step:
-    """For the database that the settings name now, whichever it was. Raises RingsteadError."""
+    """The step for the database that the settings name now, whichever it was. Raises RingsteadError."""
     path = sqlite_path(config)
     if path is None:
         from ringstead.control_data import postgresql

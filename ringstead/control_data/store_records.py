@@ -61,7 +61,7 @@ QUOTA_KINDS: Final = (QUOTAS, "service-quotas")
 
 
 async def read_records(store: ObjectStore) -> list[SavedRecord]:
-    """All of them. Raises StoreError."""
+    """Raises StoreError."""
     records = []
     for kind in OBJECTS:
         with suppress(NoSuchContainer):

@@ -56,7 +56,7 @@ class Block(NamedTuple):
 
     @property
     def name(self) -> bytes:
-        """Its object."""
+        """The name of the block's object."""
         return f"{self.term}/{self.number}.{self.slot}".encode()
 
 
@@ -188,7 +188,7 @@ class StoredDatabase:
         return image
 
     async def read_blocks(self, head: Head) -> bytes:
-        """The same without the journal."""
+        """Read the database without its journal."""
         pieces = []
         for block in head.blocks:
             _, data = await self._store.read_object(RESERVED_ACCOUNT, CONTAINER, block.name)

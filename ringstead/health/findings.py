@@ -96,7 +96,6 @@ def during_maintenance(
 
 
 def of_concern(concern: Concern) -> Finding:
-    """What the controller has found."""
     level = Level.WELL if concern.is_advice else Level.ATTENTION
     return Finding(level, printable(concern.text), printable(concern.remedy), concern.kind, concern.subject)
 
@@ -137,7 +136,6 @@ def of_wait(wait: Wait) -> Finding:
 
 
 def of_copy() -> Finding:
-    """The cluster is a copy of another one."""
     return Finding(Level.ATTENTION, f"this cluster is a copy: {OFF_IN_COPY}", PROMOTE, "copy")
 
 

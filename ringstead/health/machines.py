@@ -61,7 +61,7 @@ class Machines:
 
     @property
     def controllers(self) -> list[Controller]:
-        """Those of the machines that answer."""
+        """The controllers of the machines that answer."""
         here = self.settings.node
         told = [(one.name, one.place.address, said.cloud) for one, said in self.others if said and said.controller]
         if self.cloud or any(service["name"] == "controller" for service in self.services):

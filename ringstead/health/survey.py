@@ -87,7 +87,7 @@ class StoreFacts:
 
 @dataclass(frozen=True)
 class Health:
-    """One survey."""
+    """The result of one survey."""
 
     verdict: HealthVerdict
     """The worst of all, as the first line of `status`."""

@@ -121,8 +121,6 @@ async def run_agent(node: Node, stop: Stop, ready: Callable[[], None]) -> None:
 
 
 class Agent:
-    """Of one node."""
-
     def __init__(self, node: Node, registry: Registry, follower: RingFollower) -> None:
         self._node = node
         self._registry = registry

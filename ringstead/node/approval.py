@@ -35,8 +35,6 @@ from storage_node.wire.operations import Statistics
 
 @dataclass(frozen=True)
 class Survey:
-    """The cluster at one moment."""
-
     record: Record
     rings: tuple[Ring, ...]
     devices: dict[int, Statistics | None]

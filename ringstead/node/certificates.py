@@ -59,7 +59,6 @@ class Authority:
         return self._issue(self._derive(f"node {address}"), [address, *further], _ALWAYS)
 
     def pin(self, address: str) -> bytes:
-        """What `pin_of` gives for that certificate."""
         return _pin(self._derive(f"node {address}").public_key())
 
     def for_clients(self, names: Iterable[str], now: datetime) -> str:

@@ -60,7 +60,6 @@ class HostCheck:
 
     @property
     def text(self) -> str:
-        """For the operator."""
         network = (
             f"Bridges: {', '.join(self.bridges)}"
             if self.bridges
@@ -172,7 +171,6 @@ def _group(number: int) -> str:
 
 
 async def host_report(config: ComputeConfig) -> HostReport:
-    """Ask this machine's compute agent."""
     from scheduler.drivers.hypervisor import HypervisorError  # most nodes never need these
     from scheduler.libvirt.calls.host import Describe
     from scheduler.libvirt.wire import Access, Agent

@@ -47,7 +47,6 @@ def parse_mounts(text: str) -> list[Mount]:
 
 
 def read_mounts() -> list[Mount]:
-    """This process's mount table."""
     return parse_mounts(os.fsdecode(Path("/proc/self/mountinfo").read_bytes()))
 
 

@@ -45,7 +45,6 @@ class Drill:
         self._outside: list[str] = []
 
     async def enlist(self, member: Member, stream: trio.abc.Stream, proof: bytes) -> None:
-        """Reserve a node."""
         self._streams[member] = stream
         zone = [each.place.address for each in self._zone]
         self._outside += (await self._ask(member, {"do": "drill", "proof": proof, "zone": zone}))["addresses"]
@@ -149,7 +148,7 @@ async def _be_cut_off(node: Node, stream: trio.SSLStream[trio.SocketStream]) -> 
 
 
 async def _hold(cut: trio.abc.Stream, command: trio.abc.Stream, until_s: float) -> None:
-    """Until the command's heartbeats stop, or the network agent ends the cut before its time."""
+    """Run until the command's heartbeats stop, or the network agent ends the cut before its time."""
 
     async def watch_cut() -> None:
         with suppress(*protocol.BROKEN):
@@ -166,7 +165,7 @@ async def _hold(cut: trio.abc.Stream, command: trio.abc.Stream, until_s: float) 
 
 
 def _own_addresses(node: Node, zone: Sequence[str]) -> list[str]:
-    """Those at which it listens, and those from which it connects to the zone."""
+    """The addresses at which it listens, and those from which it connects to the zone."""
     found = {node.member.place.address, *([split_port(ring)[0]] if (ring := node.compute().ring_listen) else [])}
     for address in zone:
         with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as route:

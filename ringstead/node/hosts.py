@@ -32,7 +32,6 @@ def compute_port(node_port: int) -> int:
 
 
 def compute_address(place: Place) -> str:
-    """Where the agent of the host at this place listens."""
     return tcp_address(place.address, compute_port(place.port))
 
 
@@ -61,7 +60,7 @@ class HostPorts:
         return replace(self, ports=others | ({member.number: compute_port(member.place.port)} if is_host else {}))
 
     def addresses(self, record: Record) -> dict[str, str]:
-        """By name, for those that are members."""
+        """The addresses by name, for those that are members."""
         hosts = (member for member in record.members if member.number in self.ports)
         return {host.name: tcp_address(host.place.address, self.ports[host.number]) for host in hosts}
 
@@ -73,7 +72,6 @@ class HostPorts:
         return addresses | shared, sorted({port for each in known.values() for port in each.ports})
 
     def dumps(self) -> bytes:
-        """As it is stored."""
         more = {
             "maintenance": sorted(self.maintenance),
             "address": self.address,

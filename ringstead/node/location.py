@@ -25,7 +25,6 @@ def service_user() -> pwd.struct_passwd | None:
 
 
 def node_file() -> Path:
-    """This user's node.toml, whether it exists or not."""
     if named := os.environ.get(NODE_VARIABLE):
         return Path(named).absolute()
     user = service_user()
@@ -35,7 +34,6 @@ def node_file() -> Path:
 
 
 def default_state(file: Path) -> Path:
-    """The state folder of a new node with this node.toml."""
     if file == SYSTEM_FILE:
         return SYSTEM_STATE
     return file.with_name("state") if os.environ.get(NODE_VARIABLE) else _xdg("XDG_STATE_HOME", ".local/state")

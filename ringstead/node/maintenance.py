@@ -34,8 +34,6 @@ CONFIRM_S: Final = 4.0
 
 @dataclass(frozen=True)
 class Permission:
-    """The answer, and why."""
-
     may_stop: bool
     reason: str
     details: tuple[str, ...] = ()

@@ -19,7 +19,6 @@ CALL_S_MAX: Final = 8.0
 
 @contextmanager
 def network_agent(node: Node) -> Iterator[Agent]:
-    """For one call. Raises RingsteadError."""
     path = node.settings.tables.get("compute", {}).get("network_socket") or NETWORK_SOCKET
     try:
         with trio.fail_after(CALL_S_MAX):

@@ -54,7 +54,6 @@ class Change:
 
 
 def first_ring(record: Record, part_power: int, seed: int) -> Ring:
-    """The ring of a new cluster."""
     devices = [device for member in record.members for device in member.devices()]
     replicas = min(record.replicas, sum(not is_bodies_only(device) for device in devices))
     return build_ring(devices, part_power, replicas, seed, overload=OVERLOAD_MAX)

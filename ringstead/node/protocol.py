@@ -40,8 +40,6 @@ BROKEN: Final = (OSError, ValueError, trio.BrokenResourceError, trio.TooSlowErro
 
 @dataclass(frozen=True)
 class Report:
-    """What a node says of itself."""
-
     version: str
     controller: bool
     open_disks: Sequence[str]
@@ -74,7 +72,6 @@ def member_proof(key_file: Path) -> bytes:
 
 
 async def send(stream: trio.abc.Stream, message: Mapping[str, Any]) -> None:
-    """Send one message."""
     data = msgpack.packb(message)
     await stream.send_all(len(data).to_bytes(4) + data)
 

@@ -75,7 +75,6 @@ class Place:
 
     @property
     def zone_name(self) -> str:
-        """As `--zone` takes it."""
         return f"z{self.zone}" if self.region == 1 else f"r{self.region}z{self.zone}"
 
 
@@ -165,14 +164,13 @@ class Record:
     next_device_id: int = 0
 
     def member(self, name: str) -> Member:
-        """By name or address. Raises UsageError."""
+        """Find a member by name or address. Raises UsageError."""
         for member in self.members:
             if canonical(name) in (member.name, member.place.address):
                 return member
         raise UsageError(f"there is no node {name!r}; there are {', '.join(map(str, self.members))}")
 
     def numbered(self, number: int) -> Member | None:
-        """The member with this number, if it is still one."""
         return next((member for member in self.members if member.number == number), None)
 
     def has_removed(self, member: Member) -> bool:
@@ -204,7 +202,7 @@ class Record:
         return used.without(invitation.replaces).with_node(place, disks, dialed[: DISKS_MAX - len(disks)])
 
     def with_node(self, place: Place, disks: Sequence[NewDisk], busy_ports: Collection[int] = ()) -> Record:
-        """With a new last member."""
+        """The record with a new last member."""
         for other in self.members:
             if other.place.address == place.address:
                 raise RingsteadError(
@@ -243,20 +241,16 @@ class Record:
         return counted.with_member(replace(member, disks=member.disks + added))
 
     def with_member(self, changed: Member) -> Record:
-        """With this in place of the member of its number."""
         return replace(self, members=tuple(changed if m.number == changed.number else m for m in self.members))
 
     def without(self, number: int) -> Record:
-        """Without the member of this number."""
         return replace(self, members=tuple(member for member in self.members if member.number != number))
 
     def dumps(self) -> bytes:
-        """As it is stored."""
         return bytes(msgpack.packb({"version": VERSION, **as_plain(self)}))
 
     @classmethod
     def loads(cls, data: bytes) -> Record:
-        """The reverse of `dumps`."""
         plain = msgpack.unpackb(data)
         if plain.pop("version") != VERSION:
             raise RingsteadError("the list of nodes was written by a newer version of Ringstead; upgrade this node")

@@ -78,7 +78,7 @@ class Registry:
         await self._records.change(HOSTS, changed)
 
     async def set_cluster_address(self, address: str) -> None:
-        """Empty for none."""
+        """An empty address removes it."""
         await self._records.change(HOSTS, lambda data: replace(HostPorts.loads(data), address=address).dumps())
 
     async def set_endpoints(self, member: Member, endpoints: Endpoints) -> None:

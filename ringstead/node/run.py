@@ -95,7 +95,6 @@ def first_user_file(node: Node) -> Path:
 
 
 def has_address(address: str) -> bool:
-    """Whether this machine can listen at that IP address."""
     try:
         is_port_free(address, 0)
     except OSError:
@@ -234,7 +233,7 @@ class _Running:
                 await self._write_credentials()
 
     async def _write_credentials(self) -> None:
-        """Those of `ringstead up`, with the addresses that other machines reach, and the CA."""
+        """The credentials of `ringstead up`, with the addresses that other machines reach, and the CA."""
         node, config = self._node, self._node.settings.config
         values = await up.first_user(node.directory, self._shape)
         for local, port in ((up.endpoint_of(self._shape), config.port), (api_url(node.directory), config.api_port)):

@@ -50,8 +50,6 @@ def check_hostnames(names: tuple[str, ...]) -> None:
 
 @dataclass(frozen=True, kw_only=True)
 class NodeConfig:
-    """The settings of the node itself."""
-
     state_dir: Path = setting(
         SYSTEM_STATE, "The folder for keys, ring, certificates, sockets and logs. Objects are on the disks."
     )
@@ -73,7 +71,7 @@ class NodeConfig:
 
 @dataclass(frozen=True)
 class NodeSettings:
-    """A node.toml, checked."""
+    """The checked contents of node.toml."""
 
     file: Path
     config: NodeConfig
@@ -112,7 +110,6 @@ class NodeSettings:
             raise ConfigError(str(error)) from error
 
     def render(self) -> str:
-        """As a commented file."""
         lines = ["# This machine's Ringstead node. After a change: ringstead node restart"]
         for field in dataclasses.fields(self.config):
             if (

@@ -60,8 +60,6 @@ _WRITERS: Final = {AGENT: -1, "daemons": -2, "controller": -3, "api": -4}
 
 @dataclass(frozen=True)
 class Node:
-    """This machine's node."""
-
     settings: NodeSettings
     member: Member
     assignment: Assignment = field(default_factory=Assignment)
@@ -95,32 +93,26 @@ class Node:
 
     @property
     def directory(self) -> DataDirectory:
-        """The state folder."""
         return DataDirectory(self.settings.config.state_dir)
 
     @property
     def tls(self) -> TlsFiles:
-        """Its certificates."""
         return TlsFiles(self.directory.key_file)
 
     @property
     def first_record_file(self) -> Path:
-        """See the top of this file."""
         return self.directory.path / "node.first"
 
     @property
     def left_file(self) -> Path:
-        """See the top of this file."""
         return self.directory.path / "node.left"
 
     @property
     def hosts_file(self) -> Path:
-        """See the top of this file."""
         return self.directory.path / "hosts.toml"
 
     @property
     def cluster_address_file(self) -> Path:
-        """See the top of this file."""
         return self.directory.path / "cluster-address"
 
     def cluster_address(self) -> str:
@@ -143,7 +135,6 @@ class Node:
         return {disk.name: (self.directory.devices_dir / disk.name).resolve() for disk in self.member.disks}
 
     def proxy(self, index: int = 0) -> ProxyConfig:
-        """The settings of one of its proxies."""
         config = self.settings.config
         return self.settings.service(
             ProxyConfig,
@@ -155,7 +146,6 @@ class Node:
         )
 
     def compute(self) -> ComputeConfig:
-        """Its settings as a host."""
         at = self.member.place
         return self.settings.compute(
             **self._common(COMPUTE),
@@ -179,7 +169,6 @@ class Node:
         return replace(config, failover=mode or config.failover)
 
     def services(self) -> Iterator[ServiceConfig]:
-        """The settings of all its services."""
         config, service, directory = self.settings.config, self.settings.service, self.directory
         for disk in self.member.disks:
             yield service(
@@ -212,7 +201,6 @@ class Node:
         }
 
     def write_member(self) -> None:
-        """Write node.json."""
         write_private(self.directory.member_file, json.dumps(as_plain(self.member), indent=1) + "\n")
 
     def write_services(self) -> Shape:

@@ -30,7 +30,6 @@ class Token:
     secret: bytes = field(repr=False)
 
     def text(self) -> str:
-        """As the operator copies it."""
         body = _FIELDS.pack(self.secret, self.pin, self.port) + ipaddress.ip_address(self.address).packed
         return PREFIX + base64.b32encode(body + zlib.crc32(body).to_bytes(4)).decode().rstrip("=").lower()
 

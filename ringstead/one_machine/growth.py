@@ -48,8 +48,6 @@ BUILDER_RING_NAME = "ring.ring"
 
 @dataclass(frozen=True)
 class NewDevice:
-    """A device to be added to a one-machine cluster."""
-
     zone: int
     name: str
     port: int

@@ -73,7 +73,6 @@ def original_of(directory: DataDirectory, last: Home) -> str:
 
 
 def home_of(directory: DataDirectory) -> Home:
-    """Where a folder is now."""
     path, machine_id = directory.path.resolve(), ""
     with suppress(OSError, ValueError):
         machine_id = _MACHINE_ID.read_text().strip()

@@ -135,19 +135,15 @@ class Shape:
 
     @property
     def has_simulator(self) -> bool:
-        """Whether it runs simulated pools."""
         return self.xen and (self.hypervisor == SIMULATOR or self.xen_port != 0)
 
     @property
     def replicas(self) -> int:
-        """How many copies of everything there are."""
         return min(REPLICAS_MAX, self.zones * self.devices_per_zone)
 
 
 @dataclass(frozen=True)
 class DevicePlace:
-    """One device of the one-machine cluster."""
-
     zone: int
     name: str
     port: int
@@ -166,32 +162,27 @@ class DataDirectory:
 
     @property
     def key_file(self) -> Path:
-        """The cluster key."""
         return self.path / "cluster.key"
 
     @property
     def ring_file(self) -> Path:
-        """The ring."""
         return self.path / "cluster.ring"
 
     @property
     def config_dir(self) -> Path:
-        """Settings of the services."""
         return self.path / "config"
 
     @property
     def devices_dir(self) -> Path:
-        """Devices."""
         return self.path / "devices"
 
     @property
     def run_dir(self) -> Path:
-        """Sockets and lock."""
+        """The folder of sockets and the lock."""
         return self.path / "run"
 
     @property
     def logs_dir(self) -> Path:
-        """Logs."""
         return self.path / "logs"
 
     @property
@@ -211,11 +202,9 @@ class DataDirectory:
 
     @property
     def exists(self) -> bool:
-        """Whether a cluster was made here."""
         return self.shape_file.exists()
 
     def config_file(self, name: str) -> Path:
-        """The settings of the service of that name."""
         return self.config_dir / f"{name}.toml"
 
 
@@ -270,7 +259,6 @@ def with_xen_port(shape: Shape) -> Shape:
 
 
 def is_simulated(shape: Shape, pool_url: str) -> bool:
-    """Whether a pool is one of this cluster's simulator."""
     return pool_url.startswith("http://127.") and pool_url.rstrip("/").endswith(f":{shape.xen_port}")
 
 
@@ -475,7 +463,6 @@ def write_config(directory: DataDirectory, config: ServiceConfig) -> None:
 
 
 def write_shape(directory: DataDirectory, shape: Shape) -> None:
-    """Write cluster.toml."""
     lines = [
         "# What this cluster was made with. `ringstead up` reads it; nothing else does.",
         f"version = {FORMAT_VERSION}",

@@ -183,7 +183,6 @@ def fork_servers(
 
 
 def service_specs(directory: DataDirectory, shape: Shape) -> list[ServiceSpec]:
-    """The processes of a one-machine cluster."""
     alone = {API: [API]} if not shape.xen and directory.config_file(API).exists() else {}
     specs = [
         ServiceSpec(
@@ -421,12 +420,10 @@ def credentials_for(shape: Shape, kept: Mapping[str, str]) -> dict[str, str]:
 
 
 def endpoint_of(shape: Shape) -> str:
-    """Where clients on this machine find the cluster."""
     return local_url(shape.host, shape.port)
 
 
 def render_exports(values: Mapping[str, str]) -> str:
-    """As a shell file to be sourced."""
     return "".join(f"export {name}={shlex.quote(value)}\n" for name, value in values.items())
 
 
@@ -496,8 +493,6 @@ def _check_port(shape: Shape) -> None:
 def control_operations(
     supervisor: Supervisor, specs: Callable[[], list[ServiceSpec]], stop: Stop
 ) -> dict[str, Callable[[Mapping[str, Any]], Any]]:
-    """What the supervisor's control socket offers."""
-
     async def status(_: Mapping[str, Any]) -> Answer:
         return {
             "pid": os.getpid(),

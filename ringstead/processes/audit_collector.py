@@ -34,8 +34,6 @@ RETRY_S: Final = 5.0
 
 
 class AuditCollector:
-    """The collector of the process called `name`."""
-
     def __init__(self, store: ObjectStore, socket_dir: Path, name: str) -> None:
         self._log = AuditLog(store)
         self._folder = socket_dir

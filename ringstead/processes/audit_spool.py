@@ -55,7 +55,6 @@ class SpoolFile:
             raise
 
     def write(self, entry: Mapping[str, object]) -> None:
-        """Replace the entry."""
         line = json.dumps(entry).encode() + b"\n"
         while line:
             line = line[os.write(self._descriptor, line) :]

@@ -17,7 +17,6 @@ Answer: TypeAlias = dict[str, Any]
 
 
 def control_path(socket_dir: Path, name: str) -> Path:
-    """Where the process of that name listens."""
     return socket_dir / f"{name}.control"
 
 

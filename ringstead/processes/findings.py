@@ -56,7 +56,7 @@ class Finding:
 
     @property
     def key(self) -> str:
-        """The same on every node, for as long as the problem lasts."""
+        """The key is the same on every node, for as long as the problem lasts."""
         return f"{self.kind}:{self.subject}"
 
     @property

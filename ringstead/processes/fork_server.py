@@ -145,7 +145,7 @@ class ForkedProcess:
         return self._wait(os.WNOHANG)
 
     def wait(self) -> int:
-        """Until it ends; -> its exit code."""
+        """Wait until it ends; -> its exit code."""
         code = self._wait(0)
         assert code is not None
         return code
@@ -193,7 +193,6 @@ def stamps(names: Iterable[str]) -> dict[str, tuple[int, int]]:
 
 
 def close_others(*kept: int) -> None:
-    """Close every descriptor but these."""
     for name in os.listdir("/proc/self/fd"):
         if int(name) not in kept:
             with suppress(OSError):  # the one that listed them

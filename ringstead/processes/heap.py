@@ -25,7 +25,6 @@ _SETTINGS: Final = {
 
 
 async def manage_heap() -> None:
-    """Until cancelled."""
     libc = ctypes.CDLL(None)
     if not hasattr(libc, "malloc_trim"):
         return

@@ -57,16 +57,14 @@ class Stop:
         """What SIGHUP is for, in a service that can read files again. None: it asks for the end. See `run_until_stopped`."""
 
     def set(self) -> None:
-        """Ask for the end."""
         self._event.set()
 
     @property
     def asked(self) -> bool:
-        """Whether the end was asked for."""
         return self._event.is_set()
 
     async def wait(self) -> None:
-        """Until the end is asked for."""
+        """Wait until the end is asked for."""
         await self._event.wait()
 
 

@@ -15,12 +15,12 @@ _SYS_PIDFD_OPEN: Final = 434
 
 
 def pidfd_open(pid: int) -> int:
-    """As `os.pidfd_open`."""
+    """See `os.pidfd_open`."""
     return os.pidfd_open(pid) if hasattr(os, "pidfd_open") else _syscall(_SYS_PIDFD_OPEN, pid, 0)
 
 
 def pidfd_send_signal(descriptor: int, number: int) -> None:
-    """As `signal.pidfd_send_signal`."""
+    """See `signal.pidfd_send_signal`."""
     if hasattr(signal, "pidfd_send_signal"):
         signal.pidfd_send_signal(descriptor, number)
     else:

@@ -125,7 +125,6 @@ class RelayServer:
             await self._ended.wait()
 
     async def serve(self, stream: trio.abc.Stream) -> None:
-        """Answer one connection."""
         try:
             async with open_link(stream, math.inf) as link, trio.open_nursery() as nursery:
                 with trio.fail_after(SILENCE_S_MAX):

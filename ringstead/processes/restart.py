@@ -17,8 +17,6 @@ HOPELESS_DEATHS: Final = 6
 
 
 class RestartPolicy:
-    """The delays before the restarts of one service."""
-
     __slots__ = ("deaths",)
 
     def __init__(self) -> None:

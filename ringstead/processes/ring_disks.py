@@ -42,7 +42,6 @@ def controller_news(socket_dir: Path) -> News:
 
 
 def host_news(folders: Iterable[Path]) -> News:
-    """From the folders of this machine's hosts."""
     for folder in folders:
         from scheduler.libvirt.calls.ring import CONFIG_FILE, FOLDER
 

@@ -26,7 +26,6 @@ _directories: dict[Path, int] = {}
 
 
 def socket_path(socket_dir: Path, node: str, port: int) -> Path:
-    """Where the Unix socket of the service at this address is."""
     return socket_dir / f"{node.replace('/', '_')}_{port}.sock"
 
 

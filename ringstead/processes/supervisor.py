@@ -49,8 +49,6 @@ log = structlog.get_logger("ringstead.supervisor")
 
 
 class State(Enum):
-    """Where a service is in its life."""
-
     DOWN = "down"
     """Not started, or waiting to be started again."""
     STARTING = "starting"
@@ -63,8 +61,6 @@ class State(Enum):
 
 @dataclass(frozen=True)
 class ServiceSpec:
-    """How to start a service."""
-
     name: str
     kind: str
     command: tuple[str, ...]
@@ -82,8 +78,6 @@ class ServiceSpec:
 
 @dataclass(frozen=True)
 class ServiceStatus:
-    """One service, as `ringstead status` shows it."""
-
     name: str
     kind: str
     state: str
@@ -98,8 +92,6 @@ class ServiceStatus:
 
 
 class Supervised:
-    """One service and its process."""
-
     def __init__(self, spec: ServiceSpec, fork_server: ForkServer | None = None) -> None:
         self.spec = spec
         self._fork_server = fork_server
@@ -114,7 +106,6 @@ class Supervised:
         self._changed = trio.Event()
 
     def status(self) -> ServiceStatus:
-        """As of now."""
         spec, suspended = self.spec, is_suspended(self.pid)
         return ServiceStatus(spec.name, spec.kind, self.state.value, self.pid, self.deaths, self.last_words, suspended)
 
@@ -141,12 +132,12 @@ class Supervised:
         self._set(State.DOWN)
 
     async def until_ready(self) -> None:
-        """Until it is ready, held or stopping for good."""
+        """Wait until it is ready, held or stopping for good."""
         while self.state not in (State.READY, State.HELD) and not self._stop:
             await self._wait_for_change()
 
     async def until_down(self) -> None:
-        """Until there is no process."""
+        """Wait until there is no process."""
         while self.pid:
             await self._wait_for_change()
 
@@ -165,7 +156,6 @@ class Supervised:
         self._wake()
 
     def release(self) -> None:
-        """Let it run (again)."""
         self._hold = False
         if self.state is State.HELD:
             self._set(State.DOWN)
@@ -364,7 +354,7 @@ class Supervisor:
             service.send(signal.SIGHUP)
 
     async def until_ready(self) -> None:
-        """Until every service that is not held is ready."""
+        """Wait until every service that is not held is ready."""
         for service in list(self.services.values()):
             await service.until_ready()
 

@@ -46,8 +46,6 @@ class MoveUnderWay(RingsteadError):
 
 @dataclass(frozen=True)
 class NextStep:
-    """What the next start brings."""
-
     ring: Ring
     """To be installed."""
     state: State
@@ -160,7 +158,6 @@ def begin(
 
 
 def now_us() -> int:
-    """Microseconds since 1970-01-01 UTC."""
     return time.time_ns() // 1000
 
 
@@ -199,7 +196,6 @@ class Progress:
 
     @property
     def under_way(self) -> bool:
-        """Whether data moves, or waits to."""
         return len(self.epochs) > 1
 
     @property
@@ -210,7 +206,7 @@ class Progress:
 
     @property
     def left_bytes(self) -> float:
-        """Still to be copied, about."""
+        """An estimate of the bytes still to be copied."""
         return self.planned_bytes * (1 - self.share)
 
     def left_s(self) -> float | None:
@@ -221,7 +217,6 @@ class Progress:
         return self.elapsed_s * (self.moving - self.moved + self.groups_left) / done
 
     def as_json(self) -> dict[str, Any]:
-        """For programs."""
         return {
             "under_way": self.under_way,
             "epochs": self.epochs,

@@ -36,7 +36,7 @@ class RingFiles:
         """By inode, time and size of the file."""
 
     def epoch(self) -> int:
-        """Of the newest ring; 0 if there is none."""
+        """The epoch of the newest ring; 0 if there is none."""
         with contextlib.suppress(OSError, SealError):
             return peek_epoch(_head(self._path, 32), RING_MAGIC)
         return 0
@@ -48,7 +48,6 @@ class RingFiles:
         return MoveState()
 
     def answer(self, question: GetRings) -> FoundRings:
-        """The answer to a peer."""
         held: dict[int, Path] = {}
         rings: list[HeldRing] = []
         older = self._older()

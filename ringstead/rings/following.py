@@ -52,7 +52,7 @@ class RingFollower:
     """
 
     def __init__(self, config: Any, *, absent_too: bool = False, backup: bool = False) -> None:
-        """Load them. Raises ConfigError."""
+        """Raises ConfigError."""
         self._absent_too = absent_too
         self._node: str = config.node
         self._devices_dir: Path = config.devices_dir
@@ -68,7 +68,7 @@ class RingFollower:
 
     @property
     def rings(self) -> tuple[Ring, ...]:
-        """In force, newest first."""
+        """The rings in force, newest first."""
         return self.generations.rings
 
     @property

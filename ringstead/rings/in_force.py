@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def load_ring(path: Path) -> Ring:
-    """The ring. Raises ConfigError."""
+    """Raises ConfigError."""
     from ring.ring import Ring, RingFileError
 
     try:

@@ -52,8 +52,6 @@ _RINGS_FOR_UNDO: Final = GENERATIONS_MAX - 1
 
 @dataclass(frozen=True)
 class Conditions:
-    """What the rules depend on, beside the rings."""
-
     devices: Mapping[int, DeviceState] = field(default_factory=dict)
     """By id. A device that is missing here is down."""
     layouts: Mapping[Layout, str] = field(default_factory=dict)
@@ -75,8 +73,6 @@ class Wait(NamedTuple):
 
 
 class Start(Enum):
-    """How a change starts."""
-
     STEP = "step"
     """Nothing moves: its first step starts."""
     DEVICES = "devices"

@@ -49,7 +49,6 @@ async def known_policies(store: ObjectStore) -> PolicyTable:
 
 
 def layout_text(one: Assessment) -> str:
-    """A row's name in the plan."""
     return f"{one.layout} (built-in)" if one.built_in else str(one.layout)
 
 
@@ -61,7 +60,7 @@ def writes_text(data_count: int, *, kept: bool) -> str:
 
 
 def suggested_name(layout: Layout) -> str:
-    """Such as `ec-4-2`."""
+    """A name such as `ec-4-2`."""
     return f"ec-{layout.data_count}-{layout.parity_count}-{layout.device_class}".removesuffix("-")
 
 
@@ -73,7 +72,6 @@ def create_command(layout: Layout) -> str:
 
 
 def recommendation(plan: LayoutPlan) -> str:
-    """What to choose and why, in a sentence or two."""
     best, built_in = plan.recommended, plan.assessments[0]
     if best is None:
         return (

@@ -21,7 +21,6 @@ def progress_lines(found: Progress) -> str:
 
 
 def progress_text(found: Progress) -> str:
-    """A line about a move."""
     if found.problem:
         return f"this node can't follow ring changes: {found.problem}"
     if not found.under_way and not found.answering:

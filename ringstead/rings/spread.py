@@ -52,8 +52,6 @@ log = structlog.get_logger("ringstead.ring_spread")
 
 
 class Source(NamedTuple):
-    """A device that can be asked for rings."""
-
     node: str
     client: DeviceClient
 
@@ -69,7 +67,6 @@ class Reached(Protocol):
 
 
 def sources_of(devices: Mapping[int, Reached]) -> list[Source]:
-    """Whom to ask, of the devices that a process is connected to."""
     return [Source(reached.device.node, reached.client) for reached in devices.values()]
 
 

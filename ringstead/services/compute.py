@@ -22,7 +22,6 @@ from scheduler.libvirt.wire import Access
 
 
 def agent_settings(config: ComputeConfig) -> AgentSettings:
-    """The agent's own settings, from the service's."""
     return AgentSettings(
         name=config.host,
         folder=config.data_dir,

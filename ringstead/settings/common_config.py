@@ -48,8 +48,6 @@ def check_public_url(url: str) -> None:
 
 @dataclass(frozen=True, kw_only=True)
 class ServiceConfig:
-    """What every service needs to know."""
-
     service: ClassVar[str] = ""
 
     name: str = setting("", "The name of this process in logs and `ringstead status`. Empty: the name of the service.")
@@ -73,5 +71,4 @@ class ServiceConfig:
 
     @property
     def title(self) -> str:
-        """The name that this process goes by."""
         return self.name or self.service

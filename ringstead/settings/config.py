@@ -86,7 +86,6 @@ SERVICES: dict[str, type[ServiceConfig]] = {**CONFIG_CLASSES, RING_DISKS: Comput
 
 
 def config_class_of(service: str) -> type[ServiceConfig]:
-    """The class that holds a service's settings."""
     try:
         return CONFIG_CLASSES[service]
     except KeyError:

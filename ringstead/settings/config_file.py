@@ -192,7 +192,6 @@ def _relative(value: Any, base: Path | None) -> Any:
 
 
 def literal(value: Any) -> str:
-    """A value as TOML spells it."""
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, (int, float)):

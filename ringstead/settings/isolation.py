@@ -40,12 +40,10 @@ _copies: list[Path] = []
 
 
 def daemon_runs(name: str, *, in_copy: bool) -> bool:
-    """Whether the daemon of that name is started."""
     return not in_copy or name in DAEMONS_IN_COPY
 
 
 def service_runs(kind: str, *, in_copy: bool) -> bool:
-    """Whether services of that kind are started."""
     return not in_copy or kind in SERVICES_IN_COPY
 
 

@@ -23,7 +23,6 @@ class TlsFiles:
 
     @property
     def folder(self) -> Path:
-        """Where they all are."""
         return self.key_file.with_name("tls")
 
     @property
@@ -43,7 +42,7 @@ class TlsFiles:
 
 
 def client_context(key_file: Path) -> ssl.SSLContext | None:
-    """For connections to other nodes; None in a cluster without TLS. Raises ConfigError."""
+    """The TLS context for connections to other nodes; None in a cluster without TLS. Raises ConfigError."""
     files = TlsFiles(key_file)
     if not files.node.exists():
         return None
@@ -57,7 +56,7 @@ def client_context(key_file: Path) -> ssl.SSLContext | None:
 
 
 def server_context(key_file: Path) -> ssl.SSLContext | None:
-    """For connections from other nodes; None in a cluster without TLS. Raises ConfigError."""
+    """The TLS context for connections from other nodes; None in a cluster without TLS. Raises ConfigError."""
     files = TlsFiles(key_file)
     if not files.node.exists():
         return None

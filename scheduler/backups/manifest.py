@@ -35,12 +35,10 @@ class Manifest:
     server: Mapping[str, Any]
 
     def digests(self) -> set[bytes]:
-        """All blocks that it needs."""
         return {digest for disk in self.blocks for digest in disk.values()}
 
 
 def encode(manifest: Manifest) -> bytes:
-    """As it is stored."""
     record = manifest.record
     fields = {**asdict(record), "source_kind": record.source_kind.value, "state": record.state.value}
     body: bytes = msgpack.packb({"record": fields, "blocks": manifest.blocks, "server": manifest.server})

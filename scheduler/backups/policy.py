@@ -44,7 +44,7 @@ def is_future(time_s: float, now_s: float) -> bool:
 
 
 def good(backups: Iterable[BackupRecord], now_s: float = math.inf) -> list[BackupRecord]:
-    """Those that are verified and not dated in the future, the newest first."""
+    """The backups that are verified and not dated in the future, the newest first."""
     found = (each for each in backups if each.state is BackupState.AVAILABLE and not is_future(each.created_s, now_s))
     return sorted(found, key=lambda each: each.created_s, reverse=True)
 

@@ -39,7 +39,7 @@ class ReplicaBucket(Protocol):
     """A bucket here or at a remote. Methods raise TryAgain after a passing failure, and Refused after any other."""
 
     async def names(self, prefix: str) -> set[str]:
-        """Of the objects that have a version with data."""
+        """The names of the objects that have a version with data."""
         ...
 
     def versions(self, name: str, bytes_max: int) -> AsyncGenerator[bytes]:
@@ -67,7 +67,6 @@ class Found:
 
     @property
     def state(self) -> str:
-        """In a word."""
         return "damaged" if self.damage else "incomplete" if self.missing_count else "complete"
 
     @property

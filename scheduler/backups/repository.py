@@ -60,14 +60,12 @@ class BackupStore(Protocol):
         ...
 
     async def names(self, prefix: str) -> list[str]:
-        """All that begin so."""
+        """All names that begin with `prefix`."""
         ...
 
 
 @dataclass
 class Written:
-    """What storing a disk has done."""
-
     blocks: dict[int, bytes] = field(default_factory=dict)
     read_bytes: int = 0
     stored_bytes: int = 0
@@ -183,7 +181,7 @@ class Repository:
         return await self._store.get(self._manifests + backup_id) is not None
 
     async def stored_digests(self) -> set[bytes]:
-        """Of all blocks that are listed. None is read."""
+        """The digests of all blocks that are listed. None is read."""
         return {bytes.fromhex(name.removeprefix(self._blocks)) for name in await self._store.names(self._blocks)}
 
     async def read_manifest(self, backup_id: str, *, certain: bool = True) -> Manifest:
@@ -232,7 +230,7 @@ async def stored_backups(store: BackupStore) -> list[tuple[str, str]]:
 
 
 async def digest_of(data: bytes) -> bytes:
-    """A block's name."""
+    """The digest that names a block."""
     return (await trio.to_thread.run_sync(hashlib.sha256, data)).digest()
 
 

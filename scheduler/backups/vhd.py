@@ -151,14 +151,13 @@ class VhdImage:
 
     @property
     def size_bytes(self) -> int:
-        """Of the file."""
+        """The size of the file."""
         if self.disk_bytes > VHD_BYTES_MAX:
             return _LIST_HEAD.size + len(self.indexes) * (4 + BLOCK_BYTES)
         return self._offset(len(self.indexes)) + _FOOTER.size
 
     @asynccontextmanager
     async def open(self) -> AsyncIterator[AsyncIterator[bytes]]:
-        """The file's bytes."""
         async with aclosing(self._pieces()) as pieces:
             yield pieces
 

@@ -21,7 +21,6 @@ class Ipmi:
         self._login = login
 
     async def is_off(self) -> bool:
-        """Whether the BMC says that the power is off."""
         said = await self._power("status")
         if said not in ("Chassis Power is on", "Chassis Power is off"):
             raise BmcError(f"{self._login.address} does not say whether the power is on: {short(said)!r}")

@@ -22,9 +22,7 @@ POLL_S: Final = 1.0
 class Bmc(Protocol):
     """One machine's BMC. Both methods raise BmcError."""
 
-    async def is_off(self) -> bool:
-        """Whether it says that the power is off."""
-        ...
+    async def is_off(self) -> bool: ...
 
     async def cut_power(self) -> None:
         """Ask for it, without a shutdown of the operating system."""
@@ -32,7 +30,6 @@ class Bmc(Protocol):
 
 
 def connect(login: BmcLogin) -> Bmc:
-    """The client for the login's protocol."""
     return Redfish(login) if login.address.protocol == "redfish" else Ipmi(login)
 
 

@@ -39,15 +39,9 @@ _SIZE_WORDS = {"memory_mib": "MiB of memory", "disk_bytes": "bytes of disks"}
 
 
 class View(Protocol):
-    """What is claimed now."""
+    def host(self, host_id: str) -> HostUsage | None: ...
 
-    def host(self, host_id: str) -> HostUsage | None:
-        """The usage of a host, None if it has no limit."""
-        ...
-
-    def sr(self, sr_id: str) -> SrUsage | None:
-        """The usage of an SR, None if it has no limit."""
-        ...
+    def sr(self, sr_id: str) -> SrUsage | None: ...
 
     def of(self, owner: str) -> tuple[Claim, ...]:
         """What an owner holds, the held claim first."""
@@ -57,9 +51,7 @@ class View(Protocol):
         """The claims of a server group, both roles."""
         ...
 
-    def quota(self, project: str) -> tuple[Quota, ProjectUsage]:
-        """What a project may hold and what it holds."""
-        ...
+    def quota(self, project: str) -> tuple[Quota, ProjectUsage]: ...
 
 
 @dataclass(frozen=True, slots=True)

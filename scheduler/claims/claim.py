@@ -100,9 +100,7 @@ class Claims(Protocol):
         """What is claimed of every host and SR that has a limit, in the order of ids."""
         ...
 
-    def usage_of(self, resource_ids: Iterable[str]) -> tuple[tuple[HostUsage, ...], tuple[SrUsage, ...]]:
-        """The same, of these hosts and SRs alone."""
-        ...
+    def usage_of(self, resource_ids: Iterable[str]) -> tuple[tuple[HostUsage, ...], tuple[SrUsage, ...]]: ...
 
     def set_limits(self, hosts: Iterable[HostLimit] = (), srs: Iterable[SrLimit] = ()) -> None:
         """Set limits of hosts and SRs; others stay as they are. A limit below what is claimed stops further claims only."""
@@ -112,13 +110,9 @@ class Claims(Protocol):
         """Forget the limits of hosts and SRs that are gone. Claims on them stay until released, and no new one comes."""
         ...
 
-    def set_quota(self, project: str, quota: Quota) -> None:
-        """Set what a project may hold."""
-        ...
+    def set_quota(self, project: str, quota: Quota) -> None: ...
 
-    def quota(self, project: str) -> tuple[Quota, ProjectUsage]:
-        """What a project may hold and what it does hold."""
-        ...
+    def quota(self, project: str) -> tuple[Quota, ProjectUsage]: ...
 
     def forget_keys(self, before_s: float) -> int:
         """Forget the idempotency keys that were used before that time (seconds since 1970) and hold nothing. How many."""

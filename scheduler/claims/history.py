@@ -79,7 +79,7 @@ def _sizes(claims: Sequence[Claim]) -> dict[str, dict[str, object]]:
 
 
 def spans_between(connection: Connection, start_s: float, end_s: float, project: str = "") -> list[Span]:
-    """Those that reach into a period, oldest first."""
+    """The spans that reach into a period, oldest first."""
     sizes = SPANS.c["owner", "project", "vcpus", "memory_mib", "disk_bytes", "start_s", "end_s"]
     query = select(*sizes, *(_of_server(name).label(name) for name in ("name", "flavor"))).order_by(SPANS.c.id)
     query = query.where(SPANS.c.start_s < end_s, or_(SPANS.c.end_s.is_(None), SPANS.c.end_s > start_s))

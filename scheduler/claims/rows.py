@@ -62,11 +62,9 @@ class Picture:
     projects: dict[str, tuple[Quota, ProjectUsage, int | None]] = field(default_factory=dict)
 
     def host(self, host_id: str) -> HostUsage | None:
-        """The usage of a host, None if it has no limit."""
         return self.hosts.get(host_id)
 
     def sr(self, sr_id: str) -> SrUsage | None:
-        """The usage of an SR, None if it has no limit."""
         return self.srs.get(sr_id)
 
     def of(self, owner: str) -> tuple[Claim, ...]:
@@ -83,15 +81,12 @@ class Picture:
         ]
 
     def quota(self, project: str) -> tuple[Quota, ProjectUsage]:
-        """What a project may hold and what it holds."""
         return self.projects[project][:2]
 
     def read_owners(self, connection: Connection, owners: Collection[str]) -> None:
-        """Read what these hold."""
         self._take_claims(_CLAIMS_OF.rows(connection, owners))
 
     def read_groups(self, connection: Connection, group_ids: Collection[str]) -> None:
-        """Read the generations of these groups and their claims."""
         if group_ids:
             self.groups.update(dict.fromkeys(group_ids))
             self.groups.update({row.group_id: row.generation for row in _GROUPS.rows(connection, group_ids)})
@@ -104,7 +99,6 @@ class Picture:
             self.projects[row.project] = project_of(row, self.default_quota)
 
     def read_usage(self, connection: Connection, host_ids: Collection[str], sr_ids: Collection[str]) -> None:
-        """Read the usage of these hosts and SRs."""
         self.hosts.update({row.host_id: host_of(row) for row in _HOSTS.rows(connection, host_ids)})
         self.srs.update({row.sr_id: sr_of(row) for row in _SRS.rows(connection, sr_ids)})
 
@@ -154,7 +148,6 @@ def _claim(row: Row[Any], disks: list[DiskShare]) -> Claim:
 
 
 def claim_row(claim: Claim, key: str) -> dict[str, object]:
-    """A claim as a row."""
     host, membership = claim.host, claim.membership
     return {
         "owner": claim.owner,
@@ -171,7 +164,6 @@ def claim_row(claim: Claim, key: str) -> dict[str, object]:
 
 
 def disk_rows(claim: Claim) -> list[dict[str, object]]:
-    """The disks of a claim as rows."""
     places = []
     for disk in claim.disks:
         places.append((disk.disk_id, disk.sr_id, disk.size_bytes))
@@ -190,13 +182,11 @@ def disk_rows(claim: Claim) -> list[dict[str, object]]:
 
 
 def host_of(row: Row[Any]) -> HostUsage:
-    """A host's row."""
     limit = HostLimit(row.host_id, row.memory_limit_mib, row.vcpus_limit, row.is_open)
     return HostUsage(limit, row.memory_mib, row.vcpus, row.generation)
 
 
 def sr_of(row: Row[Any]) -> SrUsage:
-    """An SR's row."""
     return SrUsage(SrLimit(row.sr_id, row.limit_bytes, row.is_open), row.size_bytes, row.generation)
 
 

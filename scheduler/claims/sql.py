@@ -170,7 +170,6 @@ class SqlClaims:
         return self._transact("finish_move", work, guard)
 
     def abort_move(self, owners: Iterable[str], *, guard: Guard | None = None) -> Change:
-        """Let go of targets. See `Claims.abort_move`."""
         wanted = tuple(dict.fromkeys(owners))
 
         def work(connection: Connection) -> Change:
@@ -183,7 +182,6 @@ class SqlClaims:
         return self._transact("abort_move", work, guard)
 
     def grow(self, owner: str, disk_id: str, size_bytes: int, *, guard: Guard | None = None) -> Change:
-        """Make a held disk that large. See `Claims.grow`."""
         return self._alter(owner, lambda claim: grown(claim, disk_id, size_bytes), guard)
 
     def resize(self, owner: str, size: Size, *, guard: Guard | None = None) -> Change:
@@ -191,7 +189,6 @@ class SqlClaims:
         return self._alter(owner, lambda claim: resized(claim, size), guard, size.domains)
 
     def set_copies(self, owner: str, copies: Mapping[str, tuple[str, ...]]) -> Change:
-        """Claim where copies are. See `Claims.set_copies`."""
         return self._alter(owner, lambda claim: with_copies(claim, copies), None)
 
     def _alter(
@@ -226,7 +223,6 @@ class SqlClaims:
         self._transact("set_limits", work)
 
     def remove(self, resource_ids: Iterable[str]) -> None:
-        """Forget limits. See `Claims.remove`."""
         ids = tuple(dict.fromkeys(resource_ids))
 
         def work(connection: Connection) -> None:
@@ -249,7 +245,6 @@ class SqlClaims:
         self._transact("remove", work)
 
     def set_quota(self, project: str, quota: Quota) -> None:
-        """Set what a project may hold."""
         limits = {f"{name}_max": getattr(quota, name) for name in USAGE_FIELDS} | {"has_quota": True}
 
         def work(connection: Connection) -> None:
@@ -308,7 +303,6 @@ class SqlClaims:
         return tuple(hosts), tuple(srs)
 
     def usage_of(self, resource_ids: Iterable[str]) -> tuple[tuple[HostUsage, ...], tuple[SrUsage, ...]]:
-        """The same, of these hosts and SRs alone."""
         ids = sorted(set(resource_ids))
         picture = Picture(self._default_quota)
         with self._engine.connect() as connection:
@@ -319,7 +313,6 @@ class SqlClaims:
         )
 
     def quota(self, project: str) -> tuple[Quota, ProjectUsage]:
-        """What a project may hold and what it does hold."""
         picture = Picture(self._default_quota)
         with self._engine.connect() as connection:
             picture.read_projects(connection, [project])

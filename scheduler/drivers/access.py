@@ -43,8 +43,6 @@ def parse_fingerprint(text: str) -> str:
 
 @dataclass(frozen=True, slots=True, order=True)
 class KnownHost:
-    """A host as its pool has described it."""
-
     uuid: str
     address: str
     fingerprint: str = ""
@@ -53,8 +51,6 @@ class KnownHost:
 
 @dataclass(frozen=True, slots=True)
 class KnownHosts:
-    """What was learned from a pool."""
-
     pool: str = ""
     """The pool's uuid; empty before it has answered."""
     hosts: tuple[KnownHost, ...] = ()
@@ -73,11 +69,9 @@ class KnownHosts:
         return KnownHosts(pool, tuple(now), tuple(sorted(gone.intersection(given))))
 
     def without_trust(self) -> KnownHosts:
-        """Only where the hosts are."""
         return KnownHosts(self.pool, tuple(replace(host, fingerprint="") for host in self.hosts))
 
     def without_addresses(self) -> KnownHosts:
-        """Only which certificates they have."""
         return replace(self, hosts=tuple(replace(host, address="") for host in self.hosts))
 
 
@@ -85,9 +79,7 @@ class AccessVerbs(Protocol):
     """The login and trust of a driver."""
 
     @property
-    def known(self) -> KnownHosts:
-        """What the driver has learned so far."""
-        ...
+    def known(self) -> KnownHosts: ...
 
     def remember(self, known: KnownHosts) -> None:
         """Use what was learned earlier, or by another controller."""
@@ -99,5 +91,4 @@ class AccessVerbs(Protocol):
 
 
 def access_verbs(hypervisor: Hypervisor) -> AccessVerbs | None:
-    """None for a driver without them."""
     return cast("AccessVerbs | None", getattr(hypervisor, "access", None))

@@ -28,12 +28,10 @@ UNNAMED_KIND: Final = XENAPI.name
 
 
 def kind_of(boot: Mapping[str, Any]) -> str:
-    """The kind of pool that they come from."""
     return str(boot.get(KIND, UNNAMED_KIND))
 
 
 def kind_of_pool(hypervisor: Hypervisor) -> str:
-    """The kind of the settings that this pool gives."""
     return str(getattr(getattr(hypervisor, "backups", None), KIND, UNNAMED_KIND))
 
 
@@ -47,7 +45,6 @@ def firmware_of(boot: Mapping[str, Any]) -> Firmware:
 
 
 def hardware_of(boot: Mapping[str, Any]) -> VirtualHardware:
-    """The virtual hardware in them."""
     return converter().structure(boot.get(HARDWARE, {}), VirtualHardware)
 
 

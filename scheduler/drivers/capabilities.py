@@ -102,7 +102,7 @@ class InstantVerbs(Protocol):
 
 
 class ConsoleVerbs(Protocol):
-    """Screens of servers."""
+    """Access to the screens of servers."""
 
     async def connect(self, server_id: str) -> trio.abc.Stream:
         """A connection that speaks RFB, from its first byte. Raises WrongState if the server does not run."""
@@ -122,8 +122,6 @@ class SerialVerbs(Protocol):
 
 
 class DisownVerbs(Protocol):
-    """The reverse of adoption."""
-
     async def disown(self, server_id: str, vm_uuid: str, disk_ids: Collection[str]) -> None:
         """Take this cluster's marks off a server's VM, its cards, disks and snapshots, and off these other disks."""
         ...
@@ -135,9 +133,7 @@ class MarkVerbs(Protocol):
     refusal: str
     """Why the pool did not permit the last write; empty if it did. Such a write raises nothing."""
 
-    async def read(self) -> Sequence[str]:
-        """The marks that the pool has now."""
-        ...
+    async def read(self) -> Sequence[str]: ...
 
     async def write(self, mark: str, replaced: Sequence[str]) -> None:
         """Add a new mark, and then remove the `replaced` ones. `read` has been called before."""
@@ -165,22 +161,18 @@ class RevertVerbs(Protocol):
 
 
 def revert_verbs(hypervisor: Hypervisor) -> RevertVerbs | None:
-    """None for a driver without them."""
     return cast("RevertVerbs | None", getattr(hypervisor, "reverts", None))
 
 
 def limit_verbs(hypervisor: Hypervisor) -> LimitVerbs | None:
-    """None for a driver without them."""
     return cast("LimitVerbs | None", getattr(hypervisor, "limits", None))
 
 
 def mark_verbs(hypervisor: Hypervisor) -> MarkVerbs | None:
-    """None for a driver without them."""
     return cast("MarkVerbs | None", getattr(hypervisor, "task_marks", None))
 
 
 def serial_verbs(hypervisor: Hypervisor) -> SerialVerbs | None:
-    """None for a driver without them."""
     return cast("SerialVerbs | None", getattr(hypervisor, "serial_ports", None))
 
 
@@ -190,7 +182,6 @@ def backup_verbs(hypervisor: Hypervisor) -> BackupVerbs:
 
 
 def instant_verbs(hypervisor: Hypervisor) -> InstantVerbs | None:
-    """None for a driver without them."""
     verbs = backup_verbs(hypervisor)
     return cast("InstantVerbs", verbs) if hasattr(verbs, "snapshot_together") else None
 

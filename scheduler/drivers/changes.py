@@ -22,9 +22,7 @@ class ChangeVerbs(Protocol):
         """Raises NextHost if the pool cannot provide it, Refused if that server would not start with it."""
         ...
 
-    async def set_hardware(self, server_id: str, hardware: Hardware) -> None:
-        """Set its firmware and virtual hardware."""
-        ...
+    async def set_hardware(self, server_id: str, hardware: Hardware) -> None: ...
 
     async def make_disk(self, server_id: str, spec: DiskSpec, progress: Progress) -> None:
         """Make a disk that is deleted with the server and is not in it yet. The server may be running."""
@@ -53,7 +51,6 @@ class ChangeVerbs(Protocol):
 
 
 def can_change(hypervisor: Hypervisor) -> bool:
-    """Whether a driver has these verbs."""
     return hasattr(hypervisor, "changes")
 
 

@@ -19,8 +19,6 @@ CONNECTION: Final = "connection"
 
 
 class Status(Enum):
-    """How one check or step ended."""
-
     OK = "ok"
     WARNING = "warning"
     """Servers and volumes work, but a feature does not, or something will break later."""

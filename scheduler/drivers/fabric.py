@@ -54,9 +54,7 @@ class BuiltPlan:
 class PlanSource(Protocol):
     """The records. Each answer includes all that was committed before the call. Raises HypervisorError."""
 
-    async def whole(self, hosts: Sequence[Peer]) -> BuiltPlan:
-        """The plan for these hosts."""
-        ...
+    async def whole(self, hosts: Sequence[Peer]) -> BuiltPlan: ...
 
     async def group(self, group_id: str) -> Group:
         """One security group, at a cost that does not grow with the cloud."""
@@ -85,7 +83,7 @@ class Fabric(Protocol):
         ...
 
     def status(self) -> FabricStatus:
-        """Calls nothing."""
+        """The last known status. No host is called."""
         ...
 
     async def largest_mtus(self, device: str = "") -> Mapping[str, int]:
@@ -98,6 +96,5 @@ class Fabric(Protocol):
 
 
 def fabric_of(hypervisor: Hypervisor) -> Fabric | None:
-    """None for a driver without one."""
     fabric: Fabric | None = getattr(hypervisor, "fabric", None)
     return fabric

@@ -27,7 +27,7 @@ class Signs(Enum):
 
 
 class FencingVerbs(Protocol):
-    """For hosts that fail."""
+    """The verbs for hosts that fail."""
 
     async def signs_of_life(self, host: str) -> Signs:
         """Probe a host now, from here and from other hosts."""
@@ -56,7 +56,7 @@ class HostLoss:
 
 
 class FailoverVerbs(Protocol):
-    """Of a pool whose servers on the ring restart elsewhere by themselves."""
+    """The verbs of a pool whose servers on the ring restart elsewhere by themselves."""
 
     def losses(self) -> Mapping[str, HostLoss]:
         """The latest verdict on each silent host of the ring, by uuid."""
@@ -71,7 +71,6 @@ class FailoverVerbs(Protocol):
 
 
 def failover_verbs(hypervisor: Hypervisor) -> FailoverVerbs | None:
-    """None for a driver without them."""
     return cast("FailoverVerbs | None", getattr(hypervisor, "failover", None))
 
 

@@ -100,7 +100,7 @@ SYSTEM_SR_TYPES: Final = frozenset({"iso", "udev"})
 
 
 class PowerState(Enum):
-    """As XenAPI has it."""
+    """A power state as XenAPI has it."""
 
     HALTED = "halted"
     RUNNING = "running"
@@ -110,8 +110,6 @@ class PowerState(Enum):
 
 @dataclass(frozen=True, slots=True)
 class HostFacts:
-    """One host."""
-
     uuid: str
     name: str
     address: str
@@ -174,8 +172,6 @@ class SrFacts:
 
 @dataclass(frozen=True, slots=True)
 class NetworkFacts:
-    """One network."""
-
     uuid: str
     name: str
     bridge: str
@@ -232,8 +228,6 @@ class DiskFacts:
 
 @dataclass(frozen=True, slots=True)
 class AttachedDisk:
-    """A disk in a VM."""
-
     disk: str
     """The disk's uuid."""
     device: str
@@ -327,13 +321,11 @@ class ImageSource(Protocol):
 
     @property
     def size_bytes(self) -> int:
-        """Of the file, in its format."""
+        """The size of the file, in its format."""
         ...
 
     @property
-    def format(self) -> ImageFormat:
-        """How the disk is written in it."""
-        ...
+    def format(self) -> ImageFormat: ...
 
     def open(self) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
         """The file's bytes, in pieces of at most a few MiB."""
@@ -483,9 +475,7 @@ class Hypervisor(Protocol):
     """One pool. Every verb raises the errors above and nothing else."""
 
     @property
-    def name(self) -> str:
-        """What the operator called the pool."""
-        ...
+    def name(self) -> str: ...
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep the picture of the pool current until cancelled; started as soon as the first attempt to reach it is over,
@@ -548,16 +538,14 @@ class Hypervisor(Protocol):
         """Where its console can be reached; holds no secret. Raises WrongState when it does not run."""
         ...
 
-    async def snapshot_server(self, server_id: str, snapshot_id: str, name: str) -> None:
-        """Keep the VM's disks as they are now."""
-        ...
+    async def snapshot_server(self, server_id: str, snapshot_id: str, name: str) -> None: ...
 
     async def revert_server(self, server_id: str, snapshot_id: str) -> None:
         """Bring its disks back to what the snapshot holds; the server is halted afterwards. Disks keep their ids."""
         ...
 
     async def delete_server_snapshot(self, snapshot_id: str) -> None:
-        """The snapshot with its disks."""
+        """Delete the snapshot with its disks."""
         ...
 
     async def create_disk(self, spec: DiskSpec, progress: Progress = lambda done: None) -> DiskFacts:
@@ -616,5 +604,5 @@ class Hypervisor(Protocol):
         ...
 
     async def close(self) -> None:
-        """End the sessions."""
+        """End the sessions with the pool."""
         ...

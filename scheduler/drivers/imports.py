@@ -29,16 +29,13 @@ class ImportState(StrEnum):
 
     @property
     def is_done(self) -> bool:
-        """Whether an import has filled them."""
         return self in (ImportState.DONE, ImportState.DISKS_ONLY)
 
 
 class ImportVerbs(Protocol):
-    """Each raises Gone."""
+    """Every verb may raise Gone."""
 
-    async def state(self, server_id: str) -> ImportState:
-        """As the server's host has it now."""
-        ...
+    async def state(self, server_id: str) -> ImportState: ...
 
     async def agent(self, server_id: str) -> tuple[str, str]:
         """Name and address of the host to which a command sends the file itself."""
@@ -50,5 +47,4 @@ class ImportVerbs(Protocol):
 
 
 def import_verbs(hypervisor: Hypervisor) -> ImportVerbs | None:
-    """None for a driver without them."""
     return cast("ImportVerbs | None", getattr(hypervisor, "imports", None))

@@ -17,7 +17,7 @@ from scheduler.drivers.hypervisor import Hypervisor
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """Of one host or VM, summed over its processors, disks and NICs."""
+    """The load of one host or VM, summed over its processors, disks and NICs."""
 
     cpus: float | None = None
     """CPU seconds a second: 1.5 is one and a half busy processors."""
@@ -29,7 +29,7 @@ class Load:
     sent_bytes_per_s: float | None = None
 
     def values(self) -> tuple[float | None, ...]:
-        """In the order of LOAD_FIELDS."""
+        """The values in the order of LOAD_FIELDS."""
         return tuple(getattr(self, name) for name in LOAD_FIELDS)
 
 
@@ -46,8 +46,6 @@ class Sample:
 
 
 class MetricVerbs(Protocol):
-    """The measurements of one pool."""
-
     async def sample(self, host: str) -> Sample | None:
         """The load since the last call for this host; None if nothing new is known. Raises Unreachable, Refused, Gone.
 
@@ -57,5 +55,4 @@ class MetricVerbs(Protocol):
 
 
 def metric_verbs(hypervisor: Hypervisor) -> MetricVerbs | None:
-    """None for a driver without them."""
     return cast("MetricVerbs | None", getattr(hypervisor, "metrics", None))

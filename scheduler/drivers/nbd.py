@@ -90,7 +90,7 @@ class NbdClient:
             self._contexts[reply[4:].decode()] = reply[:4]
 
     async def read(self, offset: int, length: int) -> bytes:
-        """Exactly these bytes."""
+        """Read exactly `length` bytes."""
         chunks = await self._ask(_READ, offset, length)
         data = [(int.from_bytes(body[:8], "big") - offset, body[8:]) for kind, body in chunks if kind == _DATA]
         if len(data) == 1 and len(data[0][1]) == length:

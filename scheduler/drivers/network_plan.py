@@ -156,8 +156,6 @@ class NodeFilter:
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    """What holds for all networks."""
-
     hosts: tuple[Peer, ...] = ()
     vxlan_port: int = 4789
     lease_port: int = 4788
@@ -174,8 +172,6 @@ class Cluster:
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """A static route."""
-
     destination: str
     next_hop: str
 
@@ -491,7 +487,6 @@ class Balancer:
 
     @property
     def interfaces(self) -> tuple[Interface, ...]:
-        """As a router's."""
         return (self.interface,)
 
 
@@ -522,7 +517,7 @@ class Plan:
             raise ValueError("a part of the plan is not under its id")
 
     def parts(self, kind: str) -> Mapping[str, Any]:
-        """Those of one of the KINDS."""
+        """The plan's parts of one of the KINDS."""
         found: Mapping[str, Any] = getattr(self, kind)
         return found
 
@@ -549,7 +544,6 @@ class Change:
 
 
 def difference(old: Plan, new: Plan) -> Change:
-    """The change that turns `old` into `new`."""
     changed: dict[str, Any] = {}
     removed: list[tuple[str, str]] = []
     for kind in KINDS:

@@ -84,13 +84,11 @@ class GuestFacts:
 
 
 class Networking(Protocol):
-    """The networking of one pool."""
-
     updating: trio.Lock
     """Held from reading the records until the pool has them, so that older records do not overwrite newer ones."""
 
     def guests(self) -> Mapping[str, GuestFacts]:
-        """By server id, as last seen. Calls nothing."""
+        """The guests by server id, as last seen. Calls nothing."""
         ...
 
     async def cannot_enforce(self, protection: Protection, *, network: str = "", device: str = "") -> Mapping[str, str]:

@@ -11,37 +11,32 @@ from typing import Protocol
 
 
 class Notes(Protocol):
-    """Of one pool. Raises TryAgain while the database does not answer."""
+    """The notes of one pool. Raises TryAgain while the database does not answer."""
 
     async def read(self) -> Mapping[str, bytes]:
-        """All of them, by key."""
+        """All notes, by key."""
         ...
 
-    async def read_one(self, key: str) -> bytes | None:
-        """None if there is no such note."""
-        ...
+    async def read_one(self, key: str) -> bytes | None: ...
 
     async def write(self, key: str, value: bytes | None) -> None:
-        """Store one, or remove it."""
+        """Store a note, or remove it."""
         ...
 
 
 @dataclass
 class MemoryNotes:
-    """For a connection that need not remember anything."""
+    """Notes for a connection that need not remember anything."""
 
     values: dict[str, bytes] = field(default_factory=dict)
 
     async def read(self) -> Mapping[str, bytes]:
-        """See `Notes.read`."""
         return dict(self.values)
 
     async def read_one(self, key: str) -> bytes | None:
-        """See `Notes.read_one`."""
         return self.values.get(key)
 
     async def write(self, key: str, value: bytes | None) -> None:
-        """See `Notes.write`."""
         if value is None:
             self.values.pop(key, None)
         else:

@@ -18,8 +18,6 @@ FAILOVER_AFTER_S_MIN: Final = 15.0
 
 
 class CopyState(Enum):
-    """Of one copy of a disk."""
-
     CURRENT = "current"
     """It has every flushed write, and its host answers."""
     BEHIND = "behind"
@@ -92,10 +90,10 @@ class RingSettings:
 
 
 class RingVerbs(Protocol):
-    """Of a pool that can keep disks on the ring. Each raises HypervisorError."""
+    """The verbs of a pool that can keep disks on the ring. Each raises HypervisorError."""
 
     async def settings(self) -> RingSettings:
-        """As last stored by any controller."""
+        """The settings as last stored by any controller."""
         ...
 
     async def store_settings(self, settings: RingSettings) -> None:
@@ -123,5 +121,4 @@ class RingVerbs(Protocol):
 
 
 def ring_verbs(hypervisor: object) -> RingVerbs | None:
-    """None for a driver without them."""
     return cast("RingVerbs | None", getattr(hypervisor, "ring", None))

@@ -41,7 +41,7 @@ class Stall:
         return f"{'paused' if self.is_paused else 'waiting'} ({self.reason})"
 
     def without_names(self) -> Stall:
-        """For members of a project. The name of a local storage contains its host's."""
+        """The stall for members of a project. The name of a local storage contains its host's."""
         return Stall(self.reason, "it goes on by itself when the cause has ended; an administrator sees more")
 
 

@@ -24,8 +24,6 @@ _CEPH_KEY: Final = re.compile(r"[A-Za-z0-9+/]{38}==")
 
 
 class StorageKind(Enum):
-    """Where disks are kept."""
-
     DIRECTORY = "directory"
     """A folder on one host."""
     SHARED = "shared"
@@ -45,8 +43,6 @@ _COMMON: Final = {"name", "kind", "hosts", "tags"}
 
 @dataclass(frozen=True)
 class StorageSpec:
-    """A storage and how hosts reach it."""
-
     name: str
     kind: StorageKind
     hosts: tuple[str, ...] = ()
@@ -157,5 +153,4 @@ class StorageVerbs(Protocol):
 
 
 def storage_verbs(hypervisor: Hypervisor) -> StorageVerbs | None:
-    """None for a driver without them."""
     return cast("StorageVerbs | None", getattr(hypervisor, "storages", None))

@@ -37,8 +37,6 @@ class DriverContext:
 
 @dataclass(frozen=True, slots=True)
 class Driver:
-    """One kind of pool."""
-
     name: str
     module: str
     schemes: tuple[str, ...]

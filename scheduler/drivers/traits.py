@@ -15,8 +15,6 @@ _BUSES: Final = {"xvd": "xen", "vd": "virtio", "sd": "scsi"}
 
 @dataclass(frozen=True, slots=True)
 class Traits:
-    """Of one pool."""
-
     kind: str = "XenServer"
     """The hypervisor's name in OpenStack's API."""
     disk_prefix: str = "xvd"
@@ -52,7 +50,6 @@ class Traits:
 
     @property
     def root_device(self) -> str:
-        """The first disk's path in a guest."""
         return f"/dev/{self.disk_prefix}a"
 
     def on(self, hypervisor: str) -> Traits:

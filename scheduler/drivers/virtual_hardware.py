@@ -9,7 +9,7 @@ from scheduler.records.hardware import VERSIONED_MACHINE, VirtualHardware
 
 
 class HardwareVerbs(Protocol):
-    """Of a pool whose hosts have `HostFacts.machine_types`. Every verb can be repeated."""
+    """The verbs of a pool whose hosts have `HostFacts.machine_types`. Every verb can be repeated."""
 
     async def change(
         self, server_id: str, hardware: VirtualHardware, *, newest_machine: bool = False, drop_tpm: bool = False

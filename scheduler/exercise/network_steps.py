@@ -59,7 +59,6 @@ async def _require(scratch: Scratch, protection: Protection, network: str) -> No
 
 
 async def create_vlan(scratch: Scratch) -> str:
-    """Create and delete a VLAN."""
     device, tag = await check_verbs(scratch.pool).unused_vlan(scratch.avoided_vlans)
     await scratch.networking.create_vlan(scratch.id("vlan"), scratch.id("vlan"), device, tag)
     made = await _networks(scratch, "vlan")
@@ -70,7 +69,6 @@ async def create_vlan(scratch: Scratch) -> str:
 
 
 async def create_network(scratch: Scratch) -> None:
-    """Create a private network."""
     await check_verbs(scratch.pool).create_private_network(scratch.id("network"), scratch.id("network"))
     await _private_network(scratch)
 
@@ -108,7 +106,6 @@ async def plug_card(scratch: Scratch) -> None:
 
 
 async def write_guest_data(scratch: Scratch) -> None:
-    """Write data for the guest."""
     await scratch.start()
     await scratch.networking.set_guest_data(scratch.server, {"check": scratch.run})
     expect(scratch.networking.guests()[scratch.server].data.get("check") == scratch.run, "the pool does not show it")

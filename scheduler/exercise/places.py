@@ -9,8 +9,6 @@ from scheduler.drivers.hypervisor import HostFacts, PoolInventory, SrFacts
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A host, and an SR that it reaches."""
-
     host: HostFacts
     sr: SrFacts
 

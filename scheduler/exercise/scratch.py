@@ -74,13 +74,10 @@ class Content:
 
     @property
     def size_bytes(self) -> int:
-        """See `ImageSource`."""
         return len(self.data)
 
     @asynccontextmanager
     async def open(self) -> AsyncIterator[AsyncIterator[bytes]]:
-        """See `ImageSource`."""
-
         async def pieces() -> AsyncIterator[bytes]:
             yield self.data
 
@@ -136,7 +133,6 @@ class Scratch:
     progress: Callable[[float], None]
 
     def id(self, what: str) -> str:
-        """See `scratch_id`."""
         return scratch_id(self.run, what)
 
     @property
@@ -154,7 +150,6 @@ class Scratch:
 
     @property
     def moves_need_tools(self) -> bool:
-        """See `CheckVerbs`."""
         return check_verbs(self.pool).moves_need_tools
 
     def disk(self, what: str, image: ImageSource | None = None, size_bytes: int = SMALL_DISK_BYTES) -> DiskSpec:

@@ -24,7 +24,6 @@ async def _disk_ids(scratch: Scratch) -> list[str]:
 
 
 async def create_server(scratch: Scratch) -> None:
-    """Create a server."""
     guest = scratch.guest
     root = scratch.disk("root", guest.image or Content.of("root"), guest.disk_bytes)
     spec = ServerSpec(scratch.server, scratch.id("new"), 1, guest.memory_bytes, 1, root, hardware=guest.hardware)
@@ -33,13 +32,11 @@ async def create_server(scratch: Scratch) -> None:
 
 
 async def rename_server(scratch: Scratch) -> None:
-    """Rename it."""
     await scratch.pool.set_name(scratch.server, scratch.server)
     expect((await scratch.vm()).name == scratch.server, "the server has its old name")
 
 
 async def resize_server(scratch: Scratch) -> None:
-    """Change its memory and vCPUs."""
     size = scratch.guest.memory_bytes_max, min(VCPU_COUNT_MAX, scratch.place.host.vcpu_count)
     await change_verbs(scratch.pool).resize(scratch.server, *size)
     vm = await scratch.vm()
@@ -126,7 +123,6 @@ async def _attach_and_detach(scratch: Scratch, *, plugged: bool) -> None:
 
 
 async def start_server(scratch: Scratch) -> None:
-    """Start it."""
     vm = await scratch.power(PowerAction.START, PowerState.RUNNING)
     expect(vm.host == scratch.place.host.uuid, "the server runs on the wrong host")
 
@@ -147,14 +143,12 @@ async def open_console(scratch: Scratch) -> None:
 
 
 async def pause_server(scratch: Scratch) -> None:
-    """Pause and unpause it."""
     await scratch.start()
     await scratch.power(PowerAction.PAUSE, PowerState.PAUSED)
     await scratch.power(PowerAction.UNPAUSE, PowerState.RUNNING)
 
 
 async def reset_server(scratch: Scratch) -> None:
-    """Reset it."""
     await scratch.start()
     await scratch.power(PowerAction.RESET, PowerState.RUNNING)
 
@@ -165,20 +159,17 @@ async def await_tools(scratch: Scratch) -> str:
 
 
 async def suspend_server(scratch: Scratch) -> None:
-    """Suspend and resume it."""
     await scratch.make_movable()
     await scratch.power(PowerAction.SUSPEND, PowerState.SUSPENDED)
     await scratch.power(PowerAction.RESUME, PowerState.RUNNING)
 
 
 async def reboot_server(scratch: Scratch) -> None:
-    """Reboot it cleanly."""
     await scratch.boot()
     await scratch.power(PowerAction.REBOOT, PowerState.RUNNING)
 
 
 async def shut_down(scratch: Scratch) -> None:
-    """Shut it down cleanly."""
     await scratch.boot()
     await scratch.power(PowerAction.SHUT_DOWN, PowerState.HALTED)
 
@@ -220,7 +211,6 @@ async def _move_with_disks(scratch: Scratch, *, live: bool) -> str:
 
 
 async def snapshot_server(scratch: Scratch) -> None:
-    """Snapshot it, revert it, and delete the snapshot."""
     pool, snapshot = scratch.pool, scratch.id("server-snapshot")
     before = await _disk_ids(scratch)
     await pool.snapshot_server(scratch.server, snapshot, snapshot)
@@ -232,7 +222,6 @@ async def snapshot_server(scratch: Scratch) -> None:
 
 
 async def delete_server(scratch: Scratch) -> None:
-    """Delete it."""
     await scratch.pool.destroy_server(scratch.server)
     inventory = await scratch.pool.inventory(fresh=True)
     owners = {vm.server_id for vm in inventory.vms} | {disk.server_id for disk in inventory.disks}
@@ -269,7 +258,6 @@ async def boot_uefi(scratch: Scratch) -> None:
 
 
 async def adopt_spare(scratch: Scratch) -> None:
-    """Disown and adopt it."""
     pool, vm = scratch.pool, await scratch.vm("spare")
     it = Disowned(vm.server_id, vm.uuid, vm.disks[0].disk_id, vm.disks[0].disk)
     await scratch.remember(it)

@@ -24,19 +24,16 @@ async def mark_pool(scratch: Scratch) -> None:
 
 
 async def create_volume(scratch: Scratch) -> None:
-    """Create an empty volume."""
     disk = await scratch.pool.create_disk(scratch.disk("volume"))
     expect(disk.size_bytes >= SMALL_DISK_BYTES, f"the volume has only {disk.size_bytes} bytes")
 
 
 async def grow_volume(scratch: Scratch) -> None:
-    """Grow the volume."""
     disk = await scratch.pool.resize_disk(scratch.id("volume"), 2 * SMALL_DISK_BYTES)
     expect(disk.size_bytes >= 2 * SMALL_DISK_BYTES, f"the volume has only {disk.size_bytes} bytes")
 
 
 async def import_raw(scratch: Scratch) -> None:
-    """Import a raw image."""
     await scratch.pool.create_disk(scratch.disk("raw", Content.of("raw")), scratch.progress)
 
 
@@ -59,20 +56,17 @@ async def transfer_vhd(scratch: Scratch) -> None:
 
 
 async def clone_image(scratch: Scratch) -> None:
-    """Clone a volume from a cached image."""
     content = Content.of("cached")
     await scratch.pool.create_disk(replace(scratch.disk("clone", content), image_id=scratch.id("image")))
     await scratch.expect_content("clone", content)
 
 
 async def snapshot_volume(scratch: Scratch) -> None:
-    """Snapshot a volume."""
     disk = await scratch.pool.snapshot_disk(scratch.id("raw"), scratch.id("snapshot"), scratch.id("snapshot"))
     expect(disk.snapshot_of == scratch.id("raw"), "the snapshot does not name its volume")
 
 
 async def copy_snapshot(scratch: Scratch) -> None:
-    """Create a volume from the snapshot."""
     await scratch.pool.create_disk(replace(scratch.disk("copy"), copy_of=scratch.id("snapshot")), scratch.progress)
     await scratch.expect_content("copy", Content.of("raw"))
 
@@ -86,7 +80,6 @@ async def restore_volume(scratch: Scratch) -> None:
 
 
 async def delete_volumes(scratch: Scratch) -> None:
-    """Delete volumes and snapshots."""
     pool = scratch.pool
     await backup_verbs(pool).discard(scratch.id("snapshot"))
     await pool.delete_disk(scratch.id("raw"))

@@ -68,12 +68,11 @@ class Checksum:
 
 
 def is_url(text: str) -> bool:
-    """Whether `download` takes it."""
     return text.lower().startswith(("http://", "https://"))
 
 
 def public_part(url: str) -> str:
-    """For messages."""
+    """The part of a URL that messages may show."""
     return re.sub(r"//[^/]*@", "//", url, count=1).partition("?")[0]
 
 

@@ -15,11 +15,7 @@ class ImageUnreadable(SchedulerError):
 
 
 class ImageLibrary(Protocol):
-    """Images in the object store."""
-
-    def source(self, image: ImageRecord) -> ImageSource:
-        """The bytes of an image."""
-        ...
+    def source(self, image: ImageRecord) -> ImageSource: ...
 
     def part(self, image: ImageRecord, start: int, size_bytes: int) -> ImageSource:
         """Some of them, from the offset `start`."""

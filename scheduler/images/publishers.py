@@ -48,12 +48,11 @@ class CloudImage:
 
     @property
     def url(self) -> str:
-        """Of the image."""
         return f"{self.site}/{self.folder}/{self.file}"
 
     @property
     def properties(self) -> dict[str, str]:
-        """Under Glance's names."""
+        """The image's properties under Glance's names."""
         return {
             "os_distro": self.distribution,
             "os_version": self.version,
@@ -62,7 +61,7 @@ class CloudImage:
         }
 
     def mirrored(self, mirror: str) -> CloudImage:
-        """The same from a mirror, unless that is empty. Raises RequestError."""
+        """The image from a mirror, unless that is empty. Raises RequestError."""
         if mirror and (not is_url(mirror) or public_part(mirror) != mirror):
             raise RequestError(f"a mirror is an http or https URL without password or query, in place of {self.site}")
         return replace(self, site=mirror.rstrip("/") or self.site)

@@ -103,7 +103,7 @@ def _bitmap_bytes(block_bytes: int) -> int:
 
 
 def read_vhd(path: Path) -> Vhd:
-    """BadImage, OSError."""
+    """Raises BadImage, OSError."""
     size_bytes = path.stat().st_size
     with path.open("rb") as file:
         footer = _at(file, max(0, size_bytes - SECTOR_BYTES), SECTOR_BYTES)

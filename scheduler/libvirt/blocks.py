@@ -21,7 +21,6 @@ async def opened(agent: Agent, call: Call[None], what: str, contexts: Sequence[s
 
 @asynccontextmanager
 async def opened_disk(agent: Agent, sr: str, disk_id: str) -> AsyncIterator[NbdClient]:
-    """See `OpenDisk`."""
     async with opened(agent, OpenDisk(sr, disk_id), f"disk {disk_id}") as client:
         yield client
 

@@ -48,7 +48,7 @@ def stale_macs(report: Report, view: View) -> tuple[str, ...]:
 
 
 def largest_mtu(peer: Peer, status: NetworkStatus, device: str) -> int:
-    """Of an overlay, or of a network on that device. 0 if the host does not say."""
+    """The largest MTU of an overlay, or of a network on that device. 0 if the host does not say."""
     if device:
         return status.devices.get(device, 0)
     return max(0, status.underlay_mtu - VXLAN_BYTES[version_of(peer.address)])

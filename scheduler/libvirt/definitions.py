@@ -37,16 +37,14 @@ class Definition:
         return self.removed, self.revision, self.nonce
 
     def without_secret(self) -> Definition:
-        """As reports have it."""
         return replace(self, spec=replace(self.spec, secret=""))
 
     def is_for(self, host_name: str) -> bool:
-        """Whether that host uses the storage."""
         return not self.removed and (not self.spec.hosts or host_name in self.spec.hosts)
 
 
 def newest(definitions: Iterable[Definition]) -> dict[str, Definition]:
-    """By id."""
+    """The newest definition of each id."""
     return {each.id: each for each in sorted(definitions, key=lambda each: each.rank)}
 
 

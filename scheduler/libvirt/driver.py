@@ -91,7 +91,6 @@ class LibvirtPool:
         return f"LibvirtPool({self.name!r})"
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """See `Hypervisor.run`."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.failover.loss_detector.run)  # first, so that the start waits for no lost host
             await nursery.start(self.hosts.run)
@@ -103,7 +102,6 @@ class LibvirtPool:
         """See `Hypervisor.close`. No connection outlasts its call."""
 
     async def inventory(self, *, fresh: bool = False) -> PoolInventory:
-        """See `Hypervisor.inventory`."""
         if fresh or not self.hosts.is_followed:
             await self.hosts.refresh()
             await self.hosts.read_failures()
@@ -112,55 +110,43 @@ class LibvirtPool:
         return replace(self.hosts.view.inventory(self.name), task_marks=marks)
 
     async def find_server(self, server_id: str) -> VmFacts | None:
-        """See `Hypervisor.find_server`."""
         found = await self.hosts.find_vm(server_id)
         return None if found is None else self.hosts.view.vm_facts(found)
 
     async def create_server(self, spec: ServerSpec, host: str, progress: Progress = lambda done: None) -> VmFacts:
-        """See `Hypervisor.create_server`."""
         return await self._building.create(spec, host, progress)
 
     async def destroy_server(self, server_id: str) -> None:
-        """See `Hypervisor.destroy_server`."""
         await self.fencing.before_destroy(server_id)
         await self._building.destroy(server_id)
 
     async def remove_vm(self, uuid: str) -> None:
-        """See `Hypervisor.remove_vm`."""
         await self._building.remove(uuid)
 
     async def power(self, server_id: str, action: PowerAction, host: str = "") -> VmFacts:
-        """See `Hypervisor.power`."""
         is_off = await self.fencing.before_power(server_id, action, host)
         return is_off or await self.servers.power(server_id, action, host)
 
     async def adopt_server(self, adoption: Adoption) -> VmFacts:
-        """See `Hypervisor.adopt_server`."""
         return await self.disowning.adopt_server(adoption)
 
     async def adopt_disk(self, uuid: str, disk_id: str) -> None:
-        """See `Hypervisor.adopt_disk`."""
         await self.disowning.adopt_disk(uuid, disk_id)
 
     async def set_name(self, server_id: str, name: str) -> None:
-        """See `Hypervisor.set_name`."""
         await self.servers.set_name(server_id, name)
 
     async def console_url(self, server_id: str) -> str:
-        """See `Hypervisor.console_url`."""
         return await self.servers.console_url(server_id)
 
     async def attach_disk(self, server_id: str, disk_id: str, *, read_only: bool = False) -> AttachedDisk:
-        """See `Hypervisor.attach_disk`."""
         return await self.servers.attach(server_id, disk_id, read_only=read_only)
 
     async def detach_disk(self, server_id: str, disk_id: str) -> None:
-        """See `Hypervisor.detach_disk`."""
         if not await self.fencing.detach(server_id, disk_id):
             await self.servers.detach(server_id, disk_id)
 
     async def snapshot_server(self, server_id: str, snapshot_id: str, name: str) -> None:
-        """See `Hypervisor.snapshot_server`."""
         await self.snapshots.of_server(server_id, snapshot_id, name)
 
     async def revert_server(self, server_id: str, snapshot_id: str) -> None:
@@ -168,41 +154,32 @@ class LibvirtPool:
         await self.snapshots.revert(server_id, snapshot_id, trio.lowlevel.checkpoint)
 
     async def delete_server_snapshot(self, snapshot_id: str) -> None:
-        """See `Hypervisor.delete_server_snapshot`."""
         await self.snapshots.delete(snapshot_id)
 
     async def snapshot_disk(self, disk_id: str, snapshot_id: str, name: str) -> DiskFacts:
-        """See `Hypervisor.snapshot_disk`."""
         return await self.snapshots.of_disk(disk_id, snapshot_id, name)
 
     async def create_disk(self, spec: DiskSpec, progress: Progress = lambda done: None) -> DiskFacts:
-        """See `Hypervisor.create_disk`."""
         return await self.volumes.create(spec, progress)
 
     async def resize_disk(self, disk_id: str, size_bytes: int) -> DiskFacts:
-        """See `Hypervisor.resize_disk`."""
         return await self.volumes.resize(disk_id, size_bytes)
 
     async def delete_disk(self, disk_id: str) -> None:
-        """See `Hypervisor.delete_disk`."""
         await self.volumes.delete(disk_id)
 
     async def remove_disk(self, uuid: str) -> None:
-        """See `Hypervisor.remove_disk`."""
         await self.volumes.remove(uuid)
 
     def export_disk(self, disk_id: str, image_format: ImageFormat) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        """See `Hypervisor.export_disk`."""
         return self.volumes.export(disk_id, image_format)
 
     async def prepare_receive(self, host: str, network: str = "") -> MigrationTicket:
-        """See `Hypervisor.prepare_receive`."""
         return await self._migrations.prepare_receive(host)
 
     async def migrate(
         self, server_id: str, migration: Migration, progress: Progress = lambda done: None
     ) -> tuple[str, ...]:
-        """See `Hypervisor.migrate`."""
         return await self._migrations.migrate(server_id, migration, progress)
 
     async def declare_dead(self, host: str) -> None:
@@ -210,5 +187,4 @@ class LibvirtPool:
         await self.fencing.declare_dead(host)
 
     async def set_host_enabled(self, host: str, enabled: bool) -> None:
-        """See `Hypervisor.set_host_enabled`."""
         await self.hosts.call(host, SetEnabled(enabled))

@@ -21,7 +21,6 @@ _GIB: Final = 1 << 30
 
 
 def of_host(report: Report, seen: Inspection) -> Iterator[Finding]:
-    """All that one host shows by itself."""
     name = report.host.name
     yield _hypervisor(name, report.host.hypervisor, seen)
     found = re.match(r"libvirt (\d+)\.(\d+)", report.version)

@@ -63,8 +63,6 @@ class Member:
 
 @dataclass(frozen=True)
 class Note:
-    """What is remembered of a host."""
-
     report: Report
     dead: bool = False
     fenced_boot: str = ""
@@ -72,7 +70,7 @@ class Note:
 
 @dataclass
 class Link:
-    """One host."""
+    """The link to one host."""
 
     agent: Agent
     report: Report | None = None
@@ -123,8 +121,6 @@ class Link:
 
 
 class Hosts:
-    """All hosts of the pool."""
-
     def __init__(self, owner: str, access: Access, members: Callable[[], Sequence[Member]], notes: Notes) -> None:
         """`members` is called every second, and must be quick."""
         self.owner = owner
@@ -141,7 +137,7 @@ class Hosts:
 
     @property
     def view(self) -> View:
-        """Of the last reports."""
+        """The view of the last reports."""
         if self._view is None:
             links = self.links.values()
             self._view = View(
@@ -401,14 +397,14 @@ class Hosts:
     # --------------------------------------------------------------------------------------------------------- calling
 
     def link(self, host: str) -> Link:
-        """By uuid. Raises Gone."""
+        """`host` is a uuid. Raises Gone."""
         for link in self.links.values():
             if link.report is not None and link.report.host.uuid == host:
                 return link
         raise Gone(f"the pool has no host {host}")
 
     def agent(self, host: str) -> Agent:
-        """By uuid. Raises Gone."""
+        """`host` is a uuid. Raises Gone."""
         return self.link(host).agent
 
     async def call(
@@ -449,7 +445,7 @@ class Hosts:
         return (await self.refresh_all()).vms.get(server_id)
 
     async def vm(self, server_id: str) -> Placed:
-        """The same. Raises Gone."""
+        """Raises Gone."""
         if (found := await self.find_vm(server_id)) is None:
             raise Gone(f"the pool has no server {server_id}")
         return found
@@ -464,7 +460,7 @@ class Hosts:
         return (await self.refresh_all()).disks.get(disk_id)
 
     async def disk(self, disk_id: str) -> Disk:
-        """The same. Raises Gone."""
+        """Raises Gone."""
         if (found := await self.find_disk(disk_id)) is None:
             raise Gone(f"the pool has no disk {disk_id}")
         return found

@@ -8,7 +8,7 @@ import trio
 
 
 class Locks:
-    """`async with locks[server_id]:`"""
+    """Locks by key: `async with locks[server_id]:`"""
 
     def __init__(self) -> None:
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()

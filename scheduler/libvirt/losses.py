@@ -100,7 +100,6 @@ class LossDetector:
         return {host: verdict for host, link, verdict in found if verdict and (verdict.obstacle or link.is_lost)}
 
     async def run(self) -> None:
-        """Until cancelled."""
         due_s = 0.0
         while True:
             await trio.sleep(POLL_S)

@@ -60,6 +60,5 @@ def plan(seen: Mapping[str, Sequence[Entry]], silent: Collection[str], mark: str
 
 
 def applied(entries: Iterable[Entry], change: Change) -> tuple[Entry, ...]:
-    """A host's entries after a change."""
     kept = {entry.text: entry for entry in entries if not (entry.replaced and entry.text in change.forget)}
     return tuple((kept | {entry.text: entry for entry in change.put}).values())

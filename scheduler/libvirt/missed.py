@@ -16,7 +16,7 @@ from scheduler.libvirt.model import Disk, Report, SrReport
 
 @dataclass(frozen=True)
 class Missed:
-    """Of one VM on one host."""
+    """What one host has missed about one VM."""
 
     server_id: str
     epoch_max: int = -1

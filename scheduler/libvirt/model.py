@@ -130,7 +130,6 @@ class Move:
 
     @property
     def is_live(self) -> bool:
-        """Whether a domain moves."""
         return self.power in (PowerState.RUNNING, PowerState.PAUSED)
 
 
@@ -174,7 +173,7 @@ class Vm:
 
     @property
     def chipset(self) -> str:
-        """`pc` or `q35`."""
+        """The chipset is `pc` or `q35`."""
         return self.hardware.chipset(self.firmware)
 
     @property
@@ -184,7 +183,6 @@ class Vm:
 
     @property
     def cds(self) -> tuple[Slot, ...]:
-        """What is in its CD drives."""
         return tuple(filter(None, (self.cd, self.drivers_cd)))
 
     @property
@@ -193,7 +191,6 @@ class Vm:
         return (*self.slots, *self.cds)
 
     def slot_of(self, disk_id: str) -> Slot | None:
-        """Where that disk or CD is in it."""
         return next((slot for slot in self.media if slot.disk_id == disk_id), None)
 
     def without(self, disk_ids: Collection[str]) -> Vm:
@@ -222,8 +219,6 @@ class Guest:
 
 @dataclass(frozen=True, slots=True)
 class VmReport:
-    """A VM as its host sees it now."""
-
     vm: Vm
     power: PowerState
     overhead_bytes: int = 0
@@ -252,8 +247,6 @@ class SrReport:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """All that a host holds."""
-
     host: HostFacts
     boot: str
     """Differs after each boot of the host."""

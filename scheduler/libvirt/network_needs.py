@@ -28,13 +28,12 @@ NEIGHBOURS: Final = 262_144
 
 
 def missing_packages() -> list[str]:
-    """Each once."""
     lacking = (package for name, package in PROGRAMS.items() if shutil.which(name, path=PATH) is None)
     return list(dict.fromkeys(lacking))
 
 
 def missing_modules(root: Path = Path("/")) -> list[str]:
-    """Those that the running kernel neither has nor can load. Empty if it has no lists of its modules."""
+    """The modules that the running kernel neither has nor can load. Empty if it has no lists of its modules."""
     folder = root / "lib/modules" / os.uname().release
     with suppress(OSError):
         lines = [
@@ -46,7 +45,7 @@ def missing_modules(root: Path = Path("/")) -> list[str]:
 
 
 def neighbour_table_size(root: Path = Path("/")) -> int:
-    """Of the smaller of the tables for ARP and ND. 0 in a container, where the kernel does not show it."""
+    """The size of the smaller of the tables for ARP and ND. 0 in a container, where the kernel does not show it."""
     sizes = []
     for version in ("ipv4", "ipv6"):
         with suppress(OSError):

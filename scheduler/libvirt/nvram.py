@@ -67,7 +67,6 @@ class Nvram:
 
 
 def holds_tpm(packed: bytes) -> bool:
-    """Whether a packed `Nvram` has a TPM's state."""
     return packed.startswith(_WITH_TPM)
 
 

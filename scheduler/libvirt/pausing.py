@@ -33,8 +33,6 @@ class DiskAccess(StrEnum):
 
 
 class GuestAction(Enum):
-    """What to do with a guest now."""
-
     NONE = "none"
     PAUSE = "pause"
     RESUME = "resume"

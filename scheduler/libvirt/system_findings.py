@@ -20,7 +20,7 @@ _TRUST_COMMANDS: Final = {
 
 
 def of_system(name: str, seen: Inspection) -> Iterator[Finding]:
-    """For one host. One of release 0.3 reports none of this."""
+    """The findings for one host. One of release 0.3 reports none of this."""
     if seen.confinement is not None:
         yield _confinement(name, seen.confinement)
     for storage in seen.on_nfs3:

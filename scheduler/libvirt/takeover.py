@@ -84,7 +84,7 @@ def is_orphan(view: View, placed: Placed) -> bool:
 
 
 def ring_disks_of(view: View, server_id: str) -> tuple[tuple[str, str, int], ...]:
-    """As `TakeOver.ring_disks`."""
+    """See `TakeOver.ring_disks`."""
     return tuple((d.disk_id, d.holder, d.epoch) for d in view.copies if (d.sr, d.user) == (RING_SR, server_id))
 
 
@@ -162,11 +162,9 @@ class Takeover:
     # ----------------------------------------------------------------------------------------------------------- hosts
 
     def losses(self) -> Mapping[str, HostLoss]:
-        """See `FailoverVerbs.losses`."""
         return self.loss_detector.verdicts()
 
     async def signs_of_life(self, host: str) -> Signs:
-        """See `FencingVerbs.signs_of_life`."""
         hosts, link = self._hosts, self._hosts.link(host)
         witnesses = [each for each in hosts.links.values() if each is not link and each.answers][:WITNESSES_MAX]
         found = {Signs.LEFT if link.has_left else Signs.NONE}
@@ -197,7 +195,6 @@ class Takeover:
     # --------------------------------------------------------------------------------------------------------- servers
 
     async def take_over(self, server_id: str, host: str) -> VmFacts:
-        """See `FencingVerbs.take_over`."""
         hosts = self._hosts
         await self._await_silence(server_id)
         async with self._lock:
@@ -214,7 +211,6 @@ class Takeover:
             return hosts.view.vm_facts(placed)
 
     async def fail_over(self, server_id: str, host: str) -> None:
-        """See `FailoverVerbs.fail_over`."""
         hosts = self._hosts
         async with self._lock:
             await self._catch_up()

@@ -75,7 +75,6 @@ class Placed:
 
     @property
     def vm(self) -> Vm:
-        """The record."""
         return self.report.vm
 
 
@@ -156,7 +155,6 @@ class View:
         return host in self.hosts and self.hosts[host].dead
 
     def is_lost(self, host: str) -> bool:
-        """See `Link.is_lost`."""
         return host in self.hosts and self.hosts[host].is_lost
 
     def is_current(self, placed: Placed) -> bool:
@@ -169,7 +167,7 @@ class View:
         return {network_uuid(name): name for name in names if name != SWITCHED}
 
     def inventory(self, name: str) -> PoolInventory:
-        """As `Hypervisor.inventory`."""
+        """See `Hypervisor.inventory`."""
         reports = [each.report for each in self.hosts.values()]
         hosts = (
             replace(each.report.host, live=not each.problem, problem=each.problem, fenced=each.dead)
@@ -241,7 +239,7 @@ class View:
         return replace(facts, unfinished=disk.unfinished, limits=disk.limits, replication=disk.replication)
 
     def vm_facts(self, placed: Placed) -> VmFacts:
-        """As `Hypervisor.find_server`."""
+        """See `Hypervisor.find_server`."""
         vm, report = placed.vm, placed.report
         is_ours, is_up = vm.owner == self.owner, report.power in (PowerState.RUNNING, PowerState.PAUSED)
         hypervisor = self.hosts[placed.host].report.host.hypervisor

@@ -77,8 +77,6 @@ class Access:
 
 
 class Kind(IntEnum):
-    """Of a frame."""
-
     CALL = 1
     ANSWER = 2
     ERROR = 3
@@ -102,12 +100,11 @@ class Frames:
             await self.stream.send_all(_HEAD.pack(kind, len(body)) + body)
 
     async def send_data(self, data: bytes) -> None:
-        """Of any length."""
+        """The data may have any length."""
         for start in range(0, len(data), PIECE_BYTES):
             await self.send(Kind.DATA, data[start : start + PIECE_BYTES])
 
     async def receive(self) -> tuple[int, bytes]:
-        """The next frame."""
         kind, length = _HEAD.unpack(await self.read(_HEAD.size))
         if length > FRAME_BYTES_MAX:
             raise trio.BrokenResourceError(f"a frame of {length:,} bytes is too large")
@@ -138,7 +135,6 @@ class Frames:
 
 
 def pack(value: Any, kind: Any = None) -> bytes:
-    """A value of that type, or of its own."""
     return cast("bytes", msgpack.packb(CONVERTER.unstructure(value, kind)))
 
 

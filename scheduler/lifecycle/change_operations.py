@@ -168,7 +168,7 @@ def _exchanged(present: tuple[str, ...], old: tuple[str, ...], new: tuple[str, .
 
 
 def rename_server(desk: TransactionContext, name: str, project: str, new_name: str, *, any_name: bool = False) -> Work:
-    """NameTaken, unless it may have `any_name`."""
+    """Raises NameTaken, unless it may have `any_name`."""
     server = idle_server(desk, name, project, rescued_too=True)
     if any_name:
         names = names_for(desk.connection, ServerRecord, server.id, new_name, project=server.project)
@@ -247,7 +247,6 @@ def rescue_server(desk: TransactionContext, name: str, project: str, image_name:
 
 
 def unrescue_server(desk: TransactionContext, name: str, project: str) -> Work:
-    """Let it boot from its own disk again."""
     server = idle_server(desk, name, project, _ON_OR_OFF, rescued_too=True)
     if not server.rescue_image:
         raise WrongStateForThis(f"server {server.name} is not in rescue")
@@ -255,7 +254,6 @@ def unrescue_server(desk: TransactionContext, name: str, project: str) -> Work:
 
 
 def eject_iso(desk: TransactionContext, name: str, project: str) -> Work:
-    """Take out the ISO that it was installed from."""
     server = idle_server(desk, name, project, _ON_OR_OFF)
     if not server.iso:
         raise WrongStateForThis(f"server {server.name} has no ISO in its drive")

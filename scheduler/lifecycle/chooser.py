@@ -105,12 +105,11 @@ class RingChooser:
         return True
 
     def apply(self, change: Change) -> None:
-        """Claims have changed."""
+        """Apply a change of claims."""
         with self._lock:
             self._booking.inventory.apply(change)
 
     def note_failure(self, host_id: str) -> None:
-        """A build failed there."""
         with self._lock:
             self._failures.append((self._monotonic(), host_id))
             self._weigh_failures()
@@ -128,7 +127,7 @@ class RingChooser:
         return self._booking.book_together(moves, key, guard=guard)
 
     def explain(self, request: ServerRequest) -> Explanation:
-        """The same with a verdict on every host."""
+        """The choice, with a verdict on every host."""
         with self._lock:
             self._look_at_group(request)
             return explain(self._booking.inventory, request, self._settings, seed=self._draw_seed)
@@ -156,7 +155,6 @@ class RingChooser:
             )
 
     def plan_evacuation(self, host_ids: Sequence[str], servers: Mapping[str, ServerRequest]) -> MovePlan:
-        """How to empty these hosts of these servers."""
         with self._lock:
             self._reload()
             return plan_evacuation(
@@ -193,7 +191,6 @@ class RingChooser:
             return tuple(self._booking.inventory.hosts)
 
     def srs(self) -> tuple[Sr, ...]:
-        """All SRs."""
         with self._lock:
             return tuple(self._booking.inventory.srs)
 
@@ -232,75 +229,57 @@ class TrackedClaims:
         """Where the claims are stored; None if they are in memory."""
 
     def commit(self, batch: Batch, *, guard: Guard | None = None) -> Change:
-        """As `Claims`."""
         return self._tell(self._claims.commit(batch, guard=guard))
 
     def release(self, owners: Iterable[str], *, guard: Guard | None = None) -> Change:
-        """As `Claims`."""
         return self._tell(self._claims.release(owners, guard=guard))
 
     def finish_move(self, owners: Iterable[str], *, guard: Guard | None = None) -> Change:
-        """As `Claims`."""
         return self._tell(self._claims.finish_move(owners, guard=guard))
 
     def abort_move(self, owners: Iterable[str], *, guard: Guard | None = None) -> Change:
-        """As `Claims`."""
         return self._tell(self._claims.abort_move(owners, guard=guard))
 
     def grow(self, owner: str, disk_id: str, size_bytes: int, *, guard: Guard | None = None) -> Change:
-        """As `Claims`."""
         return self._tell(self._claims.grow(owner, disk_id, size_bytes, guard=guard))
 
     def resize(self, owner: str, size: Size, *, guard: Guard | None = None) -> Change:
-        """As `Claims`."""
         return self._tell(self._claims.resize(owner, size, guard=guard))
 
     def set_copies(self, owner: str, copies: Mapping[str, tuple[str, ...]]) -> Change:
-        """As `Claims`."""
         return self._tell(self._claims.set_copies(owner, copies))
 
     def made(self, key: str) -> Change | None:
-        """As `Claims`."""
         return self._claims.made(key)
 
     def of(self, owner: str) -> tuple[Claim, ...]:
-        """As `Claims`."""
         return self._claims.of(owner)
 
     def all(self) -> Iterator[Claim]:
-        """As `Claims`."""
         return self._claims.all()
 
     def members(self, group_id: str) -> tuple[Claim, ...]:
-        """As `Claims`."""
         return self._claims.members(group_id)
 
     def usage(self) -> tuple[tuple[HostUsage, ...], tuple[SrUsage, ...]]:
-        """As `Claims`."""
         return self._claims.usage()
 
     def usage_of(self, resource_ids: Iterable[str]) -> tuple[tuple[HostUsage, ...], tuple[SrUsage, ...]]:
-        """As `Claims`."""
         return self._claims.usage_of(resource_ids)
 
     def set_limits(self, hosts: Iterable[HostLimit] = (), srs: Iterable[SrLimit] = ()) -> None:
-        """As `Claims`."""
         self._claims.set_limits(hosts, srs)
 
     def remove(self, resource_ids: Iterable[str]) -> None:
-        """As `Claims`."""
         self._claims.remove(resource_ids)
 
     def set_quota(self, project: str, quota: Quota) -> None:
-        """As `Claims`."""
         self._claims.set_quota(project, quota)
 
     def quota(self, project: str) -> tuple[Quota, ProjectUsage]:
-        """As `Claims`."""
         return self._claims.quota(project)
 
     def forget_keys(self, before_s: float) -> int:
-        """As `Claims`."""
         return self._claims.forget_keys(before_s)
 
     def _tell(self, change: Change) -> Change:

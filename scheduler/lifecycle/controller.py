@@ -252,7 +252,6 @@ class Controller:
         self._nursery.start_soon(keep_ring, self.tools, link, self._settings.look_s)
 
     async def unlink(self, pool_id: str) -> None:
-        """Follow it no longer."""
         self.tools.pools.links.pop(pool_id, None)
         scope = self._scopes.pop(pool_id, None)
         if scope is not None:
@@ -289,7 +288,6 @@ class Controller:
         self._nursery.start_soon(work)
 
     async def read(self, work: Callable[[Connection], T]) -> T:
-        """Look something up."""
         return await self.tools.database.transact(work)
 
     async def records(self, kind: type[T], project: str = "", record_id: str = "") -> Sequence[T]:

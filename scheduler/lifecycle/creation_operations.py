@@ -202,7 +202,7 @@ def create_server(desk: TransactionContext, wanted: NewServer) -> tuple[ServerRe
 
 
 def _block_devices(desk: TransactionContext, wanted: NewServer) -> dict[str, BlockDevice]:
-    """By volume id. New volumes are recorded (`scheduler.lifecycle.server_volumes`)."""
+    """The block devices by volume id. New volumes are recorded (`scheduler.lifecycle.server_volumes`)."""
     if len(wanted.block_devices) >= DISKS_MAX:
         raise RequestError(f"a server has at most {DISKS_MAX} disks")
     if sum(device.boot for device in wanted.block_devices) + bool(wanted.boot_volume) > 1:

@@ -25,8 +25,6 @@ STEM_CHARACTERS_MAX: Final = 54
 
 @runtime_checkable
 class Displayed(Protocol):
-    """Any record with these fields."""
-
     @property
     def id(self) -> str: ...
     @property
@@ -36,7 +34,6 @@ class Displayed(Protocol):
 
 
 def displayed(record: Displayed) -> str:
-    """The name as it was asked for."""
     return record.name if record.display_name is None else record.display_name
 
 

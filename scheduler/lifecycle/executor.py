@@ -88,7 +88,6 @@ class Executor:
         self._defects = 0
 
     def statistics(self) -> ExecutorStatistics:
-        """The executor's counters at this moment."""
         return ExecutorStatistics(self._working, self._performed, self._lost, self._defects)
 
     def wake(self) -> None:
@@ -269,8 +268,6 @@ class Executor:
 
 
 class _Progress:
-    """How far an action has come."""
-
     def __init__(self) -> None:
         self.done = 0.0
 

@@ -104,7 +104,6 @@ class Fencer:
         """By host id, for the silent hosts that have a `fence_after_s`."""
 
     async def run(self) -> None:
-        """Until cancelled."""
         self._polled_s = trio.current_time()
         await self._tools.jobs.repeat("fencing", self._run_once, LOOK_S, pause_first=True)
 

@@ -12,14 +12,14 @@ from scheduler.records.types import GroupRecord, ServerRecord
 
 
 def create_group(desk: TransactionContext, name: str, project: str, policy: str, *, id_: str = "") -> GroupRecord:
-    """A server group. RequestError, NameTaken."""
+    """A server group. Raises RequestError, NameTaken."""
     if policy not in {known.value for known in Policy}:
         raise RequestError(f"policy {policy!r} is not one of {', '.join(known.value for known in Policy)}")
     return add_record(desk, GroupRecord(id_, name, project, policy))
 
 
 def delete_group(desk: TransactionContext, name: str, project: str) -> GroupRecord:
-    """An empty server group. InUse."""
+    """The group must be empty. Raises InUse."""
     group = references.owned(desk.connection, GroupRecord, name, project, lock=True)
     members = store.count_of(desk.connection, ServerRecord, group_id=group.id)
     if members:

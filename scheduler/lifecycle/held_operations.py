@@ -39,7 +39,6 @@ def drop_task(desk: TransactionContext, task_id: int) -> TaskRecord:
 
 
 def held_count(connection: Connection) -> int:
-    """How many tasks wait for the operator."""
     return sum(map(holds.is_held, store.all_of(connection, TaskRecord, state=TaskState.OPEN)))
 
 

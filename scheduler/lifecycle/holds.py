@@ -99,7 +99,6 @@ def is_held(task: TaskRecord) -> bool:
 
 
 def hold_text(task_id: int, cause: str) -> str:
-    """What the operator is told."""
     return (
         f"held: it may have run already, because {cause}. "
         f"`ringstead task run {task_id}` continues it, `ringstead task drop {task_id}` ends it"
@@ -107,7 +106,6 @@ def hold_text(task_id: int, cause: str) -> str:
 
 
 def held(task: TaskRecord, cause: str) -> TaskRecord:
-    """The task, waiting for the operator."""
     return replace(task, data=replace(task.data, held=cause), not_before_s=NEVER_S, error=hold_text(task.id, cause))
 
 

@@ -72,7 +72,6 @@ def firmware_named(properties: Mapping[str, str]) -> Firmware:
 
 
 def firmware_properties(firmware: Firmware) -> dict[str, str]:
-    """The properties that ask for this firmware."""
     return {
         **({"hw_firmware_type": "uefi"} if firmware in (Firmware.UEFI, Firmware.SECURE_BOOT) else {}),
         **({"os_secure_boot": "required"} if firmware is Firmware.SECURE_BOOT else {}),

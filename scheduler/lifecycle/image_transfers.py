@@ -33,8 +33,6 @@ INTERRUPTED: Final = "the controller stopped during the import; start it again"
 
 
 class ImageTransfers:
-    """One controller's."""
-
     def __init__(self, tools: Tools) -> None:
         self._tools = tools
         self._own: dict[str, trio.CancelScope] = {}
@@ -60,11 +58,9 @@ class ImageTransfers:
             await self._tools.database.transact(lambda c: _end(c, image.id, image.transfer_id, fault))
 
     async def run(self) -> None:
-        """Until cancelled."""
         await self._tools.jobs.repeat("image-transfers", self.poll, ROUND_S, pause_first=True)
 
     async def poll(self) -> None:
-        """One round."""
         own, silent = dict(self._own), self._silent
         found = await self._tools.database.transact(partial(_round, own.keys(), silent))
         self._silent = {key: silent.get(key, 0) + 1 for key in found.items() if key[0] not in own}

@@ -52,7 +52,7 @@ class NewImport:
     nic_model: str = ""
 
     def key(self, machine: Machine) -> str:
-        """The same for a repetition: see `ServerOptions.importing`."""
+        """The key is the same for a repetition: see `ServerOptions.importing`."""
         parts = replace(self, networks=dict(sorted(self.networks.items()))), machine.fingerprint
         return hashlib.sha256(repr(parts).encode()).hexdigest()
 

@@ -30,7 +30,7 @@ class Labels:
 
 
 def labelled(server: ServerRecord, change: Labels) -> ServerRecord:
-    """The server after the change. RequestError."""
+    """The server after the change. Raises RequestError."""
     for tag in change.tags:
         if not 0 < len(tag) <= TAG_CHARACTERS_MAX or not tag.isprintable() or tag != tag.strip() or {*tag} & {*",/"}:
             raise RequestError(
@@ -46,7 +46,7 @@ def labelled(server: ServerRecord, change: Labels) -> ServerRecord:
 
 
 def changed_metadata(present: Mapping[str, str], change: Labels) -> dict[str, str]:
-    """The metadata after the change. RequestError."""
+    """The metadata after the change. Raises RequestError."""
     for key, value in change.metadata.items():
         if not key or not all(text.isprintable() and len(text.encode()) <= TEXT_BYTES_MAX for text in (key, value)):
             raise RequestError(
@@ -60,7 +60,7 @@ def changed_metadata(present: Mapping[str, str], change: Labels) -> dict[str, st
 
 
 def check_description(text: str) -> str:
-    """It may have several lines. RequestError."""
+    """It may have several lines. Raises RequestError."""
     if len(text) > DESCRIPTION_CHARACTERS_MAX or not "".join(text.split()).isprintable():
         raise RequestError(f"a description has at most {DESCRIPTION_CHARACTERS_MAX} characters, all printable")
     return text

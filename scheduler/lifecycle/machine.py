@@ -38,8 +38,6 @@ WORKING: Final = "working"
 
 
 class Event(Enum):
-    """How an action ended."""
-
     OK = "ok"
     AGAIN = "again"
     """Passing, or nobody knows: the same again, later."""
@@ -83,7 +81,6 @@ class Stage(Generic[A_co]):
     changes_pool: bool = True
 
     def next(self, event: Event) -> Go:
-        """Where it goes on."""
         return self.on.get(event, self.otherwise)
 
     def after(self, event: Event, stage: str) -> Stage[A_co]:

@@ -25,8 +25,6 @@ _ABORTED: Final = "the move was aborted"
 
 
 class MigrationKind(Enum):
-    """Why a server goes somewhere."""
-
     LIVE = "live"
     COLD = "cold"
     RESIZE = "resize"
@@ -34,8 +32,6 @@ class MigrationKind(Enum):
 
 
 class Phase(Enum):
-    """How far it is."""
-
     PLACING = "placing"
     MOVING = "moving"
     SETTLING = "settling"
@@ -59,7 +55,7 @@ class ServerMigration:
 
 
 def read_migrations(connection: Connection, server_id: str = "") -> list[ServerMigration]:
-    """Of one server or of all, newest first. The revert of a resize is no entry of its own, nor is unshelving."""
+    """The moves of one server or of all, newest first. The revert of a resize is no entry of its own, nor is unshelving."""
     query = select(TASKS).where(TASKS.c.kind.in_(_KINDS)).order_by(TASKS.c.id.desc())
     rows = connection.execute(query.where(TASKS.c.subject == server_id) if server_id else query).all()
     hosts = {host.id: host for host in store.all_of(connection, HostRecord)}

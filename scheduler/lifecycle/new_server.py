@@ -95,5 +95,4 @@ class NewServer:
 
     @property
     def all_volumes(self) -> Sequence[str]:
-        """The boot volume and the others."""
         return (self.boot_volume, *self.volumes) if self.boot_volume else self.volumes

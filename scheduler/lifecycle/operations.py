@@ -270,6 +270,5 @@ def check_not_offloaded(server: ServerRecord) -> None:
 
 
 def open_task_count(connection: Connection) -> int:
-    """How much work is open."""
     query = select(func.count()).where(tables.TASKS.c.state == "open")
     return int(connection.execute(query).scalar_one())

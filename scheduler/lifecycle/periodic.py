@@ -93,8 +93,6 @@ class _PeriodicJob:
 
 
 class PeriodicJobs:
-    """The jobs of one controller."""
-
     def __init__(self) -> None:
         self._jobs: list[_PeriodicJob] = []
 

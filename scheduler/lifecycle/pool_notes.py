@@ -24,15 +24,12 @@ class DatabaseNotes:
     pool_id: str
 
     async def read(self) -> Mapping[str, bytes]:
-        """See `Notes.read`."""
         return await self._transact(lambda connection: read_notes(connection, self.pool_id))
 
     async def read_one(self, key: str) -> bytes | None:
-        """See `Notes.read_one`."""
         return await self._transact(lambda connection: read_note(connection, self.pool_id, key))
 
     async def write(self, key: str, value: bytes | None) -> None:
-        """See `Notes.write`."""
         await self._transact(lambda connection: write_note(connection, self.pool_id, key, value))
 
     async def _transact(self, work: Callable[[Connection], T]) -> T:

@@ -63,8 +63,6 @@ THIN_SR_TYPES: Final = frozenset({"ext", "nfs", "smb", "file", "linstor", "zfs",
 
 @dataclass
 class PoolLink:
-    """One pool, as this controller sees it."""
-
     record: PoolRecord
     hypervisor: Hypervisor
     inventory: PoolInventory | None = None
@@ -194,7 +192,6 @@ class Pools:
         return frozenset(found)
 
     def network_in(self, pool_id: str, name: str) -> str:
-        """What a network is called in a pool."""
         return self.links[pool_id].record.networks.get(name, name) if pool_id in self.links else name
 
     def networks_between(self, source: str, target: str) -> dict[str, str]:
@@ -271,12 +268,12 @@ class Pools:
         ]
 
     def host(self, host_id: str) -> HostFacts:
-        """A host as last seen. Gone."""
+        """A host as last seen. Raises Gone."""
         inventory = self.seen(self.pool_of_host(host_id))
         return next(host for host in inventory.hosts if host.uuid == host_id)
 
     def sr(self, sr_id: str) -> SrFacts:
-        """An SR as last seen. Gone."""
+        """An SR as last seen. Raises Gone."""
         inventory = self.seen(self.pool_of_sr(sr_id))
         return next(sr for sr in inventory.srs if sr.uuid == sr_id)
 
@@ -286,7 +283,6 @@ def _is_called(thing: VmFacts | DiskFacts, name: str) -> bool:
 
 
 def _offering(inventory: PoolInventory, template: str, network: str) -> set[str]:
-    """Those hosts of one pool."""
     if template and template not in inventory.templates and not (UUID.fullmatch(template) and inventory.templates):
         return set()
     hosts = {host.uuid for host in inventory.hosts}
@@ -453,7 +449,6 @@ def srs_of(link: PoolLink, records: Mapping[str, SrRecord], thin_ratio: float = 
 
 
 def next_device_id(taken: Iterable[int], first: int) -> int:
-    """The lowest free id from `first` on."""
     used = set(taken)
     return next(number for number in range(first, first + len(used) + 1) if number not in used)
 

@@ -28,7 +28,7 @@ class Recovery:
 
     @property
     def text(self) -> str:
-        """For people, about the server."""
+        """A sentence about the server, for people."""
         if not self.backup_id:
             return "one of its disks is on the dead host, and it has no backup; it returns with that host"
         taken = datetime.fromtimestamp(self.created_s, UTC).strftime("%Y-%m-%d %H:%M UTC")

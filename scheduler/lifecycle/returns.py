@@ -49,7 +49,6 @@ async def submit_return(tools: Tools, host_id: str) -> tuple[int | None, Mapping
 
 
 async def keep_returning(tools: Tools, chooser: RingChooser) -> None:
-    """Until cancelled."""
     healthy_s: dict[str, float] = {}
     wait_s: dict[str, float] = {}
 

@@ -26,7 +26,6 @@ def unfinished(volumes: Iterable[VolumeRecord]) -> list[VolumeRecord]:
 
 
 def unfinished_of(connection: Connection, server_id: str) -> list[VolumeRecord]:
-    """The same, from the records."""
     return store.all_of(connection, VolumeRecord, server_id=server_id, state=VolumeState.CREATING)
 
 

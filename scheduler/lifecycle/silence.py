@@ -23,7 +23,7 @@ STEP_S_MAX: Final = 20.0
 
 @dataclass(frozen=True, slots=True)
 class Silence:
-    """Of one host that does not answer. `obstacle` says why it is not fenced now; empty if it is to be."""
+    """The silence of one host that does not answer. `obstacle` says why it is not fenced now; empty if it is to be."""
 
     counted_s: float | None = None
     """None before the first look without a doubt."""

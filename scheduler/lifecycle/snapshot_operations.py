@@ -66,7 +66,6 @@ def revert_server(desk: TransactionContext, name: str, project: str, snapshot: s
 def delete_snapshot(
     desk: TransactionContext, name: str, project: str, snapshot: str
 ) -> tuple[ServerRecord, TaskRecord]:
-    """Remove a snapshot of a server."""
     server = idle_server(desk, name, project)
     found = snapshot_of(desk, server.id, snapshot)
     return server, desk.submit("snapshot-delete", server.id, server.project, **SnapshotData(snapshot=found.id))

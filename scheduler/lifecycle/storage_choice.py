@@ -40,7 +40,7 @@ def read_default(connection: Connection) -> str:
 
 
 def write_default(connection: Connection, choice: str) -> None:
-    """One of DEFAULTS."""
+    """`choice` is one of DEFAULTS."""
     store.lock_name(connection, _NOTE)
     write_note(connection, _NO_POOL, _NOTE, choice.encode())
 

@@ -79,8 +79,6 @@ class ServerSummary:
 
 
 class Listing(NamedTuple):
-    """Servers, and the projects that they belong to."""
-
     servers: tuple[ServerSummary, ...]
     projects: frozenset[str]
 
@@ -116,7 +114,7 @@ class _Listed(NamedTuple):
     seen: _Seen
 
     def still_valid(self, rows: SummaryRows, seen: _Seen) -> Mapping[str, tuple[CachedServer, ServerSummary]]:
-        """Those for which nothing has changed outside their record."""
+        """The servers for which nothing has changed outside their record."""
         changed = rows.changed_since(self.rows)
         if changed is None or list(seen.hosts.items()) != list(self.seen.hosts.items()):
             return {}

@@ -80,8 +80,6 @@ class SharedRows(NamedTuple):
 
 @dataclass(frozen=True)
 class SummaryRows:
-    """For some servers at one moment."""
-
     own: OwnRows
     by_server: Sequence[Mapping[str, Sequence[Row]]]
     """Each field of `own`, parsed."""

@@ -46,7 +46,6 @@ class MayHaveRun(Exception):
 
 
 def seen_marks(pools: Pools) -> set[Mark]:
-    """The marks of all pools, as last seen."""
     inventories = (link.inventory for link in pools.links.values() if link.inventory is not None)
     return holds.parse_marks(text for inventory in inventories for text in inventory.task_marks)
 

@@ -55,7 +55,6 @@ Hook = Callable[[Connection, TaskRecord], None]
 
 
 def always(_task: TaskRecord) -> bool:
-    """The condition that every task meets."""
     return True
 
 
@@ -95,7 +94,6 @@ class TaskKind:
     reads_images: bool = False
 
     def with_stages(self, **stages: Stage[Action]) -> TaskKind:
-        """This kind with its stages, by their stored names."""
         return replace(self, stages=stages)
 
     @property

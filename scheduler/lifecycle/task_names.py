@@ -50,7 +50,7 @@ def stage_text(task: TaskRecord) -> str:
 
 
 def subject_names(connection: Connection, subjects: Collection[str]) -> dict[str, str]:
-    """By subject, for those that exist or have a backup."""
+    """The names by subject, for those that exist or have a backup."""
     ids = {subject: subject.removeprefix("backups-").removeprefix("check-") for subject in subjects}
     names = {key: zone_label(key.removeprefix(ZONE_PREFIX)) for key in subjects if key.startswith(ZONE_PREFIX)}
     names["level"] = "hosts"

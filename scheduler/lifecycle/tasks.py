@@ -158,7 +158,6 @@ def forget_closed(connection: Connection, before_s: float) -> int:
 
 
 def with_data(task: TaskRecord, data: Mapping[str, Any]) -> TaskRecord:
-    """The task, remembering this as well."""
     return dataclasses.replace(task, data=TaskData.of({**task.data, **data})) if data else task
 
 

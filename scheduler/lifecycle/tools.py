@@ -79,7 +79,7 @@ class Chooser(Protocol):
         ...
 
     def explain(self, request: ServerRequest) -> Explanation:
-        """The same with a verdict on every host."""
+        """The choice, with a verdict on every host."""
         ...
 
     def place_volume(self, request: VolumeRequest) -> VolumePlacement:
@@ -116,7 +116,7 @@ class Chooser(Protocol):
         ...
 
     def srs(self) -> tuple[Sr, ...]:
-        """All SRs."""
+        """All SRs that placement knows."""
         ...
 
     def claimed_copies(self) -> Mapping[str, tuple[str, ...]]:
@@ -167,8 +167,6 @@ class Outcome:
 
 @dataclass(frozen=True)
 class Job:
-    """What an action is performed with."""
-
     tools: Tools
     task: TaskRecord
     progress: Callable[[float], None]

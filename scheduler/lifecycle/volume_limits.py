@@ -35,7 +35,7 @@ SET_TIMEOUT_S: Final = 10.0
 
 
 def limits_by_type(connection: Connection) -> dict[str, DiskLimits]:
-    """By type id; types without limits are left out."""
+    """The limits by type id; types without limits are left out."""
     rows = store.all_of(connection, TypeLimitsRecord)
     return {row.id: DiskLimits(row.iops, row.bytes_per_s) for row in rows if row.is_limited}
 
@@ -61,7 +61,6 @@ async def apply_limits(tools: Tools, pool_id: str, volume_ids: Iterable[str]) ->
 
 
 async def keep_limits(tools: Tools, every_s: float) -> None:
-    """Until cancelled."""
     reported: dict[str, str] = {}
 
     async def run_once() -> None:

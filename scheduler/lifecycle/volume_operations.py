@@ -88,7 +88,7 @@ class Notes:
     labels: Labels = field(default_factory=Labels)
 
     def fields_for(self, desk: TransactionContext, record: VolumeRecord | SnapshotRecord) -> dict[str, Any]:
-        """The record's fields that change. RequestError."""
+        """The record's fields that change. Raises RequestError."""
         found: dict[str, Any] = {"metadata": changed_metadata(record.metadata, self.labels)}
         if self.description is not None:
             found["description"] = check_description(self.description)
@@ -238,7 +238,7 @@ def idle_volume(
 def delete_volume(
     desk: TransactionContext, name: str, project: str, *, with_snapshots: bool = True
 ) -> tuple[VolumeRecord, TaskRecord]:
-    """One that is attached to nothing."""
+    """The volume must not be attached."""
     volume = references.owned(desk.connection, VolumeRecord, name, project, lock=True)
     task = tasks.open_task(desk.connection, volume.id)
     if task is not None and task.kind == "volume-delete":
@@ -292,7 +292,6 @@ def attach_volume(
 
 
 def detach_volume(desk: TransactionContext, name: str, project: str) -> tuple[VolumeRecord, TaskRecord]:
-    """Out of the server that has it."""
     volume = idle_volume(desk, name, project, VolumeState.IN_USE)
     for server in store.all_of(desk.connection, ServerRecord, disk_id=volume.id, id=volume.server_id):
         raise InUse(f"server {server.name} boots from volume {volume.name}; deleting the server frees it")

@@ -73,7 +73,6 @@ def record_zones(connection: Connection, pool: PoolRecord, inventory: PoolInvent
 
 
 def forget_zones(connection: Connection, pool_id: str) -> None:
-    """Remove what was stored for a pool."""
     for row in store.all_of(connection, ReportedZonesRecord, pool_id=pool_id):
         store.remove(connection, ReportedZonesRecord, row.id)
 

@@ -97,7 +97,7 @@ def _bounds(subnet: SubnetRecord) -> list[tuple[int, int]]:
 
 
 def version_of(subnet: SubnetRecord) -> int:
-    """4 or 6."""
+    """The IP version: 4 or 6."""
     return ip_network(subnet.cidr).version
 
 

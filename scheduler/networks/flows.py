@@ -225,7 +225,6 @@ def _tiers(rules: Sequence[RuleRecord]) -> list[tuple[Senders, list[Service]]]:
 
 
 def _without(blocks: Senders, holes: Senders) -> list[IPv4Network]:
-    """Set difference."""
     left = list(blocks)
     for hole in holes:
         left = [

@@ -29,12 +29,12 @@ class GuestServices:
 
 
 def read_services(connection: Connection) -> GuestServices:
-    """With two queries."""
+    """Read the services with two queries."""
     return GuestServices(read_settings(connection), dict(statements.rows(connection, _SERVICE_ADDRESSES, {})))
 
 
 def read_settings(connection: Connection) -> GuestServicesRecord:
-    """Those of the controller that started last."""
+    """The settings of the controller that started last."""
     defaults = GuestServicesRecord()
     return store.find(connection, GuestServicesRecord, defaults.id) or defaults
 

@@ -41,8 +41,6 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class FixedIp:
-    """An address of a port."""
-
     address: str
     subnet: SubnetRecord
 
@@ -64,7 +62,6 @@ class Port:
 
     @property
     def id(self) -> str:
-        """Its record's."""
         return self.record.id
 
     @property
@@ -114,7 +111,7 @@ class Layout:
         return bool(self.routers) or any(port.groups for port in self.all_ports())
 
     def all_ports(self) -> list[Port]:
-        """With and without a server."""
+        """All ports, with and without a server."""
         return [port for ports in self.ports.values() for port in ports]
 
     def outside(self, router_id: str) -> Port | None:
@@ -229,7 +226,6 @@ def read_layout_for(connection: Connection, server_id: str) -> Layout:
 
 
 def read_layout(connection: Connection) -> Layout:
-    """The layout as it is now."""
     if not any(store.count_of(connection, kind) for kind in (PortRecord, RouterRecord)):
         return Layout({}, {}, {})
     lock(connection)  # or PostgreSQL would show each table at another moment
@@ -265,7 +261,7 @@ def read_layout(connection: Connection) -> Layout:
 
 
 def grouped(things: Iterable[T], key: Callable[[T], str]) -> dict[str, list[T]]:
-    """By key, each list in the given order."""
+    """The items by key, each list in the given order."""
     found: dict[str, list[T]] = {}
     for thing in things:
         found.setdefault(key(thing), []).append(thing)

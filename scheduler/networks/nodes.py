@@ -76,7 +76,6 @@ def read_policy(connection: Connection) -> PortPolicy:
 
 
 def write(connection: Connection, value: Nodes | PortPolicy) -> None:
-    """Replace the stored value of that kind."""
     key = _NODES if isinstance(value, Nodes) else _POLICY
     store.lock_name(connection, key)
     write_note(connection, _NO_POOL, key, json.dumps(asdict(value)).encode())
@@ -101,7 +100,7 @@ def addresses_on(connection: Connection, network: NetworkRecord) -> set[str]:
 
 
 def read_filter(connection: Connection, networks: Iterable[NetworkRecord]) -> NodeFilter | None:
-    """For the plan. None while all ports are open."""
+    """The filter for the plan. None while all ports are open."""
     if not (policy := read_policy(connection)).restricted:
         return None
     nodes = read_nodes(connection)

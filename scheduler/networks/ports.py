@@ -411,7 +411,6 @@ def take(connection: Connection, subnet: SubnetRecord, address: str, owner_id: s
 
 
 def release_addresses(connection: Connection, owner_id: str) -> None:
-    """Free the addresses of a port or floating address."""
     for address in store.all_of(connection, AddressRecord, owner_id=owner_id):
         store.remove(connection, AddressRecord, address.id)
 

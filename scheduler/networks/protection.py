@@ -38,7 +38,6 @@ def plan_rule(rule: RuleRecord) -> Rule:
 
 
 def plan_limits(records: Iterable[BandwidthLimitRecord]) -> Limits:
-    """Of all policies."""
     return {(each.policy_id, each.direction): Bandwidth(each.rate_kbps, each.burst_kbit) for each in records}
 
 

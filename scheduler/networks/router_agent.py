@@ -33,7 +33,7 @@ class Failed(Exception):
 
 
 def run(*command: str, feed: str = "", check: bool = True) -> str:
-    """A command's output. Failed."""
+    """A command's output. Raises Failed."""
     done = subprocess.run(command, input=feed, capture_output=True, text=True, check=False, timeout=60)
     if done.returncode and check:
         raise Failed(f"{command[0]}: {done.stderr}")
@@ -46,7 +46,7 @@ def read(key: str) -> str:
 
 
 def load(digest: str, part_count: int) -> Any:
-    """The configuration with this digest. Failed."""
+    """The configuration with this digest. Raises Failed."""
     document = zlib.decompress(base64.b64decode("".join(read(f"part{index}") for index in range(part_count))))
     if hashlib.sha256(document).hexdigest() != digest:
         raise Failed("the configuration changed while it was read")

@@ -60,7 +60,6 @@ class RouterPlan:
 
 
 def plan_of(layout: Layout, router_id: str) -> RouterPlan:
-    """What the records say of a router."""
     outside, inside = layout.outside(router_id), tuple(map(_leg, layout.inside(router_id)))
     up = layout.routers[router_id].up
     if outside is None:

@@ -124,7 +124,7 @@ def port_range(rule: RuleRecord) -> tuple[int, int]:
 
 
 def meaning(rule: RuleRecord) -> Hashable:
-    """Equal for duplicates."""
+    """A value that is equal for duplicate rules."""
     traffic = (rule.direction, rule.ip_version, rule.protocol, port_range(rule), rule.icmp_type, rule.icmp_code)
     return (*traffic, rule.remote_cidr, rule.remote_group_id)
 

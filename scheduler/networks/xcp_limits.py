@@ -53,7 +53,6 @@ class PoolKinds:
 
 
 def pool_kinds(connection: Connection) -> PoolKinds:
-    """As this transaction sees them."""
     pools = statements.stored_rows(connection, _POOL_URLS, {})
     xcp_ids = frozenset(pool_id for pool_id, url in pools if not is_own_nodes(url))
     return PoolKinds(xcp_ids, len(xcp_ids) < len(pools))
@@ -67,7 +66,7 @@ def check_stateful(connection: Connection, wanted: bool | None) -> None:
 
 
 def bound_ports(connection: Connection, ports: Iterable[PortRecord]) -> list[tuple[PortRecord, str]]:
-    """Those that XCP-ng's limits apply to, each with the words that begin a refusal."""
+    """The ports that XCP-ng's limits apply to, each with the words that begin a refusal."""
     kinds = pool_kinds(connection)
     if not kinds.is_mixed:
         return [] if kinds.has_libvirt else [(port, "") for port in ports]

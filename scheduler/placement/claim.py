@@ -39,8 +39,6 @@ from scheduler.placement.resources import Host, Sr
 
 
 class Role(Enum):
-    """What a claim is for."""
-
     HELD = "held"
     TARGET = "target"
     """Where the owner is moving to."""
@@ -48,8 +46,6 @@ class Role(Enum):
 
 @dataclass(frozen=True, slots=True)
 class HostShare:
-    """What is claimed of a host."""
-
     host_id: str
     memory_mib: int
     vcpus: int
@@ -160,7 +156,6 @@ class HostLimit:
 
     @classmethod
     def of(cls, host: Host) -> HostLimit:
-        """The limit of a host as its pool reports it."""
         return cls(host.host_id, host.memory_limit_mib, host.vcpus_limit, host.is_open)
 
 
@@ -174,7 +169,6 @@ class SrLimit:
 
     @classmethod
     def of(cls, sr: Sr) -> SrLimit:
-        """The limit of an SR as its pool reports it."""
         return cls(sr.sr_id, sr.limit_bytes, sr.is_open)
 
 
@@ -225,8 +219,6 @@ class Quota:
 
 @dataclass(frozen=True, slots=True)
 class ProjectUsage:
-    """What a project holds."""
-
     servers: int = 0
     vcpus: int = 0
     memory_mib: int = 0

@@ -65,7 +65,7 @@ class Draft:
         self.inventory.subtract([_held_share(server)])
 
     def with_again(self, server: PlacedServer) -> None:
-        """Take `without` back."""
+        """Undo `without` for this server."""
         self.inventory.add([_held_share(server)])
 
     def waves(self, caps: Caps) -> tuple[tuple[Move, ...], ...]:

@@ -102,7 +102,6 @@ def _moves_alone(server: PlacedServer) -> bool:
 
 
 def _size(unit: Unit) -> tuple[int, int, str]:
-    """What units are ordered by: memory, then vCPUs."""
     return (
         sum(server.request.flavor.memory_mib for server in unit),
         sum(server.request.flavor.vcpus for server in unit),

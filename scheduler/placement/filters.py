@@ -209,7 +209,6 @@ def _is_on(member: Member | None, host_id: str, *, settled: bool) -> bool:
 
 
 def _only(inventory: Inventory, host_ids: Iterable[str]) -> Mask:
-    """The mask of these hosts."""
     mask: Mask = np.zeros(len(inventory.hosts), dtype=bool)
     for host_id in host_ids:
         index = inventory.host_index.get(host_id)

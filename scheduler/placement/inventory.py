@@ -283,7 +283,6 @@ class Inventory:
         return self._arrays_of(volume_type)[0]
 
     def image_hosts(self, image_id: str) -> Indexes:
-        """The hosts that reach an SR that has the image."""
         found = self._image_hosts.get(image_id)
         if found is None:
             having = [index for index, sr in enumerate(self.srs) if image_id in sr.image_ids]
@@ -310,15 +309,12 @@ class Inventory:
         return np.roll(head, -(start % len(head)))[:RING_POSITIONS] if len(head) else head
 
     def in_zone(self, zone: Zone) -> tuple[int, ...]:
-        """The SRs of an availability zone."""
         return self._reach.in_zone.get(zone, ())
 
     def reached_by(self, sr_index: int) -> Indexes:
-        """The hosts that reach an SR."""
         return self._reach.reached_by[sr_index]
 
     def in_reach(self, host_index: int) -> tuple[int, ...]:
-        """The SRs that a host reaches."""
         return self._reach.in_reach[host_index]
 
     def host_is_open(self, host_index: int) -> bool:

@@ -46,7 +46,6 @@ class Members:
         """Servers that are on a host or moving to it, without offloaded ones."""
 
     def copy(self) -> Members:
-        """The same, to be changed by itself."""
         twin = Members()
         twin.servers = {name: replace(member) for name, member in self.servers.items()}
         twin.groups = {

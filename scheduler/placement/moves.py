@@ -75,5 +75,4 @@ class MovePlan:
 
     @property
     def moves(self) -> tuple[Move, ...]:
-        """All moves, in order."""
         return tuple(move for wave in self.waves for move in wave)

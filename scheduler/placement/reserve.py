@@ -29,7 +29,7 @@ def domains_of(hosts: Iterable[Host], kind: str) -> Domains:
 
 
 def domains_around(hosts: Iterable[Host], host_id: str, kind: str) -> Domains:
-    """Those of this host's pool. Empty for the kind `none`."""
+    """The domains of this host's pool. Empty for the kind `none`."""
     hosts = [] if kind == "none" else list(hosts)
     pools = {host.pool_id for host in hosts if host.host_id == host_id}
     return domains_of((host for host in hosts if host.pool_id in pools), kind)
@@ -52,7 +52,7 @@ def without_room(domains: Domains, usage: Iterable[HostUsage], servers: Mapping[
 
 
 def _left_over(sizes: Mapping[tuple[int, int], int], free: Iterable[tuple[int, int]]) -> int:
-    """First fit, decreasing."""
+    """Pack the sizes by first fit, decreasing."""
     waiting = dict(sorted(sizes.items(), reverse=True))
     for room in free:
         free_mib, free_vcpus = room

@@ -111,7 +111,6 @@ class Host:
 
     @property
     def zone(self) -> Zone:
-        """Its availability zone."""
         return (self.device.region, self.device.zone)
 
     @property
@@ -198,12 +197,10 @@ class Sr:
 
     @property
     def zone(self) -> Zone:
-        """Its availability zone."""
         return (self.device.region, self.device.zone)
 
     @property
     def zones(self) -> tuple[Zone, ...]:
-        """All zones that it serves."""
         return (self.zone, *self.other_zones)
 
     @property

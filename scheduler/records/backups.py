@@ -18,8 +18,6 @@ ROOT: Final = "root"
 
 
 class BackupState(Enum):
-    """Whether a backup can be restored."""
-
     CREATING = "creating"
     AVAILABLE = "available"
     """Complete, and every block was read back and matched its checksum."""
@@ -32,8 +30,6 @@ class BackupState(Enum):
 
 
 class SourceKind(Enum):
-    """What a backup is of."""
-
     SERVER = "server"
     VOLUME = "volume"
 

@@ -59,7 +59,6 @@ class Quota(NamedTuple):
 
     @property
     def words(self) -> str:
-        """What output calls the quota."""
         return self.label or self.name.replace("_", " ")
 
 

@@ -30,7 +30,7 @@ SHARED_VALUES_MAX: Final = 256
 
 @cache
 def _converters(kind: Any) -> dict[str, Converter]:
-    """By field, for those whose column has a plainer type."""
+    """The converters by field, for those whose column has a plainer type."""
     hints, found = typing.get_type_hints(kind), dict[str, Converter]()
     for field in dataclasses.fields(kind):
         hint = hints[field.name]
@@ -49,7 +49,6 @@ def _tuple_of_tuples(rows: list[list[Any]]) -> tuple[tuple[Any, ...], ...]:
 
 
 def from_values(kind: type[R], values: dict[str, Any]) -> R:
-    """A record from its columns by name."""
     for name, convert in _converters(typing.cast("Any", kind)).items():
         values[name] = convert(values[name])
     return kind(**values)
@@ -57,7 +56,7 @@ def from_values(kind: type[R], values: dict[str, Any]) -> R:
 
 @cache
 def row_reader(kind: Any, *columns: str) -> Callable[[Iterable[Any]], Any]:
-    """For rows of these columns, as SQLAlchemy returns them. Other fields get their defaults."""
+    """A reader for rows of these columns, as SQLAlchemy returns them. Other fields get their defaults."""
     if len(columns) < len(dataclasses.fields(kind)):
         return lambda row: from_values(kind, dict(zip(columns, row, strict=True)))
     return _reader(kind, columns, _converters(kind))

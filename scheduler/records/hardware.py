@@ -70,7 +70,6 @@ class VirtualHardware:
         return {name: value for name, value in asdict(self).items() if value not in ("", None)}
 
     def properties(self) -> dict[str, str]:
-        """The reverse of `named`."""
         return {
             PROPERTIES[name]: next((word for word, on in _SWITCHES.get(name, {}).items() if on is value), value)
             for name, value in self.chosen().items()
@@ -92,7 +91,6 @@ class VirtualHardware:
 
     @property
     def bus(self) -> str:
-        """The bus of its disks."""
         return self.disk_bus or "virtio"
 
     @property
@@ -123,7 +121,7 @@ class VirtualHardware:
         return replace(self, scsi_model="").chosen().items() <= usual | {("machine_type", "pc")}
 
     def chipset(self, firmware: str) -> str:
-        """One of CHIPSETS."""
+        """Returns one of CHIPSETS."""
         return "q35" if firmware == "uefi-secure" else chipset_of(self.machine_type)
 
     def conflict(self, firmware: str) -> str:
@@ -145,7 +143,7 @@ PLAIN: Final = VirtualHardware()
 
 
 def chipset_of(machine_type: str) -> str:
-    """One of CHIPSETS."""
+    """Returns one of CHIPSETS."""
     return "q35" if "q35" in machine_type else "pc"
 
 

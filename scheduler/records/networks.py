@@ -132,7 +132,7 @@ class SubnetPoolRecord(Stamped):
 
     @property
     def ip_version(self) -> int:
-        """4 or 6."""
+        """The IP version: 4 or 6."""
         return 6 if ":" in self.prefixes[0] else 4
 
 
@@ -180,8 +180,6 @@ class AddressRecord:
 
 @dataclass(frozen=True, slots=True)
 class SecurityGroupRecord(Stamped):
-    """A named set of rules."""
-
     id: str
     name: str
     project: str

@@ -16,23 +16,21 @@ POOL_NOTES = Table(
 
 
 def read_notes(connection: Connection, pool_id: str) -> dict[str, bytes]:
-    """Of one pool, by key."""
+    """The notes of one pool, by key."""
     rows = connection.execute(select(POOL_NOTES).where(POOL_NOTES.c.pool_id == pool_id))
     return {row.key: row.value for row in rows}
 
 
 def read_note(connection: Connection, pool_id: str, key: str) -> bytes | None:
-    """None if there is no such note."""
     return connection.scalar(select(POOL_NOTES.c.value).where(POOL_NOTES.c.pool_id == pool_id, POOL_NOTES.c.key == key))
 
 
 def write_note(connection: Connection, pool_id: str, key: str, value: bytes | None) -> None:
-    """None removes it."""
+    """A value of None removes the note."""
     connection.execute(POOL_NOTES.delete().where(POOL_NOTES.c.pool_id == pool_id, POOL_NOTES.c.key == key))
     if value is not None:
         connection.execute(POOL_NOTES.insert().values(pool_id=pool_id, key=key, value=value))
 
 
 def forget_notes(connection: Connection, pool_id: str) -> None:
-    """Remove all notes of a pool."""
     connection.execute(POOL_NOTES.delete().where(POOL_NOTES.c.pool_id == pool_id))

@@ -34,7 +34,6 @@ class DatabaseUnusable(SchedulerError):
 
 
 def sqlite_url(path: Path) -> str:
-    """The URL of a SQLite file."""
     return f"sqlite:///{path}"
 
 

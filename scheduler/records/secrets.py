@@ -45,8 +45,6 @@ def login_stamp(connection: Connection, pool_id: str) -> bytes:
 
 
 class PoolSecrets:
-    """Passwords of pools by pool id."""
-
     def __init__(self, cluster_key: bytes) -> None:
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM
         from cryptography.hazmat.primitives.hashes import SHA256
@@ -90,11 +88,10 @@ class PoolSecrets:
             return ""
 
     def seal_bmc(self, connection: Connection, host_id: str, password: str) -> None:
-        """Keep the password of a host's BMC."""
         self.seal(connection, host_id + _BMC, password)
 
     def open_bmc(self, connection: Connection, host_id: str, host_name: str) -> str:
-        """What `seal_bmc` kept. SecretUnreadable."""
+        """What `seal_bmc` kept. Raises SecretUnreadable."""
         try:
             return self.open(connection, host_id + _BMC)
         except SecretUnreadable:
@@ -103,7 +100,6 @@ class PoolSecrets:
             ) from None
 
     def forget_bmc(self, connection: Connection, host_id: str) -> None:
-        """Remove the password of a host's BMC."""
         connection.execute(delete(POOL_SECRETS).where(POOL_SECRETS.c.pool_id == host_id + _BMC))
 
     def seal_certificate(self, connection: Connection, certificate_id: str, pem: str) -> None:
@@ -111,15 +107,13 @@ class PoolSecrets:
         self.seal(connection, certificate_id + _TLS, pem)
 
     def open_certificate(self, connection: Connection, certificate_id: str) -> str:
-        """What `seal_certificate` kept. SecretUnreadable."""
+        """What `seal_certificate` kept. Raises SecretUnreadable."""
         return self.open(connection, certificate_id + _TLS)
 
     def forget_certificate(self, connection: Connection, certificate_id: str) -> None:
-        """Remove it."""
         connection.execute(delete(POOL_SECRETS).where(POOL_SECRETS.c.pool_id == certificate_id + _TLS))
 
     def seal_guest_password(self, password: str) -> str:
-        """As text for a record."""
         nonce = os.urandom(_NONCE_BYTES)
         return base64.b64encode(nonce + self._cipher.encrypt(nonce, password.encode(), _GUEST)).decode()
 
@@ -134,5 +128,4 @@ class PoolSecrets:
             return ""
 
     def forget(self, connection: Connection, pool_id: str) -> None:
-        """Remove all that is kept for a pool."""
         connection.execute(delete(POOL_SECRETS).where(POOL_SECRETS.c.pool_id.in_((pool_id, pool_id + _HOSTS))))

@@ -72,7 +72,7 @@ class ServerCache:
         self._kept: dict[str, CachedServer] = {}
 
     def read(self, connection: Connection, project: str = "") -> list[CachedServer]:
-        """Those of a project or of all, in any order. An unchanged server is the same object as before."""
+        """The servers of a project or of all, in any order. An unchanged server is the same object as before."""
         (versions, all_rows), where = (_IN_PROJECT, {"project": project}) if project else ((_VERSIONS, _ROWS), {})
         kept, found, changed = self._kept, {}, []
         for version in stored_rows(connection, versions, where):

@@ -142,12 +142,11 @@ def of_project(connection: Connection, kind: type[R], project: str = "", record_
 
 
 def names_of(connection: Connection, kind: type[R], ids: Collection[str]) -> dict[str, str]:
-    """By id, for those of these ids that exist."""
+    """The names by id, for those of these ids that exist."""
     return dict(_lookup(TABLES[kind], "id", "name").rows(connection, ids))
 
 
 def count_of(connection: Connection, kind: type[R], **where: Any) -> int:
-    """How many there are."""
     values = {name: _plain(value) for name, value in where.items()}
     return int(statements.stored_rows(connection, _count(TABLES[kind], *where), values)[0][0])
 
@@ -199,7 +198,6 @@ def lock_name(connection: Connection, name: str) -> None:
 
 
 def from_row(kind: type[R], row: Row[Any]) -> R:
-    """The row as a value."""
     record: R = row_reader(typing.cast("Any", kind), *row._fields)(row)
     return record
 

@@ -21,8 +21,6 @@ from scheduler.records.json_fields import OMIT_DEFAULT, JsonFields
 
 
 class ServerState(Enum):
-    """Where a server is in its life, as people see it."""
-
     BUILDING = "building"
     ACTIVE = "active"
     STOPPED = "stopped"
@@ -51,8 +49,6 @@ LEAVE_ZONE: Final = "ringstead:leave_zone"
 
 
 class Firmware(StrEnum):
-    """How a server boots."""
-
     DEFAULT = ""
     """As its image or template says; else BIOS."""
     BIOS = "bios"
@@ -61,8 +57,6 @@ class Firmware(StrEnum):
 
 
 class VolumeState(Enum):
-    """Where a volume is in its life."""
-
     CREATING = "creating"
     AVAILABLE = "available"
     IN_USE = "in-use"
@@ -71,8 +65,6 @@ class VolumeState(Enum):
 
 
 class ImageState(Enum):
-    """Whether an image can be used."""
-
     QUEUED = "queued"
     """It waits for its file."""
     SAVING = "saving"
@@ -112,8 +104,6 @@ DEACTIVATED_BY_OPERATOR: Final = "an administrator has deactivated it"
 
 
 class TaskState(Enum):
-    """Whether there is something left to do."""
-
     OPEN = "open"
     DONE = "done"
     FAILED = "failed"
@@ -122,8 +112,6 @@ class TaskState(Enum):
 
 @dataclass(frozen=True, slots=True)
 class FlavorRecord:
-    """A size that servers come in."""
-
     id: str
     name: str
     memory_mib: int
@@ -279,7 +267,7 @@ class SrRecord:
 
 @dataclass(frozen=True, slots=True)
 class GroupRecord:
-    """A server group."""
+    """The record of a server group."""
 
     id: str
     name: str
@@ -425,8 +413,6 @@ class SnapshotRecord:
 
 @dataclass(frozen=True, slots=True)
 class VolumeRecord:
-    """A volume."""
-
     id: str
     name: str
     project: str

@@ -43,8 +43,6 @@ class ListBackups(Request["tuple[BackupRecord, ...]"], action="backup.list"):
 
 
 class ShowBackup(Request["BackupRecord"], action="backup.show"):
-    """One."""
-
     name: str
     project: str = ""
 
@@ -129,7 +127,7 @@ class SetSchedule(InProject["ScheduleDetails"], action="backup-schedule.set"):
 
 
 class ListSchedules(Request["tuple[ScheduleDetails, ...]"], action="backup-schedule.list"):
-    """All, or those of a project."""
+    """List all schedules, or those of a project."""
 
     project: str = ""
 
@@ -155,14 +153,12 @@ class BackUpVolume(InProject["VolumeBackup"], action="volume.back-up"):
 
 
 class ListVolumeBackups(Request["tuple[VolumeBackup, ...]"], action="backup.volume-list"):
-    """All, or those of a project. Backups of servers are left out."""
+    """All backups, or those of a project. Backups of servers are left out."""
 
     project: str = ""
 
 
 class ShowVolumeBackup(Request["VolumeBackup"], action="backup.volume-show"):
-    """One."""
-
     name: str
     project: str = ""
 

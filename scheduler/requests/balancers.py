@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class ListBalancers(Request["tuple[BalancerDetails, ...]"], action="load-balancer.list"):
-    """All, or those of a project."""
+    """List all load balancers, or those of a project."""
 
     project: str = ""
     id: str = ""
@@ -33,8 +33,6 @@ class ListBalancers(Request["tuple[BalancerDetails, ...]"], action="load-balance
 
 
 class ShowBalancer(Request["BalancerDetails"], action="load-balancer.show"):
-    """One."""
-
     name: str
     project: str = ""
 
@@ -69,14 +67,14 @@ class DeleteBalancer(InProject["BalancerRecord"], action="load-balancer.delete")
 
 
 class AddListener(InProject[str], action="load-balancer.listener-add"):
-    """On another port."""
+    """Add a listener on another port."""
 
     wanted: NewListener
     id: str = field(default="", kw_only=True)
 
 
 class UpdateListener(InProject[str], action="load-balancer.listener-update"):
-    """Anything but its protocol and port."""
+    """A listener's protocol and port can't be changed."""
 
     listener: str
     settings: ListenerSettings = deferred(lambda: ListenerSettings())
@@ -90,7 +88,7 @@ class RemoveListener(InProject[str], action="load-balancer.listener-remove"):
 
 
 class AddMemberPool(InProject[str], action="load-balancer.pool-add"):
-    """For a listener that has none, or for none yet."""
+    """Add a pool for a listener that has none, or for none yet."""
 
     wanted: NewPool
     listener: str = ""
@@ -98,20 +96,20 @@ class AddMemberPool(InProject[str], action="load-balancer.pool-add"):
 
 
 class UpdateMemberPool(InProject[str], action="load-balancer.pool-update"):
-    """Anything but its protocol."""
+    """Change anything but a pool's protocol."""
 
     member_pool: str = ""
     settings: PoolSettings = deferred(lambda: PoolSettings())
 
 
 class RemoveMemberPool(InProject[str], action="load-balancer.pool-remove"):
-    """With its members and monitor."""
+    """Delete a pool with its members and monitor."""
 
     member_pool: str = ""
 
 
 class AddMonitor(InProject[str], action="load-balancer.monitor-add"):
-    """For a pool that has none; with `replaces`, for any."""
+    """Add a monitor for a pool that has none; with `replaces`, for any."""
 
     member_pool: str = ""
     wanted: NewMonitor = deferred(lambda: NewMonitor())
@@ -120,7 +118,7 @@ class AddMonitor(InProject[str], action="load-balancer.monitor-add"):
 
 
 class UpdateMonitor(InProject[str], action="load-balancer.monitor-update"):
-    """Anything but its kind."""
+    """Change anything but a monitor's kind."""
 
     member_pool: str = ""
     settings: MonitorSettings = deferred(lambda: MonitorSettings())
@@ -133,7 +131,7 @@ class RemoveMonitor(InProject[str], action="load-balancer.monitor-remove"):
 
 
 class AddMembers(InProject[tuple[str, ...]], action="load-balancer.member-add"):
-    """All of them or none."""
+    """Add all of the members, or none."""
 
     members: tuple[NewMember, ...]
     member_pool: str = ""

@@ -22,7 +22,7 @@ class CreateCertificate(InProject["CertificateRecord"], action="certificate.crea
 
 
 class ListCertificates(Request["tuple[CertificateDetails, ...]"], action="certificate.list"):
-    """All, or those of a project."""
+    """List all certificates, or those of a project."""
 
     project: str = ""
     id: str = ""
@@ -30,4 +30,4 @@ class ListCertificates(Request["tuple[CertificateDetails, ...]"], action="certif
 
 
 class DeleteCertificate(InProject["CertificateRecord"], action="certificate.delete"):
-    """One that no listener uses, with its key."""
+    """Remove a certificate that no listener uses, with its key."""

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class CreateConsoleToken(InProject["ConsoleToken"], action="server.console-token"):
-    """For the screen of a server that runs, or for its serial console."""
+    """A token for the screen of a server that runs, or for its serial console."""
 
     serial: bool = False
 
@@ -39,7 +39,7 @@ class CreateKeyPair(InProject["KeyPairRecord"], action="keypair.create"):
 
 
 class ListKeyPairs(Request["tuple[KeyPairRecord, ...]"], action="keypair.list"):
-    """All, or those of a project."""
+    """List all key pairs, or those of a project."""
 
     project: str = ""
 

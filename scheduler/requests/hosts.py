@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class ListHosts(Request["tuple[HostDetails, ...]"], action="host.list"):
-    """All, or those in a zone."""
+    """List all hosts, or those in a zone."""
 
     zone: str = ""
 
@@ -80,8 +80,6 @@ class ListZones(Request["tuple[ZoneSummary, ...]"], action="zone.list"):
 
 
 class ShowZone(Request["ZoneDetails"], action="zone.show"):
-    """What is in a zone, and what is lost with it."""
-
     name: str
 
 
@@ -93,7 +91,7 @@ class EnableZone(Request[tuple[str, ...]], action="zone.enable"):
 
 
 class CreateAggregate(Request["AggregateDetails"], action="aggregate.create"):
-    """An empty one."""
+    """Create an empty aggregate."""
 
     name: str
     zone: str = ""
@@ -101,7 +99,7 @@ class CreateAggregate(Request["AggregateDetails"], action="aggregate.create"):
 
 
 class ListAggregates(Request["tuple[AggregateDetails, ...]"], action="aggregate.list"):
-    """All."""
+    """List all host aggregates."""
 
 
 class SetAggregate(Request["AggregateDetails"], action="aggregate.set"):
@@ -116,7 +114,7 @@ class SetAggregate(Request["AggregateDetails"], action="aggregate.set"):
 
 
 class DeleteAggregate(Request["AggregateRecord"], action="aggregate.delete"):
-    """One without hosts."""
+    """Delete an aggregate that has no hosts."""
 
     name: str
 

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
 
 
 class CreateFlavor(Request["FlavorRecord"], action="flavor.create"):
-    """A size that servers come in."""
-
     name: str
     memory_mib: int
     vcpus: int
@@ -33,7 +31,7 @@ class CreateFlavor(Request["FlavorRecord"], action="flavor.create"):
 
 
 class ListFlavors(Request["tuple[FlavorRecord, ...]"], action="flavor.list"):
-    """Those that are offered to the caller's project; for the operator, all."""
+    """The flavors that are offered to the caller's project; for the operator, all."""
 
     id: str = ""
 
@@ -73,8 +71,6 @@ class ListImages(Request["tuple[ImageRecord, ...]"], action="image.list"):
 
 
 class ShowImage(Request["ImageDetails"], action="image.show"):
-    """One."""
-
     name: str
     project: str = ""
 
@@ -177,8 +173,6 @@ class AddImageMember(Request["ImageMember"], action="image.member-add"):
 
 
 class SetImageMember(Request["ImageMember"], action="image.member-set"):
-    """A member's answer to the offer."""
-
     name: str
     project: str
     member_project: str
@@ -194,7 +188,7 @@ class RemoveImageMember(Request[None], action="image.member-remove"):
 
 
 class ListTemplates(Request["tuple[TemplateDetails, ...]"], action="template.list"):
-    """All, or those that are offered to a project."""
+    """All templates, or those that are offered to a project."""
 
     project: str = ""
 

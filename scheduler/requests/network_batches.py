@@ -30,7 +30,7 @@ class CreateSubnets(Request["tuple[SubnetDetails, ...]"], action="subnet.create-
 
 
 class CreatePorts(Request["tuple[PortRecord, ...]"], action="port.create-batch"):
-    """Ports without servers."""
+    """Create ports without servers."""
 
     project: str
     wanted: tuple[CreatePort, ...] = ()

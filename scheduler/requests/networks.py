@@ -58,14 +58,14 @@ class ExtendNetwork(InProject["NetworkDetails"], action="network.extend"):
 
 
 class ListNetworks(Request["tuple[NetworkDetails, ...]"], action="network.list"):
-    """All, or those that a project can use."""
+    """All networks, or those that a project can use."""
 
     project: str = ""
     id: str = ""
 
 
 class ShowNetwork(Request["NetworkDetails"], action="network.show"):
-    """One, with who is on it."""
+    """Show a network, and who is on it."""
 
     name: str
     project: str = ""
@@ -85,7 +85,7 @@ class UpdateNetwork(InProject["NetworkRecord"], action="network.update"):
 
 
 class DeleteNetwork(InProject["NetworkDetails"], action="network.delete"):
-    """An unused one, with its subnets."""
+    """Delete an unused network, with its subnets."""
 
 
 class CreateSubnet(InProject["SubnetDetails"], action="subnet.create"):
@@ -99,7 +99,7 @@ class CreateSubnet(InProject["SubnetDetails"], action="subnet.create"):
 
 
 class ListSubnets(Request["tuple[SubnetDetails, ...]"], action="subnet.list"):
-    """Those of the networks that `ListNetworks` has."""
+    """The subnets of the networks that `ListNetworks` has."""
 
     project: str = ""
     id: str = ""
@@ -114,7 +114,7 @@ class UpdateSubnet(InProject["SubnetRecord"], action="subnet.update"):
 
 
 class DeleteSubnet(InProject["SubnetRecord"], action="subnet.delete"):
-    """An unused one."""
+    """Delete an unused subnet."""
 
 
 class AddCard(InProject["CardWork"], action="server.nic-add"):
@@ -141,7 +141,7 @@ class CreateSubnetPool(InProject["SubnetPoolRecord"], action="subnet-pool.create
 
 
 class ListSubnetPools(Request["tuple[SubnetPoolRecord, ...]"], action="subnet-pool.list"):
-    """All, or those that a project can use."""
+    """All subnet pools, or those that a project can use."""
 
     project: str = ""
     id: str = ""
@@ -156,4 +156,4 @@ class UpdateSubnetPool(InProject["SubnetPoolRecord"], action="subnet-pool.update
 
 
 class DeleteSubnetPool(InProject["SubnetPoolRecord"], action="subnet-pool.delete"):
-    """One without subnets."""
+    """Delete a subnet pool that has no subnets."""

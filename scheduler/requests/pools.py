@@ -28,7 +28,7 @@ class AddPool(Request["PoolDetails"], action="pool.create"):
 
 
 class ListPools(Request["tuple[PoolDetails, ...]"], action="pool.list"):
-    """All."""
+    """List all registered pools."""
 
 
 class SetPool(Request["PoolDetails"], action="pool.set"):
@@ -47,7 +47,7 @@ class SetPool(Request["PoolDetails"], action="pool.set"):
 
 
 class RemovePool(Request["PoolDetails"], action="pool.delete"):
-    """One that holds nothing of ours. What runs there is not touched."""
+    """Remove a pool that holds nothing of ours. What runs there is not touched."""
 
     name: str
 

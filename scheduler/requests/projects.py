@@ -23,8 +23,6 @@ class ClearProject(Request[None], action="project.clear"):
 
 
 class ShowQuota(Request["QuotaDetails"], action="quota.show"):
-    """What a project may hold and what it does hold."""
-
     project: str
 
 
@@ -40,17 +38,15 @@ class SetQuota(Request["QuotaDetails"], action="quota.set"):
 
 
 class ShowStatistics(Request["Statistics"], action="cloud.statistics", reads=True):
-    """For `ringstead status`."""
+    """The figures for `ringstead status`."""
 
 
 class ShowNetworkQuota(Request["NetworkQuota"], action="quota.network-show"):
-    """What a project may have and does have."""
-
     project: str
 
 
 class ListNetworkQuotas(Request["tuple[NetworkQuotaRecord, ...]"], action="quota.network-list"):
-    """Of the projects that have a limit."""
+    """The quotas of the projects that have a limit."""
 
 
 class SetNetworkQuota(Request["NetworkQuota"], action="quota.network-set"):
@@ -62,7 +58,7 @@ class SetNetworkQuota(Request["NetworkQuota"], action="quota.network-set"):
 
 
 class ShowUsage(Request["UsageHistory"], action="usage.show"):
-    """Of one project, or of all."""
+    """The usage of one project, or of all."""
 
     start_s: float
     end_s: float

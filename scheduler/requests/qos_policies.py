@@ -19,7 +19,7 @@ class CanLimitBandwidth(Request[bool], action="qos-policy.status"):
 
 
 class ListQosPolicies(Request["tuple[QosPolicyDetails, ...]"], action="qos-policy.list"):
-    """All, or those that a project can use."""
+    """All policies, or those that a project can use."""
 
     project: str = ""
     id: str = ""
@@ -56,11 +56,11 @@ class UpdateQosPolicy(InProject["QosPolicyDetails"], action="qos-policy.update")
 
 
 class DeleteQosPolicy(InProject["QosPolicyRecord"], action="qos-policy.delete"):
-    """An unused one."""
+    """Delete an unused policy."""
 
 
 class AddBandwidthLimit(InProject["BandwidthLimitRecord"], action="qos-policy.limit-add"):
-    """For a direction that the policy does not limit yet."""
+    """Add a limit for a direction that the policy does not limit yet."""
 
     limit: Limit
     id: str = field(default="", kw_only=True)

@@ -56,15 +56,13 @@ class UpdateRouter(InProject[tuple[int, ...]], action="router.update"):
 
 
 class ListRouters(Request["tuple[RouterDetails, ...]"], action="router.list"):
-    """All, or those of a project."""
+    """List all routers, or those of a project."""
 
     project: str = ""
     id: str = ""
 
 
 class ShowRouter(Request["RouterDetails"], action="router.show"):
-    """One."""
-
     name: str
     project: str = ""
 
@@ -108,7 +106,7 @@ class UpdateFloatingIp(InProject["FloatingIpRecord"], action="floating-ip.update
 
 
 class ListFloatingIps(Request["tuple[FloatingIpDetails, ...]"], action="floating-ip.list"):
-    """All, or those of a project."""
+    """List all floating IPs, or those of a project."""
 
     project: str = ""
     id: str = ""
@@ -139,8 +137,6 @@ class AddRouterPort(InProject["RouterWork"], action="router.add-port"):
 
 
 class RemoveRouterPort(InProject["RouterWork"], action="router.remove-port"):
-    """Delete one of a router's inner ports."""
-
     port: str
 
 

@@ -50,8 +50,6 @@ class ListSecurityGroups(Request["tuple[SecurityGroupDetails, ...]"], action="se
 
 
 class ShowSecurityGroup(Request["SecurityGroupDetails"], action="security-group.show"):
-    """One."""
-
     name: str
     project: str = ""
 
@@ -63,7 +61,7 @@ class DeleteSecurityGroup(InProject["SecurityGroupRecord"], action="security-gro
 
 
 class AddRule(InProject["RuleDetails"], action="security-group.allow"):
-    """Allow more traffic."""
+    """Add a rule to a security group."""
 
     wanted: security_groups.NewRule
     id: str = field(default="", kw_only=True)
@@ -77,8 +75,6 @@ class AddRules(InProject["tuple[RuleRecord, ...]"], action="security-group.allow
 
 
 class RemoveRule(InProject["RuleDetails"], action="security-group.revoke"):
-    """Revoke the rule with this id."""
-
     rule: str
 
 

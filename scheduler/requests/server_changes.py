@@ -68,7 +68,7 @@ class UnrescueServer(InProject["ServerWork"], action="server.unrescue"):
 
 
 class EjectIso(InProject["ServerWork"], action="server.eject"):
-    """After an installation."""
+    """Eject a server's ISO after an installation."""
 
 
 class ChangeHardware(InProject["ServerWork"], action="server.hardware"):

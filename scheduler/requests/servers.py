@@ -48,7 +48,7 @@ class AdoptServer(InProject["ServerWork"], action="server.adopt"):
 
 
 class ListServers(Request["tuple[ServerDetails, ...]"], action="server.list"):
-    """All, or those of a project, in a zone, in a state, or with all of some tags."""
+    """All servers, or those of a project, in a zone, in a state, or with all of some tags."""
 
     project: str = ""
     zone: str = ""
@@ -65,7 +65,7 @@ class SummarizeServers(Request["tuple[ServerSummary, ...]"], action="server.summ
 
 
 class ShowServer(Request["tuple[ServerDetails, tuple[SnapshotRecord, ...]]"], action="server.show"):
-    """One, with its snapshots."""
+    """Show a server with its snapshots."""
 
     name: str
     project: str = ""
@@ -116,40 +116,34 @@ class MigrateServer(InProject["ServerWork"], action="server.migrate"):
 
 
 class SnapshotServer(InProject["ServerWork"], action="server.snapshot"):
-    """Keep its disks as they are now."""
-
     snapshot: str
     id: str = field(default="", kw_only=True)
 
 
 class DeleteServerSnapshot(InProject["ServerWork"], action="server.snapshot-delete"):
-    """Remove one of its snapshots."""
-
     snapshot: str
 
 
 class RevertServer(InProject["ServerWork"], action="server.revert"):
-    """Go back to a snapshot."""
-
     snapshot: str
 
 
 class CreateGroup(InProject["GroupRecord"], action="group.create"):
-    """A server group."""
+    """Create a server group."""
 
     policy: str = deferred(lambda: Policy.ANTI_AFFINITY.value)
     id: str = field(default="", kw_only=True)
 
 
 class ListGroups(Request["tuple[GroupDetails, ...]"], action="group.list"):
-    """All, or those of a project."""
+    """List all server groups, or those of a project."""
 
     project: str = ""
     id: str = ""
 
 
 class DeleteGroup(InProject["GroupRecord"], action="group.delete"):
-    """An empty one."""
+    """Delete an empty server group."""
 
 
 class AdoptVm(InProject["ServerWork"], action="server.adopt-vm"):
@@ -197,7 +191,7 @@ class AbortMigration(InProject[None], action="server.migration-abort"):
 
 
 class PreviewServer(Request["Preview"], action="server.preview"):
-    """For a request that `CreateServer` takes."""
+    """A preview for a request that `CreateServer` takes."""
 
     wanted: operations.NewServer
 
@@ -207,7 +201,7 @@ class PreviewServer(Request["Preview"], action="server.preview"):
 
 
 class PreviewVolume(InProject["Preview"], action="volume.preview"):
-    """For an empty volume; the fields are those of `CreateVolume`."""
+    """A preview for an empty volume; the fields are those of `CreateVolume`."""
 
     size_bytes: int
     zone: str = ""

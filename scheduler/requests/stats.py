@@ -13,14 +13,14 @@ if TYPE_CHECKING:
 
 
 class ListServerStats(Request["tuple[ServerStats, ...]"], action="server.stats-list"):
-    """Of all servers, or of a project's. Operators may name a `host` by its id."""
+    """The statistics of all servers, or of a project's. Operators may name a `host` by its id."""
 
     project: str = ""
     host: str = ""
 
 
 class ShowServerStats(Request["tuple[ServerStats, Series]"], action="server.stats-show"):
-    """Of one server, with its history."""
+    """The statistics of one server, with its history."""
 
     name: str
     project: str = ""
@@ -28,22 +28,22 @@ class ShowServerStats(Request["tuple[ServerStats, Series]"], action="server.stat
 
 
 class ListHostStats(Request["tuple[HostStats, ...]"], action="host.stats-list"):
-    """Of all hosts."""
+    """List the statistics of all hosts."""
 
 
 class ShowHostStats(Request["tuple[HostStats, Series]"], action="host.stats-show"):
-    """Of one host, with its history."""
+    """The statistics of one host, with its history."""
 
     name: str
     period: Period = deferred(lambda: Period.HOUR)
 
 
 class ListStorageUsage(Request["tuple[StorageUsage, ...]"], action="storage.usage-list"):
-    """Of the SRs of all pools."""
+    """The usage of the SRs of all pools."""
 
 
 class ShowCloudHealth(Request["CloudHealth | None"], action="cloud.health-show"):
-    """Of all projects; None in a cluster without pools."""
+    """The health of all projects; None in a cluster without pools."""
 
 
 class ShowCloudLoss(Request["CloudLoss | None"], action="cloud.loss-show"):

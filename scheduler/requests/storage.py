@@ -39,7 +39,7 @@ class SetStorage(Request["StorageOutcome"], action="storage.set"):
 
 
 class RemoveStorage(Request["StorageOutcome"], action="storage.delete"):
-    """One that has no disks of this cluster, and is not about to get any."""
+    """Remove a storage that has no disks of this cluster, and is not about to get any."""
 
     name: str
 
@@ -65,11 +65,11 @@ class SetVolumeType(Request["VolumeTypeDetails"], action="volume-type.set"):
 
 
 class ListVolumeTypes(Request["tuple[VolumeTypeDetails, ...]"], action="volume-type.list"):
-    """All."""
+    """List all volume types."""
 
 
 class DeleteVolumeType(Request["VolumeTypeRecord"], action="volume-type.delete"):
-    """One that no volume has."""
+    """Delete a volume type that no volume has."""
 
     name: str
 
@@ -90,7 +90,7 @@ class SetQosSpec(Request["QosSpecRecord"], action="qos-spec.set"):
 
 
 class ListQosSpecs(Request["tuple[QosSpecRecord, ...]"], action="qos-spec.list"):
-    """All. `ListVolumeTypes` says which types follow each."""
+    """List all QoS specs. `ListVolumeTypes` says which types follow each."""
 
     id: str = ""
 
@@ -110,11 +110,11 @@ class DisassociateQosSpec(Request[None], action="qos-spec.disassociate"):
 
 
 class DeleteQosSpec(Request[None], action="qos-spec.delete"):
-    """One that no type follows; with `force`, those types lose its limits."""
+    """Remove a QoS spec that no type follows; with `force`, those types lose its limits."""
 
     name: str
     force: bool = False
 
 
 class ShowRingHealth(Request["RingHealth | None"], action="storage.health-show"):
-    """Of all disks on the ring; None if no host has reported the ring."""
+    """The health of all disks on the ring; None if no host has reported the ring."""

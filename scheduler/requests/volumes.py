@@ -43,7 +43,7 @@ class CreateVolume(InProject["VolumeWork"], action="volume.create"):
 
 
 class ListVolumes(Request["tuple[VolumeDetails, ...]"], action="volume.list"):
-    """All, or those of a project or in a zone."""
+    """All volumes, or those of a project or in a zone."""
 
     project: str = ""
     zone: str = ""
@@ -52,8 +52,6 @@ class ListVolumes(Request["tuple[VolumeDetails, ...]"], action="volume.list"):
 
 
 class ShowVolume(Request["VolumeDetails"], action="volume.show"):
-    """One."""
-
     name: str
     project: str = ""
 
@@ -122,16 +120,12 @@ class MoveVolume(InProject["VolumeWork"], action="volume.move"):
 
 
 class SnapshotVolume(InProject["VolumeWork"], action="volume.snapshot"):
-    """Keep it as it is now."""
-
     snapshot: str
     notes: Notes | None = None
     id: str = field(default="", kw_only=True)
 
 
 class DeleteVolumeSnapshot(InProject["VolumeWork"], action="volume.snapshot-delete"):
-    """Remove one of its snapshots."""
-
     snapshot: str
 
 
@@ -158,7 +152,7 @@ class UnreserveVolume(InProject[None], action="volume.unreserve"):
 
 
 class ListVolumeMessages(Request["tuple[Message, ...]"], action="volume.message-list"):
-    """All, or those of a project."""
+    """List all messages about volumes, or those of a project."""
 
     project: str = ""
 

@@ -21,8 +21,6 @@ from scheduler.server_import.stream import CHUNK_BYTES, CutShort, Reader, uncomp
 
 @dataclass(frozen=True, slots=True)
 class Span:
-    """A part of a file."""
-
     path: Path
     offset: int
     size_bytes: int
@@ -87,7 +85,7 @@ def _small(name: str, span: Span) -> bytes:
 
 
 class _Seeking(Reader):
-    """Skips without reading."""
+    """A reader that skips without reading."""
 
     def __init__(self, whole: Span) -> None:
         super().__init__(chunks([whole]), "the file")

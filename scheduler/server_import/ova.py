@@ -101,7 +101,6 @@ class Ova:
         self.machine = self._descriptor.machine
 
     def batches(self) -> Iterator[Batch]:
-        """See `Export.batches`."""
         done: set[str] = set()
         for name, chunks in groupby(self._members, lambda member: self._descriptor.file_of(member[0])):
             if name in done:

@@ -60,7 +60,6 @@ class Vma:
         self.machine = proxmox.machine_of(configs, sizes)
 
     def batches(self) -> Iterator[Batch]:
-        """See `Export.batches`."""
         keys = {*(disk.key for disk in self.machine.disks), *self.machine.firmware_state}
         counts = {device: -(-size // _CLUSTER) for device, (key, size) in self._devices.items() if key in keys}
         seen = {device: bytearray(count // 8 + 1) for device, count in counts.items()}

@@ -162,7 +162,6 @@ def _end_with_agent() -> None:
 
 
 def main() -> None:
-    """Do one job."""
     try:
         result = _run(Job(**json.loads(sys.argv[1])))
     except BadFile as error:

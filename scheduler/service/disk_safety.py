@@ -32,7 +32,7 @@ class SafetyView:
         return self._shown(pool.of_volume(volume.id, volume.sr_id)) if pool else NOT_REPORTED
 
     def of_server(self, server: ServerRecord) -> tuple[DiskSafety, ...]:
-        """Of its disks and volumes."""
+        """The safety of a server's disks and volumes."""
         pool = self._pools.get(server.pool_id)
         return tuple(map(self._shown, pool.of_server(server.id))) if pool else ()
 

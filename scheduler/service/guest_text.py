@@ -38,7 +38,7 @@ def plain_text(data: bytes) -> str:
 
 
 class TerminalFilter:
-    """For one stream, whose pieces may end anywhere."""
+    """A filter for one stream, whose pieces may end anywhere."""
 
     def __init__(self) -> None:
         self._decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")

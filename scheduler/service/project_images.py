@@ -46,7 +46,6 @@ MEMORY_MIB_MAX: Final = IMAGE_RAM_MIB_MAX
 
 
 def _checked(context: Context, connection: Connection, image: ImageRecord, wanted: ImageSettings) -> dict[str, Any]:
-    """The new values of the record's fields."""
     if wanted.visibility is Visibility.PUBLIC and image.visibility is not Visibility.PUBLIC:
         context.require_operator("make an image public")
     elif wanted.visibility is Visibility.PUBLIC and wanted.name != displayed(image):

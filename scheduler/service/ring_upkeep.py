@@ -97,7 +97,7 @@ def _ring_pool(context: Context) -> tuple[PoolLink, RingVerbs]:
 async def _disks(
     context: Context, name: str, project: str, *, is_server: bool
 ) -> tuple[RingVerbs, PoolInventory, list[Group]]:
-    """Those of a server or a volume, as they are now."""
+    """The disks of a server or a volume, as they are now."""
     link, verbs = _ring_pool(context)
     if is_server:
         owner_id = (await context.read(lambda c: references.owned(c, ServerRecord, name, project))).id

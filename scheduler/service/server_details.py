@@ -30,7 +30,6 @@ from scheduler.requests.answers.servers import ServerDetails
 
 
 def server_details(connection: Connection, server: ServerRecord) -> ServerDetails:
-    """The server as it is now."""
     host = store.find(connection, HostRecord, server.host_id) if server.host_id else None
     zones = RecordedZones(connection, server.host_id)
     image = store.find(connection, ImageRecord, server.image_id) if server.image_id else None
@@ -51,7 +50,7 @@ def server_details(connection: Connection, server: ServerRecord) -> ServerDetail
 
 
 def details_of_servers(connection: Connection, servers: Iterable[ServerRecord]) -> list[ServerDetails]:
-    """The same for many, with one query a table."""
+    """The details of many servers, with one query a table."""
     zones = RecordedZones(connection)
     hosts, images, groups = (_names(connection, table) for table in (HOSTS, IMAGES, GROUPS))
     oldest = {task.subject: task for task in reversed(store.all_of(connection, TaskRecord, state=TaskState.OPEN))}

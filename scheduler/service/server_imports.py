@@ -232,7 +232,7 @@ def _record(
 
 
 async def _check_room(context: Context, server: ServerRecord, build: BuildData, networks: list[NetworkRecord]) -> None:
-    """QuotaExceeded, NoValidHost, Unenforceable."""
+    """Raises QuotaExceeded, NoValidHost, Unenforceable."""
     tools = context.tools
     unfit = hosts_without_hardware(tools.pools, server.options) | await network_hosts.unfit_hosts(tools.pools, networks)
     network_hosts.require_one(build.only_hosts, unfit)

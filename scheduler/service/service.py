@@ -69,12 +69,8 @@ Connect = Callable[[PoolRecord, str], Hypervisor]
 
 
 class Named(Protocol):
-    """A record with a name."""
-
     @property
-    def name(self) -> str:
-        """What people call it."""
-        ...
+    def name(self) -> str: ...
 
 
 N = TypeVar("N", bound=Named)

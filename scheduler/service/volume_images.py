@@ -62,7 +62,6 @@ async def upload_volume(request: UploadVolume, context: Context) -> ImageWork:
 
 
 def _room_bytes(request: UploadVolume, desk: TransactionContext, volume: VolumeRecord, bytes_max: int) -> int:
-    """What the project has left for images."""
     room_bytes = bytes_max - used_image_bytes(desk.connection, request.project)
     quotas.check(desk.connection, request.project, "images", added=0)
     if room_bytes < (volume.size_bytes if request.format == "raw" else 1):

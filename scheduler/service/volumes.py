@@ -53,7 +53,6 @@ EXTEND_S_MAX: Final = 1.0
 
 
 def volume_details(connection: Connection, volume: VolumeRecord) -> VolumeDetails:
-    """The volume as it is now."""
     zones = RecordedZones(connection, volume.sr_id)
     server = store.find(connection, ServerRecord, volume.server_id) if volume.server_id else None
     return VolumeDetails(
@@ -67,7 +66,7 @@ def volume_details(connection: Connection, volume: VolumeRecord) -> VolumeDetail
 
 
 def details_of_volumes(connection: Connection, volumes: Sequence[VolumeRecord]) -> list[VolumeDetails]:
-    """The same for many, with one query a table."""
+    """The details of many volumes, with one query a table."""
     zones = RecordedZones(connection)
     holders = select(SERVERS.c.id, SERVERS.c.name).where(SERVERS.c.id.in_(select(VOLUMES.c.server_id)))
     servers = {row.id: row.name for row in connection.execute(holders)}
@@ -328,7 +327,6 @@ async def revert_volume(request: RevertVolume, context: Context) -> VolumeWork:
 
 
 def submit_revert(request: RevertVolume, desk: TransactionContext) -> tuple[VolumeRecord, TaskRecord]:
-    """Check the request and store its task."""
     volume = volume_operations.idle_volume(desk, request.name, request.project, VolumeState.AVAILABLE)
     check_overwritable(desk.connection, volume)
     newest = volume_operations.newest_snapshot(desk, volume)

@@ -63,11 +63,9 @@ class MemoryClaims:
     # ---------------------------------------------------------------------------------- the view that `check` decides by
 
     def host(self, host_id: str) -> HostUsage | None:
-        """The usage of a host, None if it has no limit."""
         return self._hosts.get(host_id)
 
     def sr(self, sr_id: str) -> SrUsage | None:
-        """The usage of an SR, None if it has no limit."""
         return self._srs.get(sr_id)
 
     def of(self, owner: str) -> tuple[Claim, ...]:
@@ -79,7 +77,6 @@ class MemoryClaims:
         return tuple(claim for owner in sorted(self._groups.get(group_id, ())) for claim in self._claims[owner])
 
     def quota(self, project: str) -> tuple[Quota, ProjectUsage]:
-        """What a project may hold and what it does hold."""
         return self._quotas.get(project, self._default_quota), self._projects.get(project, _NO_USAGE)
 
     # --------------------------------------------------------------------------------------------------------- changes
@@ -139,7 +136,6 @@ class MemoryClaims:
             return self._write(outcome, claims=[self._claims[owner][0] for owner in owners], gone=gone)
 
     def abort_move(self, owners: Iterable[str], *, guard: Guard | None = None) -> Change:
-        """Let go of targets. See `Claims.abort_move`."""
         if guard is not None:
             guard(None)
         with self._lock:
@@ -152,7 +148,6 @@ class MemoryClaims:
             return self._write(outcome, claims=[self._claims[owner][0] for owner in owners], gone=gone)
 
     def grow(self, owner: str, disk_id: str, size_bytes: int, *, guard: Guard | None = None) -> Change:
-        """Make a held disk that large. See `Claims.grow`."""
         return self._alter(owner, lambda claim: grown(claim, disk_id, size_bytes), guard)
 
     def resize(self, owner: str, size: Size, *, guard: Guard | None = None) -> Change:
@@ -160,7 +155,6 @@ class MemoryClaims:
         return self._alter(owner, lambda claim: resized(claim, size), guard, size.domains)
 
     def set_copies(self, owner: str, copies: Mapping[str, tuple[str, ...]]) -> Change:
-        """Claim where copies are. See `Claims.set_copies`."""
         return self._alter(owner, lambda claim: with_copies(claim, copies), None)
 
     def _alter(
@@ -191,7 +185,6 @@ class MemoryClaims:
                     self._srs[sr.sr_id] = SrUsage(sr, on_sr.size_bytes, on_sr.generation + 1)
 
     def remove(self, resource_ids: Iterable[str]) -> None:
-        """Forget limits. See `Claims.remove`."""
         ids = tuple(resource_ids)
         self.set_limits(
             [HostLimit(name, 0, 0, is_open=False) for name in ids if name in self._hosts],
@@ -206,7 +199,6 @@ class MemoryClaims:
                     del self._srs[name]
 
     def set_quota(self, project: str, quota: Quota) -> None:
-        """Set what a project may hold."""
         with self._lock:
             self._quotas[project] = quota
 
@@ -243,7 +235,6 @@ class MemoryClaims:
             )
 
     def usage_of(self, resource_ids: Iterable[str]) -> tuple[tuple[HostUsage, ...], tuple[SrUsage, ...]]:
-        """The same, of these hosts and SRs alone."""
         ids = sorted(set(resource_ids))
         with self._lock:
             return (

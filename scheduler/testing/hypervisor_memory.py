@@ -81,7 +81,6 @@ _FROM: Final = {
 
 
 async def no_fault(verb: str, step: str, subject: str) -> None:
-    """The step that never fails."""
     await trio.lowlevel.checkpoint()
 
 
@@ -95,7 +94,6 @@ class MemoryMarks:
         self._step = step
 
     async def read(self) -> Sequence[str]:
-        """At once."""
         await self._begin("read_marks", self._pool.uuid)
         return sorted(self._pool.task_marks)
 
@@ -116,7 +114,6 @@ class MemoryLimits:
         self._step = step
 
     async def set(self, disk_id: str, limits: DiskLimits) -> None:
-        """See `LimitVerbs.set`."""
         await self._begin("set_limits", disk_id)
         disk = self._pool.disk_of(disk_id)
         if disk is None:
@@ -146,18 +143,16 @@ class MemoryHypervisor:
         await trio.sleep_forever()
 
     async def close(self) -> None:
-        """Nothing to end."""
+        """There is no session to end."""
         await trio.lowlevel.checkpoint()
 
     # ------------------------------------------------------------------------------------------------------------- looking
 
     async def inventory(self, *, fresh: bool = False) -> PoolInventory:
-        """All that the pool holds."""
         await self._begin("inventory", self._pool.uuid)
         return self._pool.inventory()
 
     async def find_server(self, server_id: str) -> VmFacts | None:
-        """The VM of that server."""
         await self._begin("find_server", server_id)
         return self._find(server_id)
 
@@ -239,7 +234,6 @@ class MemoryHypervisor:
         await self._answer(verb, server_id, None)
 
     async def remove_vm(self, uuid: str) -> None:
-        """At once."""
         await self._begin("remove_vm", uuid)
         vm = self._pool.vms.get(uuid)
         if vm is not None:
@@ -251,7 +245,6 @@ class MemoryHypervisor:
         await self._answer("remove_vm", uuid, None)
 
     async def remove_disk(self, uuid: str) -> None:
-        """At once."""
         await self._begin("remove_disk", uuid)
         disk = self._pool.disks.get(uuid)
         if disk is not None:
@@ -263,7 +256,6 @@ class MemoryHypervisor:
         await self._answer("remove_disk", uuid, None)
 
     async def adopt_server(self, adoption: Adoption) -> VmFacts:
-        """At once."""
         await self._begin("adopt_server", adoption.server_id)
         vm, present = self._pool.vms.get(adoption.vm), self._find(adoption.server_id)
         if vm is None:
@@ -285,7 +277,6 @@ class MemoryHypervisor:
         return await self._answer("adopt_server", adoption.server_id, vm)
 
     async def adopt_disk(self, uuid: str, disk_id: str) -> None:
-        """At once."""
         await self._begin("adopt_disk", disk_id)
         if uuid not in self._pool.disks:
             raise Gone(f"disk {uuid} is not in pool {self._pool.uuid}")
@@ -315,7 +306,6 @@ class MemoryHypervisor:
         return await self._answer("power", server_id, self._pool.vms[vm.uuid])
 
     async def set_name(self, server_id: str, name: str) -> None:
-        """At once."""
         await self._begin("set_name", server_id)
         vm = self._need(server_id)
         self._pool.vms[vm.uuid] = replace(vm, name=name)
@@ -354,7 +344,6 @@ class MemoryHypervisor:
         await self._answer("revert_server", server_id, None)
 
     async def delete_server_snapshot(self, snapshot_id: str) -> None:
-        """With its disks."""
         await self._begin("delete_server_snapshot", snapshot_id)
         for vm in [vm for vm in self._pool.vms.values() if vm.snapshot_id == snapshot_id]:
             for attached in vm.disks:
@@ -381,7 +370,6 @@ class MemoryHypervisor:
         return await self._answer("create_disk", spec.disk_id, self._pool.disks[disk.uuid])
 
     async def resize_disk(self, disk_id: str, size_bytes: int) -> DiskFacts:
-        """Grow it."""
         await self._begin("resize_disk", disk_id)
         disk = self._need_disk(disk_id)
         in_use = any(vm.power is not PowerState.HALTED for vm in self._pool.holders(disk.uuid))
@@ -395,7 +383,6 @@ class MemoryHypervisor:
         return await self._answer("resize_disk", disk_id, self._pool.disks[disk.uuid])
 
     async def snapshot_disk(self, disk_id: str, snapshot_id: str, name: str) -> DiskFacts:
-        """A copy."""
         await self._begin("snapshot_disk", disk_id)
         present = self._pool.disk_of(snapshot_id)
         if present is None:
@@ -502,7 +489,6 @@ class MemoryHypervisor:
         return await self._answer("migrate", server_id, ())
 
     async def set_host_enabled(self, host: str, enabled: bool) -> None:
-        """At once."""
         await self._begin("set_host_enabled", host)
         self._pool.hosts[host] = replace(self._need_host(host), enabled=enabled)
 

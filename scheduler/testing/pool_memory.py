@@ -55,7 +55,6 @@ class MemoryPool:
     """What an export of a snapshot holds, by uuid. Its facts say 0, since it takes no room here."""
 
     def new_uuid(self, kind: str) -> str:
-        """A uuid that nothing here had before."""
         return f"{self.uuid}-{kind}{next(self.numbers)}"
 
     def add_host(self, uuid: str, memory_bytes: int, vcpu_count: int, *, tags: frozenset[str] = frozenset()) -> None:
@@ -65,7 +64,6 @@ class MemoryPool:
         )
 
     def add_sr(self, uuid: str, size_bytes: int, hosts: frozenset[str], *, shared: bool) -> None:
-        """An SR that these hosts reach."""
         self.srs[uuid] = SrFacts(uuid, uuid, "nfs" if shared else "ext", shared, size_bytes, 0, 0, hosts)
 
     def add_ring(self) -> None:
@@ -76,7 +74,7 @@ class MemoryPool:
         self.srs[RING_SR] = SrFacts(RING_SR, RING, RING, True, size_bytes, 0, 0, frozenset(self.hosts), thin=True)
 
     def new_copies(self, sr: str, stores: tuple[str, ...], size_bytes: int) -> Replication | None:
-        """For a new disk on that SR: None off the ring. Without `stores` the first ones are taken. Raises NextSr."""
+        """Copies for a new disk on that SR: None off the ring. Without `stores` the first ones are taken. Raises NextSr."""
         if sr != RING_SR:
             return None
         stores = stores or tuple(each.uuid for each in self.srs.values() if each.is_store)[:COPIES]
@@ -106,15 +104,14 @@ class MemoryPool:
                 self.disks[disk.uuid] = replace(disk, replication=replace(disk.replication, copies=copies))
 
     def memory_used(self, host: str) -> int:
-        """By VMs that run or are paused there."""
+        """The memory used by VMs that run or are paused there."""
         return sum(vm.memory_bytes for vm in self.vms.values() if vm.host == host)
 
     def sr_used(self, sr: str) -> int:
-        """By all disks and copies, as if thick."""
+        """The space used by all disks and copies, as if thick."""
         return sum(disk.size_bytes for disk in self.disks.values() if sr == disk.sr or sr in disk.stores)
 
     def disk_of(self, disk_id: str) -> DiskFacts | None:
-        """The disk of that id."""
         return next((disk for disk in self.disks.values() if disk.disk_id == disk_id), None)
 
     def holders(self, disk_uuid: str) -> list[VmFacts]:
@@ -122,7 +119,6 @@ class MemoryPool:
         return [vm for vm in self.vms.values() if not vm.snapshot_id and any(d.disk == disk_uuid for d in vm.disks)]
 
     def inventory(self) -> PoolInventory:
-        """All of it."""
         hosts = tuple(
             replace(h, memory_free_bytes=h.memory_total_bytes - self.memory_used(h.uuid)) for h in self.hosts.values()
         )

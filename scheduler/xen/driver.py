@@ -114,7 +114,6 @@ class XenPool:
 
     @property
     def name(self) -> str:
-        """What the operator called the pool."""
         return self._session.settings.name
 
     @property
@@ -123,15 +122,12 @@ class XenPool:
         return self._follower.trouble
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """See `Hypervisor.run`."""
         await self._follower.run(task_status=task_status)
 
     async def close(self) -> None:
-        """See `Hypervisor.close`."""
         await self._session.close()
 
     async def inventory(self, *, fresh: bool = False) -> PoolInventory:
-        """See `Hypervisor.inventory`."""
         self._follower.check_master()
         current = self._follower.is_current and not fresh
         picture = self._context.see(self._follower.picture) if current else await self._context.now()
@@ -188,7 +184,6 @@ class XenPool:
         self._free_of = changes if found.keys() >= picture.table("host").keys() else -1
 
     async def set_host_enabled(self, host: str, enabled: bool) -> None:
-        """See `Hypervisor.set_host_enabled`."""
         ref, record = self._context.by_uuid(await self._follower.now(), "host", host)
         if (record.get("enabled") is True) is not enabled:
             method = "host.enable" if enabled else "host.disable"
@@ -218,91 +213,69 @@ class XenPool:
         return True
 
     async def find_server(self, server_id: str) -> VmFacts | None:
-        """See `Hypervisor.find_server`."""
         return await self._servers.find(server_id)
 
     async def create_server(self, spec: ServerSpec, host: str, progress: Progress = nothing) -> VmFacts:
-        """See `Hypervisor.create_server`."""
         return await self._building.create(spec, host, progress)
 
     async def power(self, server_id: str, action: PowerAction, host: str = "") -> VmFacts:
-        """See `Hypervisor.power`."""
         return await self._servers.power(server_id, action, host)
 
     async def destroy_server(self, server_id: str) -> None:
-        """See `Hypervisor.destroy_server`."""
         await self._servers.destroy(server_id)
 
     async def adopt_server(self, adoption: Adoption) -> VmFacts:
-        """See `Hypervisor.adopt_server`."""
         return await self._adoptions.adopt_server(adoption)
 
     async def adopt_disk(self, uuid: str, disk_id: str) -> None:
-        """See `Hypervisor.adopt_disk`."""
         await self._adoptions.adopt_disk(uuid, disk_id)
 
     async def set_name(self, server_id: str, name: str) -> None:
-        """See `Hypervisor.set_name`."""
         await self._servers.set_name(server_id, name)
 
     async def console_url(self, server_id: str) -> str:
-        """See `Hypervisor.console_url`."""
         return await self._servers.console_url(server_id)
 
     async def snapshot_server(self, server_id: str, snapshot_id: str, name: str) -> None:
-        """See `Hypervisor.snapshot_server`."""
         await self._snapshots.create(server_id, snapshot_id, name)
 
     async def revert_server(self, server_id: str, snapshot_id: str) -> None:
-        """See `Hypervisor.revert_server`."""
         await self._snapshots.revert(server_id, snapshot_id)
 
     async def delete_server_snapshot(self, snapshot_id: str) -> None:
-        """See `Hypervisor.delete_server_snapshot`."""
         await self._snapshots.delete(snapshot_id)
 
     async def prepare_receive(self, host: str, network: str = "") -> MigrationTicket:
-        """See `Hypervisor.prepare_receive`."""
         return await self._migrations.prepare_receive(host, network)
 
     async def migrate(self, server_id: str, migration: Migration, progress: Progress = nothing) -> tuple[str, ...]:
-        """See `Hypervisor.migrate`."""
         return await self._migrations.migrate(server_id, migration, progress)
 
     async def create_disk(self, spec: DiskSpec, progress: Progress = nothing) -> DiskFacts:
-        """See `Hypervisor.create_disk`."""
         return await self._volumes.create(spec, progress)
 
     async def resize_disk(self, disk_id: str, size_bytes: int) -> DiskFacts:
-        """See `Hypervisor.resize_disk`."""
         return await self._volumes.resize(disk_id, size_bytes)
 
     async def snapshot_disk(self, disk_id: str, snapshot_id: str, name: str) -> DiskFacts:
-        """See `Hypervisor.snapshot_disk`."""
         return await self._volumes.snapshot(disk_id, snapshot_id, name)
 
     async def delete_disk(self, disk_id: str) -> None:
-        """See `Hypervisor.delete_disk`."""
         await self._volumes.delete(disk_id)
 
     async def attach_disk(self, server_id: str, disk_id: str, *, read_only: bool = False) -> AttachedDisk:
-        """See `Hypervisor.attach_disk`."""
         return await self._attachments.attach(server_id, disk_id, read_only=read_only)
 
     async def detach_disk(self, server_id: str, disk_id: str) -> None:
-        """See `Hypervisor.detach_disk`."""
         await self._attachments.detach(server_id, disk_id)
 
     def export_disk(self, disk_id: str, image_format: ImageFormat) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        """See `Hypervisor.export_disk`."""
         return self._volumes.export(disk_id, image_format)
 
     async def remove_vm(self, uuid: str) -> None:
-        """See `Hypervisor.remove_vm`."""
         await self._servers.remove_by_uuid(uuid)
 
     async def remove_disk(self, uuid: str) -> None:
-        """See `Hypervisor.remove_disk`."""
         await self._volumes.remove_by_uuid(uuid)
 
 

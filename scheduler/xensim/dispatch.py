@@ -44,7 +44,6 @@ class Operation:
         self.notify: Callable[[], None] | None = None
 
     def finish(self, result: Any, failure: Failure | None) -> None:
-        """Give it its answer."""
         self.done, self.result, self.failure = True, result, failure
         if self.notify is not None:
             self.notify()

@@ -20,8 +20,6 @@ MIB: Final = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class HostPlan:
-    """How a host is equipped."""
-
     memory_bytes: int = 64 * GIB
     cpus: int = 16
     local_bytes: int = 512 * GIB
@@ -31,8 +29,6 @@ class HostPlan:
 
 @dataclass(frozen=True, slots=True)
 class PoolPlan:
-    """What a pool is made of."""
-
     name: str
     addresses: tuple[str, ...]
     """Of each host, the master first."""
@@ -47,8 +43,6 @@ class PoolPlan:
 
 @dataclass(frozen=True, slots=True)
 class TemplatePlan:
-    """A template as pools bring them."""
-
     name: str
     memory_bytes: int
     disk_bytes: int

@@ -43,8 +43,6 @@ class BadSetting(ValueError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """What to simulate, and where to serve it."""
-
     port: int | None = None
     """Of every host; 0 finds a free one, None is the usual one."""
     address: str = "127.0.0.1"

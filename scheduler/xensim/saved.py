@@ -174,8 +174,6 @@ def _lines(path: Path) -> Iterator[dict[str, Any]]:
 
 
 class _Saved:
-    """A pool as it was saved."""
-
     def __init__(self, state: dict[str, Any]) -> None:
         self.name: str = state["name"]
         self.dead: list[str] = state["dead"]
@@ -184,7 +182,6 @@ class _Saved:
         }
 
     def apply(self, line: dict[str, Any]) -> None:
-        """One line of the journal."""
         if "dead" in line:
             self.dead = line["dead"]
         elif "values" in line:
@@ -193,7 +190,6 @@ class _Saved:
             self.rows.pop((line["class"], line["ref"]), None)
 
     def fill(self, pool: Pool) -> Pool:
-        """Make an empty pool this one."""
         pool.name = self.name
         pool.dead = set(self.dead)
         for (cls, ref), values in self.rows.items():

@@ -15,15 +15,13 @@ from scheduler.xensim.model.pool import Pool
 
 
 class Settles(Protocol):
-    """Whoever serves a site."""
-
     def settle(self) -> None:
         """After anything that may have changed a pool: write it down and wake who waits for it."""
         ...
 
 
 class Site:
-    """Several pools."""
+    """A set of simulated pools."""
 
     def __init__(self, pools: Sequence[Pool]) -> None:
         self.pools = tuple(pools)
@@ -53,11 +51,9 @@ class Site:
             refresh(pool)
 
     def next_due(self) -> float | None:
-        """When the next operation of any pool is due."""
         return min((time for pool in self.pools if (time := pool.jobs.next_due()) is not None), default=None)
 
     def pool_of_session(self, session: str) -> Pool | None:
-        """The pool that a session is with."""
         for pool in self.pools:
             if pool.database.find("session", session) is not None:
                 return pool

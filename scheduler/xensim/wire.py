@@ -34,8 +34,6 @@ class BadRequest(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class MethodCall:
-    """A call as it came."""
-
     method: str
     arguments: list[Any]
     number: Any = None
@@ -93,12 +91,10 @@ def _read_value(value: Element, depth: int) -> Any:
 
 
 def write_xml_result(value: Any) -> bytes:
-    """The answer of a call that went well."""
     return _respond({"Status": "Success", "Value": value})
 
 
 def write_xml_failure(failure: Failure) -> bytes:
-    """The answer of a call that failed."""
     return _respond({"Status": "Failure", "ErrorDescription": failure.description})
 
 
@@ -184,12 +180,10 @@ def read_json(body: bytes) -> MethodCall:
 
 
 def write_json_result(value: Any, number: Any) -> bytes:
-    """The answer of a call that went well."""
     return orjson.dumps({"jsonrpc": "2.0", "result": _jsonable(value), "id": number})
 
 
 def write_json_failure(failure: Failure, number: Any) -> bytes:
-    """The answer of a call that failed."""
     error = {"code": 1, "message": failure.code, "data": list(failure.params)}
     return orjson.dumps({"jsonrpc": "2.0", "error": error, "id": number})
 

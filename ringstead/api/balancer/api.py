@@ -38,7 +38,7 @@ root, routes = Routes(), Routes(*resources.PREFIXES)
 
 
 def octavia_body(error: ApiError) -> Json:
-    """As Octavia writes it."""
+    """The error as Octavia writes it."""
     return {"faultcode": "Client" if error.status < 500 else "Server", "faultstring": str(error), "debuginfo": None}
 
 
@@ -63,7 +63,6 @@ async def list_amphorae(call: Call) -> Json:
 
 @routes.get("/providers", Rule.READER)
 async def list_providers(call: Call) -> Json:
-    """Two names for the same."""
     providers = ({"name": name, "description": "HAProxy and nftables on the hosts"} for name in PROVIDERS)
     return {"providers": filtered(call, providers, "name")}
 
@@ -106,7 +105,7 @@ async def list_quotas(call: Call) -> Json:
 
 @routes.get("/quotas/defaults", Rule.READER)
 async def show_defaults(call: Call) -> Json:
-    """No limit."""
+    """By default there is no limit."""
     return {"quota": _limits(NetworkQuota({}, {}))}
 
 
@@ -127,7 +126,7 @@ async def set_quota(call: Call) -> Json:
 
 @routes.delete("/quotas/{project}", Rule.ADMIN, 202)
 async def reset_quota(call: Call) -> None:
-    """No limit."""
+    """Remove the project's limits."""
     await call.ask(SetNetworkQuota(call.path("project"), {_QUOTA: -1}))
 
 

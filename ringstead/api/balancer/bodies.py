@@ -116,7 +116,7 @@ def balancer_settings(body: Fields, *more: str) -> Settings:
 
 
 def listener_settings(body: Fields, *more: str) -> ListenerSettings:
-    """Of an update."""
+    """The settings in the body of an update."""
     references = ("default_pool_id", "default_tls_container_ref", "sni_container_refs")
     return ListenerSettings(
         **_given(body, ListenerRecord, LISTENER, LISTENER_FIXED, *references, *more),
@@ -138,7 +138,7 @@ def new_listener(body: Fields, *more: str) -> NewListener:
 
 
 def pool_settings(body: Fields, *more: str) -> PoolSettings:
-    """Of an update."""
+    """The settings in the body of an update."""
     settings = PoolSettings(**_given(body, MemberPoolRecord, POOL, POOL_FIXED, "session_persistence", *more))
     if "session_persistence" not in body:
         return settings
@@ -147,7 +147,7 @@ def pool_settings(body: Fields, *more: str) -> PoolSettings:
 
 
 def new_pool(body: Fields, *more: str) -> NewPool:
-    """With its members and monitor."""
+    """A new pool with its members and monitor."""
     settings = pool_settings(body, "protocol", "members", "healthmonitor", *OWNER, *more)
     _word(body, "lb_algorithm")
     members, monitor = tuple(map(new_member, body.parts("members"))), body.part("healthmonitor", required=False)
@@ -155,7 +155,7 @@ def new_pool(body: Fields, *more: str) -> NewPool:
 
 
 def member_settings(body: Fields, *more: str) -> MemberSettings:
-    """Of an update."""
+    """The settings in the body of an update."""
     return MemberSettings(**_given(body, MemberRecord, MEMBER, {"request_sriov": False}, *more))
 
 
@@ -168,7 +168,7 @@ def new_member(body: Fields) -> NewMember:
 
 
 def monitor_settings(body: Fields, *more: str) -> MonitorSettings:
-    """Of an update."""
+    """The settings in the body of an update."""
     return MonitorSettings(**_given(body, MonitorRecord, MONITOR, {}, *more))
 
 

@@ -28,14 +28,14 @@ routes = Routes()
 
 
 def barbican_body(error: ApiError) -> Json:
-    """As Barbican writes it."""
+    """The error as Barbican writes it."""
     return {"code": error.status, "title": HTTPStatus(error.status).phrase, "description": str(error)}
 
 
 @routes.get("/v1", Rule.PUBLIC)
 @routes.get("/v1/", Rule.PUBLIC)
 async def version(call: Call) -> Json:
-    """Without microversions."""
+    """This API has no microversions."""
     links = [{"rel": "self", "href": f"{call.url}/keymanager/v1/"}]
     media = [{"base": "application/json", "type": "application/vnd.openstack.key-manager-v1+json"}]
     return {"version": {"id": "v1", "status": "stable", "links": links, "media-types": media}}
@@ -43,7 +43,6 @@ async def version(call: Call) -> Json:
 
 @routes.get("/", Rule.PUBLIC, 300)
 async def versions(call: Call) -> Json:
-    """One."""
     return {"versions": {"values": [(await version(call))["version"]]}}
 
 
@@ -68,7 +67,7 @@ async def _find(call: Call) -> CertificateRecord:
 
 @routes.get("/v1/secrets", Rule.READER)
 async def list_secrets(call: Call) -> Json:
-    """Those of the caller's project."""
+    """List the secrets of the caller's project."""
     listed = await call.ask(ListCertificates(call.project))
     items = [{"id": each.record.id, **_secret(call, each.record)} for each in listed]
     matching = ordered(call, filtered(call, items, "name", "secret_type"))
@@ -97,20 +96,20 @@ async def create_secret(call: Call) -> Response:
 
 @routes.get("/v1/secrets/{secret}", Rule.READER)
 async def show_secret(call: Call) -> Json:
-    """Without its payload."""
+    """The answer omits the payload."""
     return _secret(call, await _find(call))
 
 
 @routes.get("/v1/secrets/{secret}/payload", Rule.READER)
 async def refuse_payload(call: Call) -> None:
-    """For everybody."""
+    """Nobody may read a payload."""
     await _find(call)
     raise ApiError(403, "a certificate's private key can't be read back")
 
 
 @routes.delete("/v1/secrets/{secret}", Rule.MEMBER, 204)
 async def delete_secret(call: Call) -> None:
-    """One that no listener uses."""
+    """Delete a secret that no listener uses."""
     record = await _find(call)
     await call.ask(DeleteCertificate(record.id, record.project))
 

@@ -68,7 +68,6 @@ class Kind(Generic[R]):
         raise ApiError(404, f"{self.title} {wanted} not found.")
 
     async def answer(self, call: Call, item_id: str | None = None) -> Json:
-        """One in its envelope."""
         found = await self.find(call, item_id)
         return {self.noun: selected(call, self.view(found.details, found.record))}
 
@@ -86,7 +85,6 @@ class Kind(Generic[R]):
         return {f"{name}_links": [], **page, name: shown}
 
     def add_routes(self, path: str) -> None:
-        """The list and one item."""
         routes.get(path, Rule.READER)(self.listing)
         routes.get(f"{path}/{{{self.noun}}}", Rule.READER)(self.answer)
 
@@ -145,7 +143,7 @@ async def create_balancer(call: Call) -> Json:
 
 @routes.put("/loadbalancers/{loadbalancer}", Rule.MEMBER)
 async def update_balancer(call: Call) -> Json:
-    """Its address stays."""
+    """A balancer's address can't be changed."""
     found, body = await BALANCERS.find(call), await call.body("loadbalancer")
     groups = body.texts("vip_sg_ids") if "vip_sg_ids" in body else None
     await _ask(call, balancers.UpdateBalancer(*found.key, bodies.balancer_settings(body), groups))
@@ -162,13 +160,12 @@ async def delete_balancer(call: Call) -> None:
 @routes.get("/loadbalancers/{loadbalancer}/status", Rule.READER)
 @routes.get("/loadbalancers/{loadbalancer}/statuses", Rule.READER)  # as Neutron's LBaaS called it
 async def show_status(call: Call) -> Json:
-    """The status tree."""
     return {"statuses": {"loadbalancer": views.status_tree((await BALANCERS.find(call)).details)}}
 
 
 @routes.get("/loadbalancers/{loadbalancer}/stats", Rule.READER)
 async def show_statistics(call: Call) -> Json:
-    """Of all its listeners."""
+    """The statistics of all the balancer's listeners."""
     details = (await BALANCERS.find(call)).details
     return {"stats": views.statistics(details, details.configuration.listeners)}
 
@@ -185,7 +182,7 @@ async def refuse_failover(call: Call) -> None:
 
 @routes.post("/listeners", Rule.MEMBER, 201)
 async def create_listener(call: Call) -> Json:
-    """It may bring its pool."""
+    """The request may include the listener's pool."""
     body = await call.body("listener")
     found = await BALANCERS.find(call, body.text("loadbalancer_id"))
     wanted = bodies.new_listener(body, "loadbalancer_id")
@@ -194,7 +191,7 @@ async def create_listener(call: Call) -> Json:
 
 @routes.put("/listeners/{listener}", Rule.MEMBER)
 async def update_listener(call: Call) -> Json:
-    """Its protocol and port stay."""
+    """A listener's protocol and port can't be changed."""
     found = await LISTENERS.find(call)
     settings = bodies.listener_settings(await call.body("listener"))
     await _ask(call, balancers.UpdateListener(*found.key, found.record.id, settings))
@@ -203,7 +200,7 @@ async def update_listener(call: Call) -> Json:
 
 @routes.delete("/listeners/{listener}", Rule.MEMBER, 204)
 async def delete_listener(call: Call) -> None:
-    """Its pool stays."""
+    """The listener's pool is kept."""
     found = await LISTENERS.find(call)
     await call.ask(balancers.RemoveListener(*found.key, found.record.id))
 
@@ -239,7 +236,7 @@ async def create_pool(call: Call) -> Json:
 
 @routes.put("/pools/{pool}", Rule.MEMBER)
 async def update_pool(call: Call) -> Json:
-    """Its protocol stays."""
+    """A pool's protocol can't be changed."""
     found = await POOLS.find(call)
     settings = bodies.pool_settings(await call.body("pool"))
     await call.ask(balancers.UpdateMemberPool(*found.key, found.record.id, settings))
@@ -248,7 +245,7 @@ async def update_pool(call: Call) -> Json:
 
 @routes.delete("/pools/{pool}", Rule.MEMBER, 204)
 async def delete_pool(call: Call) -> None:
-    """With its members and monitor."""
+    """Delete a pool with its members and monitor."""
     found = await POOLS.find(call)
     await call.ask(balancers.RemoveMemberPool(*found.key, found.record.id))
 
@@ -258,14 +255,12 @@ async def delete_pool(call: Call) -> None:
 
 @routes.get("/pools/{pool}/members", Rule.READER)
 async def list_members(call: Call) -> Json:
-    """Of one pool."""
     await POOLS.find(call)
     return await MEMBERS.listing(call)
 
 
 @routes.post("/pools/{pool}/members", Rule.MEMBER, 201)
 async def create_member(call: Call) -> Json:
-    """One."""
     found = await POOLS.find(call)
     wanted = bodies.new_member(await call.body("member"))
     [member_id] = await _ask(call, balancers.AddMembers(*found.key, (wanted,), found.record.id))
@@ -274,7 +269,7 @@ async def create_member(call: Call) -> Json:
 
 @routes.put("/pools/{pool}/members", Rule.MEMBER, 202)
 async def set_members(call: Call) -> None:
-    """The batch update."""
+    """Octavia's batch update of members."""
     found, body = await POOLS.find(call), await call.body()
     if body.values.get("members") is None:  # it would remove all
         raise body.wrong("members", "is required")
@@ -284,7 +279,7 @@ async def set_members(call: Call) -> None:
 
 @routes.put("/pools/{pool}/members/{member}", Rule.MEMBER)
 async def update_member(call: Call) -> Json:
-    """Its address and port stay."""
+    """A member's address and port can't be changed."""
     found = await MEMBERS.find(call)
     settings = bodies.member_settings(await call.body("member"))
     await call.ask(balancers.UpdateMember(*found.key, found.record.id, settings=settings))
@@ -293,7 +288,6 @@ async def update_member(call: Call) -> Json:
 
 @routes.delete("/pools/{pool}/members/{member}", Rule.MEMBER, 204)
 async def delete_member(call: Call) -> None:
-    """One."""
     found = await MEMBERS.find(call)
     await call.ask(balancers.RemoveMember(*found.key, found.record.id))
 
@@ -303,7 +297,7 @@ async def delete_member(call: Call) -> None:
 
 @routes.post("/healthmonitors", Rule.MEMBER, 201)
 async def create_monitor(call: Call) -> Json:
-    """For a pool that has none."""
+    """The pool must not have a monitor yet."""
     body = await call.body("healthmonitor")
     found = await POOLS.find(call, body.text("pool_id"))
     add = balancers.AddMonitor(*found.key, found.record.id, bodies.new_monitor(body, "pool_id"))
@@ -312,7 +306,7 @@ async def create_monitor(call: Call) -> Json:
 
 @routes.put("/healthmonitors/{healthmonitor}", Rule.MEMBER)
 async def update_monitor(call: Call) -> Json:
-    """Its type stays."""
+    """A monitor's type can't be changed."""
     found = await MONITORS.find(call)
     settings = bodies.monitor_settings(await call.body("healthmonitor"))
     await call.ask(balancers.UpdateMonitor(*found.key, found.record.pool_id, settings))
@@ -321,6 +315,5 @@ async def update_monitor(call: Call) -> Json:
 
 @routes.delete("/healthmonitors/{healthmonitor}", Rule.MEMBER, 204)
 async def delete_monitor(call: Call) -> None:
-    """One."""
     found = await MONITORS.find(call)
     await call.ask(balancers.RemoveMonitor(*found.key, found.record.pool_id))

@@ -53,7 +53,6 @@ def _ids(records: Iterable[Common]) -> list[Json]:
 
 
 def balancer(details: BalancerDetails, record: BalancerRecord) -> Json:
-    """Its parts by their IDs."""
     return {
         **_common(details, record, bodies.COMMON),
         **bodies.BALANCER_FIXED,
@@ -97,7 +96,6 @@ def listener(details: BalancerDetails, record: ListenerRecord) -> Json:
 
 
 def pool(details: BalancerDetails, record: MemberPoolRecord) -> Json:
-    """Its members by their IDs."""
     configuration = details.configuration
     check = configuration.monitor_of(record.id)
     persistence = {"type": record.persistence, "cookie_name": record.cookie or None}
@@ -165,6 +163,5 @@ def status_tree(details: BalancerDetails) -> Json:
 
 
 def statistics(details: BalancerDetails, listeners: Iterable[ListenerRecord]) -> Json:
-    """The sums over these listeners."""
     counters = [details.counters[each.id] for each in listeners]
     return {name: sum(each[name] for each in counters) for name in COUNTERS}

@@ -234,7 +234,6 @@ def _security_groups(body: Fields) -> list[str]:
 
 
 def new_card(network: str, port: str = "", addresses: Iterable[str] = ()) -> NewCard:
-    """For an existing port, or with a new one."""
     if not network and not port:
         raise ApiError(400, "an interface needs a network or a port")
     return NewCard("" if port else network, tuple(filter(None, addresses)), port=port, default_group=True)

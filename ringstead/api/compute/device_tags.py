@@ -18,7 +18,7 @@ def disk_tag(call: Call, entry: Fields) -> str:
 
 
 def attachment_tag(call: Call, body: Fields) -> str:
-    """Of a volume or NIC that is attached later."""
+    """The tag of a volume or NIC that is attached later."""
     return _tag(call, body, 49)
 
 

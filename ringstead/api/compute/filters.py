@@ -80,7 +80,7 @@ _NO_FILTERS: Final = frozenset({*PAGING, "all_tenants", "project_id", "tenant_id
 
 
 def matching(call: Call, servers: Sequence[ServerSummary]) -> Sequence[ServerSummary]:
-    """Those that pass the filters on their records."""
+    """The servers that pass the filters on their records."""
     for name in sorted(call.query.values.keys() - _NO_FILTERS - _EQUAL.keys()):
         servers = list(filter(_test(call.query, name), servers))
     if "status" in call.query:
@@ -102,7 +102,7 @@ def needs_views(call: Call) -> bool:
 
 
 def matching_views(call: Call, views: list[Json]) -> list[Json]:
-    """Those that pass the filters on fields as clients see them."""
+    """The servers that pass the filters on fields as clients see them."""
     query = call.request.query_params
     for name in _EQUAL.keys() & query.keys():
         wanted = _wanted_statuses(call) if name == "status" else set(query.getlist(name))

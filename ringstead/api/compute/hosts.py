@@ -64,7 +64,7 @@ async def _list_zone_details(call: Call) -> Json:
 
 
 def capacity(hosts: Sequence[HostDetails], storage: Sequence[StorageDetails]) -> Json:
-    """Of some hosts together. An SR that several of them reach counts once, and the ring lies in their directories."""
+    """The capacity of some hosts. An SR that several of them reach counts once, and the ring lies in their directories."""
     srs = [sr for sr in storage if sr.copies == 1 and any(host.id in sr.host_ids for host in hosts)]
     size, free = sum(sr.size_bytes for sr in srs) // GIB, sum(min(sr.free_bytes, sr.size_bytes) for sr in srs) // GIB
     return {

@@ -29,5 +29,4 @@ def wanted_password(call: Call, body: Fields) -> str:
 
 
 def password_field(call: Call, password: str) -> Json:
-    """For the answer."""
     return {"adminPass": password} if call.backend.config.enable_instance_password else {}

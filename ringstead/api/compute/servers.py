@@ -47,7 +47,7 @@ async def find_server(call: Call) -> ServerSummary:
 
 
 async def user_data_of(call: Call, server: ServerRecord) -> str | None:
-    """In Base64."""
+    """The user data in Base64."""
     return base64.b64encode(await call.ask(ShowUserData(server.id, server.project))).decode() or None
 
 
@@ -59,7 +59,7 @@ def _host_status(state: str, *, is_down: bool) -> str:
 
 
 async def _host_statuses(call: Call) -> dict[str, str] | None:
-    """By the host's name; for administrators, from 2.16 on."""
+    """The statuses by the host's name; for administrators, from 2.16 on."""
     if not call.admin or not at_least(call, 16):
         return None
     return {host.name: _host_status(host.state, is_down=host.is_down) for host in await call.ask(ListHostStates())}
@@ -81,7 +81,6 @@ async def _completed(call: Call, server: ServerSummary, view: Json) -> Json:
 
 
 async def changed_server(call: Call, server: ServerSummary) -> Json:
-    """As in the answer to an update or a rebuild."""
     return await _completed(call, server, changed_server_view(call, server))
 
 
@@ -161,7 +160,7 @@ def wanted_name(server: ServerRecord, body: Fields) -> str:
 
 
 async def rename(call: Call, server: ServerRecord, name: str) -> None:
-    """Also in its pool."""
+    """Rename a server, also in its pool."""
     work = await call.ask(RenameServer(server.id, server.project, name, any_name=True))
     await finish(call, work.task_id, server.project)
 

@@ -44,7 +44,7 @@ def offered(call: Call, fields: Fields, **minors: int) -> list[str]:
 
 
 def links(call: Call, path: str) -> list[Json]:
-    """Of a server, flavor or image. Nova's bookmarks have no version and lead to a 300; these can be followed."""
+    """The links of a server, flavor or image. Nova's bookmarks have no version and lead to a 300; these can be followed."""
     href = f"{call.url}/compute{PREFIX}/{path}"
     return [{"rel": "self", "href": href}, {"rel": "bookmark", "href": href}]
 

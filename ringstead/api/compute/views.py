@@ -138,18 +138,16 @@ def _keep(forms: dict[object, Any], form: object, value: object) -> None:
 
 
 def brief_view(call: Call, record: ServerRecord) -> Json:
-    """As in /servers."""
+    """A server as /servers lists it."""
     return {"id": record.id, "name": displayed(record), "links": links(call, f"servers/{record.id}")}
 
 
 def server_answer(call: Call, server: ServerSummary) -> Json:
-    """As for one server."""
     groups = [server.record.group_id] if server.record.group_id else []
     return {"server": server_views(call, [server])[0] | since(call, 71, server_groups=groups)}
 
 
 def changed_server_view(call: Call, server: ServerSummary) -> Json:
-    """As in the answer to an update or a rebuild."""
     view: Json = server_answer(call, server)["server"]
     if at_least(call, 75):
         return view
@@ -158,7 +156,7 @@ def changed_server_view(call: Call, server: ServerSummary) -> Json:
 
 
 def _lasting_fields(call: Call, server: ServerSummary, admin: bool) -> Json:
-    """Those that do not depend on the record's status: see `ServerSummary.rendered`."""
+    """The fields that do not depend on the record's status: see `ServerSummary.rendered`."""
     record = server.record
     host_id = "" if record.is_offloaded else record.host_id
     view: Json = {
@@ -244,7 +242,6 @@ def states_of(server: ServerSummary) -> tuple[str, str, str | None, int]:
 
 
 def hostname_of(server: ServerSummary) -> str:
-    """The host name that its guest was given, or would be."""
     return server.hostname or hostname_for(server.record.name)
 
 
@@ -282,7 +279,7 @@ def _flavor(record: ServerRecord) -> Json:
 
 
 def addresses_view(server: ServerSummary) -> Json:
-    """By the name of the network."""
+    """The addresses by the name of the network."""
     found: Json = {}
     for each in server.addresses:
         found.setdefault(each.network, []).append(
@@ -297,7 +294,7 @@ def addresses_view(server: ServerSummary) -> Json:
 
 
 def plain_addresses_view(server: ServerSummary) -> Json:
-    """The same without type and MAC."""
+    """As `addresses_view`, without type and MAC."""
     return {
         network: [{"addr": each["addr"], "version": each["version"]} for each in addresses]
         for network, addresses in addresses_view(server).items()

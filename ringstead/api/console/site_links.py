@@ -56,7 +56,6 @@ async def _may_see(visit: Visit, status: LinkStatus) -> bool:
 
 
 def state_badge(state: str) -> Badge:
-    """The state of a link, or the replication status of an object."""
     return Badge(state.lower(), _TONES.get(state.lower(), "busy"))
 
 

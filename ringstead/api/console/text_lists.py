@@ -25,7 +25,6 @@ def port_range(inputs: Inputs, name: str) -> tuple[int, int] | None:
 
 
 def pairs_field(name: str, label: str, shown: Mapping[str, str], *, advanced: bool = False) -> Field:
-    """The field that `pairs` reads."""
     text = "\n".join(f"{key} = {value}" for key, value in shown.items())
     return Field(name, label, "textarea", value=text, help="One name = value on each line.", advanced=advanced)
 

@@ -53,7 +53,6 @@ class Backend:
 
     @cached_property
     def audit(self) -> AuditLog:
-        """Where changes are recorded."""
         return AuditLog(self.store)
 
     def url(self, request: HTTPConnection) -> str:

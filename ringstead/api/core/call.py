@@ -48,19 +48,16 @@ class Call:
 
     @property
     def user(self) -> User:
-        """Who asks."""
         if self.authenticated is None:
             raise ApiError(401, "this request needs a token in X-Auth-Token")
         return self.authenticated
 
     @property
     def project(self) -> str:
-        """The project that they are logged in to."""
         return self.user.project
 
     @property
     def admin(self) -> bool:
-        """Whether they run the cloud."""
         return is_admin(self.user)
 
     @cached_property
@@ -74,7 +71,6 @@ class Call:
         return Fields(self.request.query_params if self.request.scope["query_string"] else {})
 
     def path(self, name: str) -> str:
-        """A parameter of the route's path."""
         return Fields(self.request.path_params).text(name)
 
     async def json(self) -> Any:
@@ -123,7 +119,6 @@ async def read_body(request: Request, bytes_max: int = BODY_BYTES_MAX) -> bytes:
 
 
 def json_response(content: object, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
-    """An answer in JSON."""
     return Response(orjson.dumps(content), status, headers, "application/json")
 
 

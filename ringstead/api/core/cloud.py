@@ -29,7 +29,7 @@ PAGING: Final = ("limit", "marker", "offset", "sort", "sort_key", "sort_dir")
 
 
 def gibibytes(size_bytes: int) -> int:
-    """Rounded up."""
+    """The size in GiB, rounded up."""
     return -(-size_bytes // GIB)
 
 

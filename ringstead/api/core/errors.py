@@ -87,17 +87,17 @@ def api_error(error: Exception, quota_status: int = 403) -> ApiError | None:
 
 
 def fault_body(error: ApiError) -> dict[str, Any]:
-    """As Nova and Cinder write it."""
+    """The error as Nova and Cinder write it."""
     return {_FAULTS.get(error.status, "computeFault"): {"code": error.status, "message": str(error)}}
 
 
 def error_body(error: ApiError) -> dict[str, Any]:
-    """As Keystone writes it."""
+    """The error as Keystone writes it."""
     return {"error": {"code": error.status, "title": HTTPStatus(error.status).phrase, "message": str(error)}}
 
 
 def neutron_body(error: ApiError) -> dict[str, Any]:
-    """As Neutron writes it."""
+    """The error as Neutron writes it."""
     kind = error.code or "HTTP" + HTTPStatus(error.status).phrase.replace(" ", "")
     return {"NeutronError": {"type": kind, "message": str(error), "detail": ""}}
 

@@ -46,7 +46,6 @@ class Fields:
         return self
 
     def wrong(self, name: str, why: str) -> ApiError:
-        """The error for a field."""
         return ApiError(400, f"{self._prefix}{name} {why}")
 
     def text(self, name: str, default: str | None = None, *, chars_max: int = TEXT_CHARS_MAX) -> str:
@@ -61,7 +60,6 @@ class Fields:
             raise self.wrong(name, "must be Base64") from None
 
     def choice(self, name: str, choices: tuple[str, ...], default: str | None = None) -> str:
-        """One of some words."""
         value = self.text(name, default)
         if value not in choices and value != default:
             raise self.wrong(name, f"must be one of {', '.join(choices)}")
@@ -77,14 +75,12 @@ class Fields:
         return int(text)
 
     def flag(self, name: str, default: bool | None = None) -> bool:
-        """True or false."""
         value = _TRUTH.get(str(self._get(name, default)).lower())
         if value is None:
             raise self.wrong(name, "must be true or false")
         return value
 
     def texts(self, name: str) -> tuple[str, ...]:
-        """A list of texts; empty if absent."""
         return tuple(self._text(name, value, TEXT_CHARS_MAX) for value in self._list(name))
 
     def text_map(self, name: str) -> dict[str, str]:
@@ -93,11 +89,9 @@ class Fields:
         return {self._text(name, key, TEXT_CHARS_MAX): inner.text(key) for key in inner.values}
 
     def part(self, name: str, *, required: bool = True) -> Fields:
-        """An object inside this one."""
         return Fields(self._get(name, None if required else {}), self._prefix + name)
 
     def parts(self, name: str) -> list[Fields]:
-        """A list of objects; empty if absent."""
         return [Fields(value, f"{self._prefix}{name}[{index}]") for index, value in enumerate(self._list(name))]
 
     def _get(self, name: str, default: object) -> object:

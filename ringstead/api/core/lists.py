@@ -98,7 +98,6 @@ def _page_of(call: Call, items: Sequence[T], id_of: Callable[[T], str]) -> tuple
 
 
 def listing(call: Call, name: str, items: list[Json], key: str = "id") -> Json:
-    """One page as Nova, Cinder and Neutron write it."""
     return listing_of(call, name, items, lambda item: str(item[key]), list)
 
 

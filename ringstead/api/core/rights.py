@@ -35,24 +35,20 @@ class Reader(Caller):
 
 
 def caller_of(user: User) -> Caller:
-    """The user as the cloud service knows them."""
     if is_member(user):
         return Caller(user.full_name, user.project, is_admin(user))
     return Reader(user.full_name, user.project if is_reader(user) else "")
 
 
 def is_reader(user: User) -> bool:
-    """Whether they may look at their project."""
     return _may_in_account(user, Action.LIST_ALL_MY_BUCKETS)
 
 
 def is_member(user: User) -> bool:
-    """Whether they may change their project."""
     return _may_in_account(user, Action.MANAGE_ACCOUNT)
 
 
 def is_admin(user: User) -> bool:
-    """Whether they run the cloud."""
     return user.admin and _may_in_account(user, Action.ADMINISTER_ACCOUNT)
 
 

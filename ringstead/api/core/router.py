@@ -31,7 +31,7 @@ class _Node:
 
 
 class IndexedRouter(Router):
-    """For routes that are all known at the start. It does not redirect to add or remove a slash."""
+    """A router for routes that are all known at the start. It does not redirect to add or remove a slash."""
 
     def __init__(self, routes: Sequence[BaseRoute]) -> None:
         super().__init__(routes, redirect_slashes=False)

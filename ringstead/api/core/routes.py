@@ -47,8 +47,6 @@ _VERSION: Final = re.compile(r"([1-9][0-9]{0,3})\.(0|[1-9][0-9]{0,3})")
 
 
 class Rule(Enum):
-    """Who may call a route."""
-
     PUBLIC = "public"
     """Anybody: version documents and login."""
     USER = "user"
@@ -128,7 +126,7 @@ class Api:
         return sorted(found, key=lambda route: [word.startswith("{") for word in route.path.split("/")])
 
     def mounted(self, backend: Backend) -> Iterator[routing.BaseRoute]:
-        """For Starlette's router. Unknown paths and methods get this API's error format too."""
+        """The routes for Starlette's router. Unknown paths and methods get this API's error format too."""
         by_path: dict[str, dict[str, Route]] = {}
         for route in self.routes:
             by_path.setdefault(route.path or "/", {})[route.method] = route
@@ -258,12 +256,11 @@ def refusal_for(call: Call, error: Exception, quota_status: int = 403) -> ApiErr
 
 
 def dotted(version: Version) -> str:
-    """2.1"""
+    """The version as text, such as 2.1."""
     return f"{version[0]}.{version[1]}"
 
 
 def audit_entry(call: Call, api: str, status: int) -> AuditEntry:
-    """What the audit log keeps of a request."""
     request = call.request
     return AuditEntry(
         time_s=call.backend.clock(),

@@ -56,7 +56,7 @@ class Server:
 
     @property
     def tls(self) -> ssl.SSLContext | None:
-        """For new connections."""
+        """The TLS context for new connections."""
         return self._tls
 
     @tls.setter
@@ -65,7 +65,6 @@ class Server:
         self._http.use_tls(None if context is None else https_with_context(context, self._plain_networks))
 
     async def run(self, sockets: Sequence[socket.socket]) -> None:
-        """Serve at listening sockets until cancelled."""
         await self._http.serve(sockets)
 
     async def _request(self, scope: Scope, receive: Receive, send: Send) -> None:

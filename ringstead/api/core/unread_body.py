@@ -36,8 +36,6 @@ async def serve_request(app: ASGIApp, nursery: trio.Nursery, scope: Scope, recei
 
 
 class _Exchange:
-    """The messages of one request."""
-
     def __init__(self, nursery: trio.Nursery, receive: Receive, send: Send) -> None:
         self._nursery = nursery
         self._receive = receive

@@ -37,7 +37,7 @@ class Upgrades:
         )
 
     async def serve(self, wire: ClientSocket) -> None:
-        """Until the connection ends. The caller closes it."""
+        """Run until the connection ends. The caller closes it."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_expire_when_cancelled, wire)

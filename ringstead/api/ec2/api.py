@@ -47,7 +47,7 @@ _DUPLICATES: Final = {
 
 
 def ec2_routes(backend: Backend) -> list[Route]:
-    """For Starlette's router. SDKs differ in the slash at the end."""
+    """The routes for Starlette's router. SDKs differ in the slash at the end."""
     verifier = sigv4.Verifier()
 
     async def answer(request: Request) -> Response:

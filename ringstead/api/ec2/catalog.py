@@ -35,7 +35,6 @@ actions = Actions()
 
 
 def platform(traits: Traits) -> Json:
-    """`PLATFORM` on a host of these traits."""
     hypervisor = "qemu" if traits.hypervisor == "emulation" else traits.hypervisor
     return PLATFORM | {"hypervisor": hypervisor, "rootDeviceName": traits.root_device}
 

@@ -213,7 +213,7 @@ def _change(view: Json, state: str) -> Json:
 
 
 async def _switch(call: Call, given: Fields, power: PowerAction, reached: tuple[str, ...]) -> Json:
-    """Those that are in one of the states `reached` are left alone; the others enter the first of them."""
+    """The instances that are in one of the states `reached` are left alone; the others enter the first of them."""
     chosen = INSTANCES.chosen(await _load(call), _ids(given))
     for _, view in chosen:
         if (state := view["instanceState"]["name"]) not in (*reached, "running", "stopped"):

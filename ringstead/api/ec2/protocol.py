@@ -37,11 +37,7 @@ class Action:
 
 
 class Actions(dict[str, Action]):
-    """The actions of one module, by name."""
-
     def add(self, name: str, rule: Rule, parameters: str = "", **harmless: object) -> Callable[[Handler], Handler]:
-        """A decorator that enters its handler."""
-
         def enter(handler: Handler) -> Handler:
             self[name] = Action(rule, tuple(parameters.split()), harmless, handler)
             return handler
@@ -91,5 +87,4 @@ def _content(value: object) -> str:
 
 
 def as_text(value: object) -> str:
-    """A single value as EC2 writes it."""
     return str(value).lower() if isinstance(value, bool) else str(value)

@@ -43,11 +43,11 @@ class Kind(Generic[R]):
     load: Callable[[Call], Awaitable[list[tuple[R, Json]]]]
 
     async def find(self, call: Call, value: str, key: str = "") -> tuple[R, Json]:
-        """By its ID, or by another field."""
+        """Look up by its ID, or by another field."""
         return self.chosen(await self.load(call), [value], key)[0]
 
     def chosen(self, things: list[tuple[R, Json]], values: Iterable[str], key: str = "") -> list[tuple[R, Json]]:
-        """Those with these IDs, each once. All must exist."""
+        """The resources with these IDs, each once. All must exist."""
         known = {thing[1][key or self.key]: thing for thing in things}
         try:
             return [known[value] for value in dict.fromkeys(values)]
@@ -104,7 +104,7 @@ def _at(value: object, path: list[str]) -> Iterator[str]:
 
 
 def repeatable_id(call: Call, given: Fields, number: int = 0) -> str:
-    """The same for the same ClientToken, so that a repeated request creates nothing twice."""
+    """The id is the same for the same ClientToken, so that a repeated request creates nothing twice."""
     token = given.text("ClientToken", "") or call.request_id
     return str(uuid.uuid5(uuid.NAMESPACE_OID, f"{call.project}/{given.text('Action')}/{number}/{token}"))
 
@@ -115,7 +115,7 @@ def tag_set(tags: Mapping[str, str], name: str = "") -> list[Json]:
 
 
 def wanted_tags(given: Fields, resource_type: str) -> dict[str, str]:
-    """Those that a request gives to what it creates."""
+    """The tags that a request gives to what it creates."""
     tags: dict[str, str] = {}
     for entry in given.parts("TagSpecification"):
         entry.choice("ResourceType", (resource_type,))
@@ -131,5 +131,4 @@ def as_words(tags: Mapping[str, str]) -> tuple[str, ...]:
 
 
 def from_words(words: Iterable[str]) -> dict[str, str]:
-    """The reverse of `as_words`."""
     return dict(word.partition("=")[::2] for word in words)

@@ -101,7 +101,6 @@ async def _describe_snapshots(call: Call, given: Fields) -> Json:
 
 
 async def wanted_type(call: Call, given: Fields) -> str:
-    """As the cloud service calls it."""
     name = given.text("VolumeType", "")
     return "" if name in ("", PLAIN_TYPE) else stored_type((await find_type(call, name))["name"])
 

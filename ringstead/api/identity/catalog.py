@@ -91,21 +91,18 @@ def _place(endpoint: stored.Endpoint) -> Json:
 
 
 def shown_service(call: Call, one: stored.Service) -> Json:
-    """As the routes of services show it."""
     return entity(
         call, "services", one.id, type=one.type, name=one.name, description=one.description, enabled=one.enabled
     )
 
 
 def shown_endpoint(call: Call, one: stored.Endpoint) -> Json:
-    """As the routes of endpoints show it."""
     optional = {name: text for name, text in (("name", one.name), ("description", one.description)) if text}
     fields = {"service_id": one.service_id, "url": one.url, "enabled": one.enabled}
     return entity(call, "endpoints", one.id, **_place(one), **fields, **optional)
 
 
 def shown_region(call: Call, one: stored.Region) -> Json:
-    """As the routes of regions show it."""
     return entity(call, "regions", one.id, description=one.description, parent_region_id=one.parent_region_id or None)
 
 

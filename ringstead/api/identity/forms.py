@@ -32,7 +32,7 @@ _INEXACT: Final[dict[str, Callable[[str, str], bool]]] = {
 
 
 async def own_login(call: Call) -> Login:
-    """The request's token."""
+    """The login of the request's token."""
     return await call.backend.identity.login(call.request.headers.get("x-auth-token", ""))
 
 
@@ -46,7 +46,6 @@ async def may_delegate(call: Call, project: str, role_ids: Collection[str]) -> b
 
 
 async def require_delegation(call: Call, project: str, role_ids: Collection[str]) -> None:
-    """Refuse unless `may_delegate`."""
     if not await may_delegate(call, project, role_ids):
         raise ApiError(
             403, "log in with a password, or an unrestricted application credential of that project and role"
@@ -61,7 +60,6 @@ def self_or_admin(call: Call, user_id: str) -> str:
 
 
 def link(call: Call, path: str) -> str:
-    """The URL of a path below /v3/."""
     return f"{call.url}/identity/v3/{quote(path, ':/@')}"
 
 
@@ -71,7 +69,6 @@ def entity(call: Call, collection: str, key: str, /, **fields: Any) -> Json:
 
 
 def reference(registry: Registry, key: str, name: str, domain: str) -> Json:
-    """A user, group or project as tokens and assignments name it."""
     return {"id": key, "name": name, "domain": {"id": domain, "name": registry.domain(domain).name}}
 
 
@@ -135,7 +132,6 @@ def collection(call: Call, name: str, items: Iterable[Json], *filters: str) -> J
 
 
 def one_of(items: Iterable[Json], key: str, noun: str) -> Json:
-    """The item with an ID, inside its envelope."""
     for item in items:
         if item["id"] == key:
             return {noun: item}

@@ -30,7 +30,6 @@ _DESCRIPTIONS: Final = {
 
 
 def shown_role(call: Call, registry: Registry, role_id: str) -> Json:
-    """A role that exists."""
     custom = registry.roles.get(role_id)
     description = (custom.description or None) if custom else _DESCRIPTIONS[BUILT_IN_ROLES[role_id]]
     return _short(call, registry, role_id) | {"description": description, "domain_id": None, "options": {}}

@@ -147,7 +147,6 @@ async def _credential_id(call: Call, named: Fields) -> str:
 
 
 async def _subject(call: Call) -> Login:
-    """The token that a request is about."""
     try:
         login = await call.backend.identity.login(call.request.headers.get("x-subject-token", ""), fresh=True)
     except BadCredentials:

@@ -112,7 +112,6 @@ def _group(call: Call, group: Group) -> Json:
 
 
 async def named_group(call: Call) -> Group:
-    """The group in the path."""
     return (await call.backend.identity.registry(fresh=True)).group(call.path("group"))
 
 

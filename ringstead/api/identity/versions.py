@@ -20,7 +20,6 @@ async def version(call: Call) -> Json:
 
 
 async def versions(call: Call) -> Json:
-    """All versions."""
     return {"versions": {"values": [(await version(call))["version"]]}}
 
 

@@ -34,19 +34,16 @@ async def image_schema(call: Call) -> Json:
 
 @routes.get("/v2/schemas/images", Rule.READER)
 async def images_schema(call: Call) -> Json:
-    """Of a page."""
     return schemas.IMAGES_SCHEMA
 
 
 @routes.get("/v2/schemas/member", Rule.READER)
 async def member_schema(call: Call) -> Json:
-    """Of one project's membership."""
     return schemas.MEMBER_SCHEMA
 
 
 @routes.get("/v2/schemas/members", Rule.READER)
 async def members_schema(call: Call) -> Json:
-    """Of their list."""
     return schemas.MEMBERS_SCHEMA
 
 

@@ -52,7 +52,7 @@ _WHILE_QUEUED: Final = {
 
 
 def status_of(image: ImageRecord) -> str:
-    """In Glance's words."""
+    """The status in Glance's words."""
     if image.state is ImageState.QUEUED:
         return _WHILE_QUEUED[image.transfer]
     return "deactivated" if image.is_deactivated else _STATUS[image.state]

@@ -25,7 +25,7 @@ _COMPARISONS: Final = {
 
 
 def matching(images: Iterable[Json], query: list[tuple[str, str]]) -> list[Json]:
-    """Those that pass all filters. Hidden images are listed only on request. Raises ApiError."""
+    """The images that pass all filters. Hidden images are listed only on request. Raises ApiError."""
     default = [] if "os_hidden" in dict(query) else [("os_hidden", "false")]
     tests = [_test(name, text) for name, text in (*query, *default) if name not in _NO_FILTERS]
     return [image for image in images if all(test(image) for test in tests)]

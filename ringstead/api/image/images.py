@@ -41,7 +41,7 @@ routes = Routes("/v2")
 
 
 async def image_of(call: Call) -> ImageRecord:
-    """By its ID only: clients try a name here first, and expect 404."""
+    """Look up by its ID only: clients try a name here first, and expect 404."""
     wanted = call.path("image")
     try:
         image = (await call.ask(ShowImage(wanted, searched_project(call)))).record
@@ -95,7 +95,7 @@ async def create_image(call: Call) -> Response:
 
 @routes.get("/images/{image}", Rule.READER)
 async def show_image(call: Call) -> Json:
-    """Without an envelope."""
+    """The answer has no envelope."""
     return document_of(await image_of(call))
 
 
@@ -112,7 +112,7 @@ async def update_image(call: Call) -> Json:
 
 @routes.delete("/images/{image}", Rule.MEMBER, 204)
 async def delete_image(call: Call) -> None:
-    """With its files."""
+    """Delete an image with its files."""
     await call.ask(DeleteImage((await image_of(call)).id, searched_project(call)))
 
 
@@ -124,13 +124,13 @@ async def deactivate_image(call: Call) -> None:
 
 @routes.post("/images/{image}/actions/reactivate", Rule.MEMBER, 204)
 async def reactivate_image(call: Call) -> None:
-    """It may be active already."""
+    """The image may be active already."""
     await call.ask(ActivateImage((await image_of(call)).id, searched_project(call)))
 
 
 @routes.put("/images/{image}/tags/{tag}", Rule.MEMBER, 204)
 async def add_tag(call: Call) -> None:
-    """It may be there already."""
+    """The image may have the tag already."""
     image, tag = await image_of(call), call.path("tag")
     await call.ask(
         UpdateImage(image.id, searched_project(call), lambda before: replace(before, tags=(*before.tags, tag)))
@@ -139,7 +139,7 @@ async def add_tag(call: Call) -> None:
 
 @routes.delete("/images/{image}/tags/{tag}", Rule.MEMBER, 204)
 async def remove_tag(call: Call) -> None:
-    """It must be there."""
+    """The image must have the tag."""
     image, tag = await image_of(call), call.path("tag")
 
     def edit(before: ImageSettings) -> ImageSettings:

@@ -56,12 +56,12 @@ async def show_member(call: Call) -> Json:
 
 @routes.put("/{member_id}", Rule.MEMBER)
 async def set_member(call: Call) -> Json:
-    """For the member, not for the owner."""
+    """This call is for the member, not for the owner."""
     image, status = await image_of(call), (await call.body()).choice("status", STATUSES)
     return _document(await call.ask(SetImageMember(image.id, searched_project(call), call.path("member_id"), status)))
 
 
 @routes.delete("/{member_id}", Rule.MEMBER, 204)
 async def remove_member(call: Call) -> None:
-    """For the owner."""
+    """Only the image's owner may remove a member."""
     await call.ask(RemoveImageMember((await image_of(call)).id, searched_project(call), call.path("member_id")))

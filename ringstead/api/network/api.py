@@ -52,7 +52,6 @@ routes = Routes()
 
 @routes.get("/", Rule.PUBLIC)
 async def versions(call: Call) -> Json:
-    """One."""
     links = [{"rel": "self", "href": f"{call.url}/network/v2.0/"}]
     return {"versions": [{"id": "v2.0", "status": "CURRENT", "links": links}]}
 
@@ -60,7 +59,7 @@ async def versions(call: Call) -> Json:
 @routes.get("/v2.0", Rule.READER)
 @routes.get("/v2.0/", Rule.READER)
 async def resources(call: Call) -> Json:
-    """Those of the core API."""
+    """The resources of the core API."""
     return {
         "resources": [
             {
@@ -84,13 +83,12 @@ async def _extensions(call: Call) -> dict[str, Json]:
 
 @routes.get("/v2.0/extensions", Rule.READER)
 async def list_extensions(call: Call) -> Json:
-    """Those that this cluster's hosts support."""
+    """The extensions that this cluster's hosts support."""
     return {"extensions": list((await _extensions(call)).values())}
 
 
 @routes.get("/v2.0/extensions/{extension}", Rule.READER)
 async def show_extension(call: Call) -> Json:
-    """By its alias."""
     offered = await _extensions(call)
     if (alias := call.path("extension")) not in offered:
         raise ApiError(404, f"the extension {alias!r} is not supported", "ExtensionNotFound")

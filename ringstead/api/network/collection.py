@@ -57,11 +57,9 @@ class Collection:
         raise ApiError(404, f"{self.title} {wanted} could not be found", f"{self.title}NotFound")
 
     async def answer(self, call: Call, item_id: str | None = None) -> Json:
-        """The same in its envelope."""
         return {self.noun: selected(call, await self.find(call, item_id))}
 
     async def body(self, call: Call) -> Fields:
-        """The request's one item."""
         body = await call.body()
         if self.plural in body:
             raise ApiError(400, f"bulk requests are not supported; send one {self.noun} at a time")
@@ -81,7 +79,6 @@ class Collection:
         return parts, True
 
     async def answers(self, call: Call, item_ids: Sequence[str]) -> Json:
-        """The answer to a bulk request."""
         found = {item["id"]: item for item in await self.read(call, "")}
         return {self.plural: [selected(call, found[each]) for each in item_ids if each in found]}
 
@@ -142,17 +139,14 @@ def scope(call: Call) -> str:
 
 
 def key_of(item: Json) -> tuple[str, str]:
-    """ID and project, as operations take them."""
     return item["id"], item["project_id"]
 
 
 def owner_of(call: Call, body: Fields) -> str:
-    """The project of a new item."""
     return body.text("project_id", "") or body.text("tenant_id", "") or call.project
 
 
 def owned_by(project: str) -> Json:
-    """The fields of the owner."""
     return dict.fromkeys(OWNER, project)
 
 
@@ -185,7 +179,6 @@ def given_flag(body: Fields, name: str) -> bool | None:
 
 
 def common_fields(record: R) -> Json:
-    """What items of all kinds have."""
     return {
         "id": record.id,
         "name": record.name,

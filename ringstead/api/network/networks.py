@@ -73,7 +73,7 @@ routes = NETWORKS.routes()
 
 @routes.post("", Rule.MEMBER, 201)
 async def create_network(call: Call) -> Json:
-    """One, or several: all or none. Answered when the pools have them."""
+    """Create one network, or several: all or none. Answered when the pools have them."""
     parts, is_bulk = await NETWORKS.bodies(call)
     requests = [_new_network(call, each) for each in parts]
     is_vxlan = any(each.values.get(TYPE) == "vxlan" for each in parts)
@@ -144,6 +144,6 @@ async def update_network(call: Call) -> Json:
 
 @routes.delete("/{network}", Rule.MEMBER, 204)
 async def delete_network(call: Call) -> None:
-    """With its subnets."""
+    """Delete a network with its subnets."""
     deleted = await call.ask(networks.DeleteNetwork(*key_of(await NETWORKS.find(call))))
     await finish(call, deleted.task_id, deleted.record.project)

@@ -64,13 +64,12 @@ async def _wanted(call: Call, old: Json) -> Forwarding:
 
 @routes.get("", Rule.READER)
 async def list_forwardings(call: Call) -> Json:
-    """By external port."""
+    """The forwardings are ordered by external port."""
     return neutron_listing(call, "port_forwardings", (await FLOATING_IPS.find(call))["port_forwardings"])
 
 
 @routes.get("/{forwarding}", Rule.READER)
 async def show_forwarding(call: Call) -> Json:
-    """One."""
     return await _answer(call, call.path("forwarding"))
 
 
@@ -93,6 +92,6 @@ async def update_forwarding(call: Call) -> Json:
 
 @routes.delete("/{forwarding}", Rule.MEMBER, 204)
 async def delete_forwarding(call: Call) -> None:
-    """Its connections end."""
+    """Delete a forwarding, and end its connections."""
     floating = await FLOATING_IPS.find(call)
     await call.ask(RemovePortForwarding(*key_of(floating), _find(floating, call.path("forwarding"))["id"]))

@@ -91,7 +91,6 @@ routes = PORTS.routes()
 
 
 def wanted_addresses(body: Fields, name: str, count_max: int) -> tuple[WantedAddress, ...]:
-    """A list of fixed IPs."""
     parts = [each.only("subnet_id", "ip_address") for each in body.parts(name)]
     if len(parts) > count_max:
         raise body.wrong(name, f"has too many addresses; the limit is {count_max}")
@@ -121,7 +120,7 @@ def _pairs(body: Fields) -> tuple[WantedPair, ...] | None:
 
 @routes.post("", Rule.MEMBER, 201)
 async def create_port(call: Call) -> Json:
-    """One, or several: all or none. Compute attaches a port to a server."""
+    """Create one port, or several: all or none. Compute attaches a port to a server."""
     parts, is_bulk = await PORTS.bodies(call)
     requests = tuple(_new_port(call, each) for each in parts)
     async with (
@@ -184,5 +183,5 @@ async def update_port(call: Call) -> Json:
 
 @routes.delete("/{port}", Rule.MEMBER, 204)
 async def delete_port(call: Call) -> None:
-    """One without a server."""
+    """Delete a port that has no server."""
     await call.ask(ports.DeletePort(*key_of(await PORTS.find(call))))

@@ -73,7 +73,6 @@ routes, limit_routes, type_routes = POLICIES.routes(), LIMITS.routes(), Routes("
 
 @routes.post("", Rule.ADMIN, 201)
 async def create_policy(call: Call) -> Json:
-    """It limits nothing yet."""
     body = (await POLICIES.body(call)).only("name", "shared", "is_default", *OWNER, *NOTES)
     create = qos.CreateQosPolicy(
         body.text("name", ""),
@@ -88,7 +87,7 @@ async def create_policy(call: Call) -> Json:
 
 @routes.put("/{policy}", Rule.ADMIN)
 async def update_policy(call: Call) -> Json:
-    """Anything but its rules."""
+    """Change anything but a policy's rules."""
     item, body = await POLICIES.change(call, "name", "shared", "is_default")
     shared, is_default = given_flag(body, "shared"), given_flag(body, "is_default")
     update = qos.UpdateQosPolicy(
@@ -100,7 +99,7 @@ async def update_policy(call: Call) -> Json:
 
 @routes.delete("/{policy}", Rule.ADMIN, 204)
 async def delete_policy(call: Call) -> None:
-    """An unused one."""
+    """Delete an unused policy."""
     await call.ask(qos.DeleteQosPolicy(*key_of(await POLICIES.find(call))))
 
 
@@ -142,7 +141,6 @@ async def list_rule_types(call: Call) -> Json:
 
 @type_routes.get("/{rule_type}", Rule.READER)
 async def show_rule_type(call: Call) -> Json:
-    """With the values that its fields can have."""
     if call.path("rule_type") != _TYPE or not await call.ask(qos.CanLimitBandwidth()):
         raise ApiError(404, f"the QoS rule type {short(call.path('rule_type'))!r} is not supported")
     numbers = {"parameter_type": "range", "parameter_values": {"start": 0, "end": NUMBER_MAX}}

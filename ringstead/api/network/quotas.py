@@ -33,27 +33,24 @@ def _limits(quota: NetworkQuota) -> dict[str, int]:
 
 @routes.get("", Rule.ADMIN)
 async def list_quotas(call: Call) -> Json:
-    """Of the projects that have a limit."""
+    """The quotas of the projects that have a limit."""
     found = await call.ask(ListNetworkQuotas())
     return {"quotas": [_limits(NetworkQuota(each.limits, {})) | owned_by(each.id) for each in found]}
 
 
 @routes.get("/{project}", Rule.READER)
 async def show_quota(call: Call) -> Json:
-    """The limits."""
     return {"quota": _limits(await call.ask(ShowNetworkQuota(call.path("project"))))}
 
 
 @routes.get("/{project}/default", Rule.READER)
 async def show_defaults(call: Call) -> Json:
-    """What a reset would leave."""
     return {"quota": _limits(replace(await call.ask(ShowNetworkQuota(call.path("project"))), limits={}))}
 
 
 @routes.get("/{project}/details", Rule.READER)
 @routes.get("/{project}/details.json", Rule.READER)  # as gophercloud asks
 async def show_details(call: Call) -> Json:
-    """With what is used."""
     quota = await call.ask(ShowNetworkQuota(call.path("project")))
     used = {name: quota.used[kind] for name, kind in _KINDS.items()} | _ABSENT
     return {
@@ -72,5 +69,5 @@ async def set_quota(call: Call) -> Json:
 
 @routes.delete("/{project}", Rule.ADMIN, 204)
 async def reset_quota(call: Call) -> None:
-    """No limits."""
+    """Remove the project's limits."""
     await call.ask(SetNetworkQuota(call.path("project"), dict.fromkeys(_KINDS.values(), -1)))

@@ -177,7 +177,6 @@ async def add_interface(call: Call) -> Json:
 
 @routes.put("/{router}/remove_router_interface", Rule.MEMBER)
 async def remove_interface(call: Call) -> Json:
-    """By subnet or by port."""
     router, body = await ROUTERS.find(call), (await call.body()).only("subnet_id", "port_id")
     subnet_id, port_id = body.text("subnet_id", ""), body.text("port_id", "")
     if not (subnet_id or port_id):
@@ -194,7 +193,7 @@ async def remove_interface(call: Call) -> Json:
 
 @routes.put("/{router}/add_extraroutes", Rule.MEMBER)
 async def add_routes(call: Call) -> Json:
-    """Those that it has already are no error."""
+    """The routes that it has already are no error."""
     router, body = await ROUTERS.find(call), (await call.body("router")).only("routes")
     await call.ask(routers.ChangeRoutes(*key_of(router), added=_routes(body)))
     return await ROUTERS.answer(call)
@@ -202,7 +201,7 @@ async def add_routes(call: Call) -> Json:
 
 @routes.put("/{router}/remove_extraroutes", Rule.MEMBER)
 async def remove_routes(call: Call) -> Json:
-    """Those that it lacks are no error."""
+    """The routes that it lacks are no error."""
     router, body = await ROUTERS.find(call), (await call.body("router")).only("routes")
     await call.ask(routers.ChangeRoutes(*key_of(router), removed=_routes(body)))
     return await ROUTERS.answer(call)

@@ -94,7 +94,7 @@ routes, rule_routes = GROUPS.routes(), RULES.routes()
 
 @routes.post("", Rule.MEMBER, 201)
 async def create_group(call: Call) -> Json:
-    """One, or several: all or none. Each has the cluster's default rules."""
+    """Create one group, or several: all or none. Each has the cluster's default rules."""
     parts, is_bulk = await GROUPS.bodies(call)
     requests = tuple(_new_group(call, each) for each in parts)
     if not is_bulk:
@@ -113,7 +113,7 @@ def _new_group(call: Call, body: Fields) -> groups.CreateSecurityGroup:
 
 @routes.put("/{security_group}", Rule.MEMBER)
 async def update_group(call: Call) -> Json:
-    """Name and description."""
+    """Change a group's name and description."""
     item, body = await GROUPS.change(call, "name")
     await call.ask(
         groups.UpdateSecurityGroup(*key_of(item), given_text(body, "name"), update_notes(call, body), any_name=True)
@@ -129,7 +129,7 @@ async def delete_group(call: Call) -> None:
 
 @rule_routes.post("", Rule.MEMBER, 201)
 async def create_rules(call: Call) -> Json:
-    """One, or several: all or none. Answered when the hosts enforce them."""
+    """Create one rule, or several: all or none. Answered when the hosts enforce them."""
     parts, bulk = await RULES.bodies(call)
     group_ids = [each.text("security_group_id") for each in parts]
     projects = {key: (await GROUPS.find(call, key))["project_id"] for key in dict.fromkeys(group_ids)}

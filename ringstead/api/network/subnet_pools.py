@@ -78,5 +78,5 @@ async def update_pool(call: Call) -> Json:
 
 @routes.delete("/{subnetpool}", Rule.MEMBER, 204)
 async def delete_pool(call: Call) -> None:
-    """One without subnets."""
+    """Delete a subnet pool that has no subnets."""
     await call.ask(networks.DeleteSubnetPool(*key_of(await SUBNET_POOLS.find(call))))

@@ -89,7 +89,7 @@ routes = SUBNETS.routes()
 
 @routes.post("", Rule.MEMBER, 201)
 async def create_subnet(call: Call) -> Json:
-    """One, or several: all or none. Each belongs to its network's project."""
+    """Create one subnet, or several: all or none. Each belongs to its network's project."""
     parts, is_bulk = await SUBNETS.bodies(call)
     requests = tuple([await _new_subnet(call, each) for each in parts])
     async with released_status(call, *(each.wanted.ipv6_address_mode or each.wanted.ipv6_ra_mode for each in requests)):
@@ -153,5 +153,5 @@ async def update_subnet(call: Call) -> Json:
 
 @routes.delete("/{subnet}", Rule.MEMBER, 204)
 async def delete_subnet(call: Call) -> None:
-    """An unused one."""
+    """Delete an unused subnet."""
     await call.ask(networks.DeleteSubnet(*key_of(await SUBNETS.find(call))))

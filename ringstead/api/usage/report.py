@@ -70,7 +70,7 @@ def _parse_time(text: str) -> float:
 async def report(
     ledger: Ledger, cloud: Mapping[str, Mapping[str, float]], period: Period, project: str = ""
 ) -> list[ProjectUsage]:
-    """Of one project, or of all that used anything. `cloud` has the scheduler's totals. Raises Unavailable."""
+    """The usage of one project, or of all that used anything. `cloud` has the scheduler's totals. Raises Unavailable."""
     stored: dict[str, AccountUsage] = {}
     for account, used in (await ledger.usage(period.hours)).items():
         total = stored.setdefault(project_of(account), AccountUsage())

@@ -28,7 +28,6 @@ routes = Routes("/attachments")
 
 
 def _view(volume: VolumeDetails) -> Json | None:
-    """None for a volume without an attachment."""
     record, task = volume.record, volume.task
     coming = Uses.of(task.data).server if task is not None and task.kind == "attach" else ""
     if not (server_id := record.server_id or coming or record.reserved_for):

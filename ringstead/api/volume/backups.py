@@ -70,7 +70,7 @@ def _view(call: Call, backup: VolumeBackup) -> Json:
 
 
 async def _find(call: Call) -> VolumeBackup:
-    """By ID alone: several backups may show one name."""
+    """Look up by ID alone: several backups may show one name."""
     wanted = call.path("backup")
     if UUID.fullmatch(wanted):
         backup = await call.ask(ShowVolumeBackup(wanted, searched_project(call)))

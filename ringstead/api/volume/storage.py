@@ -45,7 +45,6 @@ routes = Routes()
 
 
 def stored_type(name: str) -> str:
-    """A type as the cloud service calls it."""
     return "" if name == DEFAULT_TYPE else name
 
 
@@ -66,7 +65,7 @@ async def _types(call: Call) -> list[Json]:
 
 
 async def find_type(call: Call, wanted: str) -> Json:
-    """By name or ID."""
+    """Find a volume type by name or ID."""
     for view in await _types(call):
         if wanted in (view["id"], view["name"]):
             return view

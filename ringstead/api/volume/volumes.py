@@ -71,7 +71,7 @@ def device_path(volume: VolumeRecord) -> str | None:
 
 
 def status_of(volume: VolumeDetails) -> str:
-    """In Cinder's words."""
+    """The status in Cinder's words."""
     record, task = volume.record, volume.task
     work = "" if task is None else task.kind
     if task is not None and work == "volume-move" and VolumeMoveData.of(task.data).to_attach:
@@ -81,7 +81,6 @@ def status_of(volume: VolumeDetails) -> str:
 
 
 def _view(call: Call, volume: VolumeDetails) -> Json:
-    """As the answer to a creation or a change has it."""
     record = volume.record
     attachment = {
         **dict.fromkeys(("id", "attachment_id", "volume_id"), record.id),
@@ -134,7 +133,7 @@ def _read_view(call: Call, volume: VolumeDetails) -> Json:
 
 
 async def find_volume(call: Call, volume_id: str = "") -> VolumeDetails:
-    """By ID alone: several volumes may show one name."""
+    """Look up by ID alone: several volumes may show one name."""
     wanted = volume_id or call.path("volume")
     if UUID.fullmatch(wanted):
         volume = await call.ask(ShowVolume(wanted, searched_project(call)))

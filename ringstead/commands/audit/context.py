@@ -22,8 +22,6 @@ def audit_commands() -> None:
 
 
 class AuditedContext(click.Context):
-    """A context that records its command."""
-
     def invoke(self, callback: Any, /, *args: Any, **kwargs: Any) -> Any:
         run = partial(super().invoke, callback, *args, **kwargs)
         if callback is not self.command.callback or self.parent is None or self.invoked_subcommand:

@@ -132,7 +132,6 @@ class _Recovery:
         self._progress = Progress()
 
     def run(self) -> list[dict[str, Any]]:
-        """What has become of each backup."""
         try:
             while self._turns or self._running:
                 if self._turns and len(self._running) < TASKS_MAX:

@@ -145,7 +145,7 @@ async def surveyed(bucket: ReplicaBucket, title: str, *, verify: bool = False) -
 
 
 def fields_of(found: Found) -> dict[str, Any]:
-    """For --json and `print_backups`."""
+    """The fields for --json and `print_backups`."""
     record = found.record
     return {
         "id": found.id,

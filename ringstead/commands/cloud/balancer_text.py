@@ -37,7 +37,6 @@ def _state_of(found: Fields) -> str:
 
 
 def summary(found: Fields) -> str:
-    """One line after a change."""
     addresses = " and ".join(filter(None, (found["address"], found["floating"])))
     return f"load balancer {found['name']} at {addresses}: {_state_of(found)}"
 

@@ -43,7 +43,6 @@ def with_cards(wanted: dict[str, Any]) -> dict[str, Any]:
 
 
 def new_card(card: Mapping[str, Any]) -> NewCard:
-    """The card that `parse_card` describes."""
     from scheduler.networks.ports import NewCard
 
     return NewCard(card["network"], tuple(card.get("addresses", ())))

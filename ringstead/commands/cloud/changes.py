@@ -25,13 +25,12 @@ from scheduler.requests.server_changes import (
 
 
 def firmware_option(function: F) -> F:
-    """`--firmware`."""
     choice = ImportedChoice("scheduler.records.types", "Firmware", case_sensitive=False)
     return click.option("--firmware", type=choice, help="How it boots.  [as the image needs]")(function)
 
 
 def label_options(function: F) -> F:
-    """`--tag`, `--property`."""
+    """Add the options `--tag`, `--property`."""
     tag = click.option("--tag", "tags", multiple=True, metavar="TAG", help="Add this tag; may be repeated.")
     metadata = click.option(
         "--property",

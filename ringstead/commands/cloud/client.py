@@ -51,8 +51,6 @@ class OldController(RingsteadError):
 
 
 class Controller:
-    """The controller that a command speaks to."""
-
     def __init__(self, data: Path, config: Path | None) -> None:
         self._data = data
         self._config = config

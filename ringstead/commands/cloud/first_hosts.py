@@ -48,7 +48,7 @@ def _await_hosts(controller: Controller, count: int) -> PoolDetails:
 
 
 def _await_ring(controller: Controller, directory: DataDirectory, pool: PoolDetails) -> list[str]:
-    """Until all hosts have the storage `ring`, if this cluster can have it. Returns notes for the operator."""
+    """Wait until all hosts have the storage `ring`, if this cluster can have it. Returns notes for the operator."""
     assert pool.inventory is not None
     hosts = pool.inventory.hosts
     if len({host.zone for host in hosts}) < COPIES:

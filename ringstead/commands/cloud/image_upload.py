@@ -50,7 +50,7 @@ class Upload:
 
 
 def upload(wanted: Upload, data: Path, config: Path | None, *, quiet: bool) -> dict[str, Any]:
-    """The controller's answer. RingsteadError."""
+    """The controller's answer. Raises RingsteadError."""
     controller, checksum = Controller(data, config), _check(wanted)
     images = controller.send(ListImages())["images"]  # the service checks the name too, but only after the upload
     if any(each["name"] == wanted.name and not each.get("project") for each in images):

@@ -21,7 +21,6 @@ def terminal_width() -> int:
 
 
 def wrapped(text: str) -> str:
-    """A sentence below a table."""
     width = terminal_width()
     return textwrap.fill(text, width, subsequent_indent="  ", break_on_hyphens=False) if width else text
 

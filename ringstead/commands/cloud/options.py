@@ -42,12 +42,10 @@ def cloud_command(function: F) -> F:
 
 
 def wait_option(function: F) -> F:
-    """`--wait`: until it is done."""
     return click.option("--wait/--no-wait", default=False, help="Wait until the task is done.")(function)
 
 
 def project_option(function: F) -> F:
-    """`--project NAME`."""
     return click.option(
         "--project", envvar="RINGSTEAD_PROJECT", metavar="NAME", help="The project.  [default, or $RINGSTEAD_PROJECT]"
     )(function)
@@ -86,7 +84,6 @@ def disk_size(size_bytes: int | None) -> int:
 
 
 def storage_option(function: F) -> F:
-    """`--storage local|shared|ring`."""
     return click.option(
         "--storage",
         type=click.Choice(["local", "shared", "ring"]),

@@ -40,7 +40,6 @@ def show_list(
 
 
 def rows_of(things: Sequence[dict[str, Any]], columns: Columns) -> list[list[object]]:
-    """The cells of a table, with one row for each resource."""
     return [[each[cell] if isinstance(cell, str) else cell(each) for cell in columns.values()] for each in things]
 
 
@@ -76,7 +75,6 @@ def task_title(task: Mapping[str, Any]) -> str:
 
 
 def state_text(thing: dict[str, Any]) -> str:
-    """A server's or volume's state, and what is being done to it."""
     if not thing["task"]:
         return str(thing["state"])
     return f"{thing['state']} ({action_text(thing['task'])}{', held' if thing['task'].get('held') else ''})"

@@ -25,12 +25,10 @@ def safety_cell(thing: Mapping[str, Any]) -> str:
 
 
 def storage_cell(sr: Mapping[str, Any]) -> str:
-    """For the disks on an SR."""
     return storage_answer(copies=sr.get("copies", 1), shared=sr["shared"], is_store=sr.get("is_store", False))
 
 
 def safety_pairs(thing: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    """The lines of `show`."""
     if not (safety := thing.get("safety")):
         return
     disks = thing.get("disk_safety", [safety])

@@ -72,7 +72,6 @@ subnet_options = combined(
 
 
 def new_subnet(cidr: str, options: Mapping[str, Any]) -> NewSubnet:
-    """The subnet that `subnet_options` describe."""
     from scheduler.lifecycle.networking.subnets import NewSubnet
 
     start, end = options["range"] or ("", "")

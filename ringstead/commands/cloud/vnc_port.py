@@ -41,7 +41,7 @@ class VncPort:
         """Eight characters: the protocol takes no more."""
 
     async def run(self, port: int, ready: Callable[[int], None]) -> None:
-        """Serve until cancelled. RingsteadError."""
+        """Serve until cancelled. Raises RingsteadError."""
         try:
             listeners = await trio.open_tcp_listeners(port, host="127.0.0.1")
         except OSError as error:

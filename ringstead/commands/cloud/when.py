@@ -15,7 +15,7 @@ _WORDS_S: Final = {"hourly": 3600, "daily": 86400, "weekly": 7 * 86400, "never":
 
 
 def when_text(time_s: float) -> str:
-    """`2026-11-26 19:30:05 UTC`."""
+    """A time such as `2026-11-26 19:30:05 UTC`."""
     return f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 

@@ -199,14 +199,13 @@ def remove(name: str, data: Path, config: Path | None) -> None:
 
 
 def status_text(report: AlertReport) -> str:
-    """What follows the word "alerts" in `ringstead status`."""
     if not report.targets:
         return NOBODY
     return f"go to {', '.join(report.targets)}; {report.open_count or 'none'} open{_muted_text(report.muted_until_s)}"
 
 
 def _mail_fields(endpoint: Endpoint, recipients: tuple[str, ...], sender: str | None, no_tls: bool) -> dict[str, Any]:
-    """Those of an AlertTarget; none for a webhook. Raises UsageError."""
+    """The mail fields of an AlertTarget; none for a webhook. Raises UsageError."""
     url = urlsplit(endpoint.url)
     user = unquote(url.username or "")
     if not url.scheme.startswith("smtp"):

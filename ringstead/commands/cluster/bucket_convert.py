@@ -164,7 +164,6 @@ def _project(conversion: Conversion) -> str:
 
 
 def describe(conversion: Conversion, now_us: int) -> dict[str, Any]:
-    """A conversion for programs."""
     from proxy.store.storage_classes.policy_table import name_of
 
     progress = conversion.progress

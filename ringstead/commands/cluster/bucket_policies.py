@@ -69,14 +69,12 @@ async def _set_policy(store: ObjectStore, account: str, container: bytes, name: 
 
 
 async def policy_metadata(store: ObjectStore, name: str) -> dict[str, str]:
-    """The container metadata that selects the policy of this name."""
     from proxy.store.policies.policy import STORAGE_POLICY, pack_policy
 
     return {STORAGE_POLICY: pack_policy((await store.policies.stored()).named(name))}
 
 
 async def describe_policy(store: ObjectStore, account: str, container: bytes) -> dict[str, Any]:
-    """A bucket and its policy, for --json."""
     from proxy.store.storage_classes.policy_table import name_of
     from ring.layout_plan import ring_layout
 

@@ -137,7 +137,6 @@ async def set_link(
 
 
 async def stop_link(sites: Sites, source: ContainerSettings, target: str | None, as_json: bool) -> None:
-    """Remove a link, and say so."""
     link = chosen_link(source, target)
     await sites.remove_link(source.account, source.container, link.target)
     click.echo("[]" if as_json else f"nothing is copied to {link.target} any more; the copies there stay")
@@ -201,7 +200,6 @@ def print_statuses(statuses: Sequence[LinkStatus], now_us: int, as_json: bool) -
 
 
 def status_fields(status: LinkStatus, now_us: int) -> dict[str, Any]:
-    """For --json."""
     from proxy.store.names import project_of
 
     return {

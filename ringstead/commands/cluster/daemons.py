@@ -72,7 +72,6 @@ def daemon(name: str, action: str, values: tuple[str, ...], data: Path, config: 
 
 
 def _wish(action: str, values: Sequence[str]) -> dict[str, Any]:
-    """The changes that are asked for."""
     from ringstead.settings.figures import parse_named_rate
 
     if action in ("pause", "resume"):

@@ -33,8 +33,6 @@ PROCESS_TIMEOUT_S: Final = 0.5
 
 @dataclass(frozen=True)
 class DeviceStatus:
-    """One device of the ring."""
-
     id: int
     region: int
     zone: int
@@ -185,7 +183,6 @@ def require_one_up(devices: Sequence[DeviceStatus], start_command: str = "up") -
 
 
 def device_table(devices: Sequence[DeviceStatus]) -> Table:
-    """One line a device."""
     from rich.table import Table
 
     table = Table(box=None, pad_edge=False, header_style="bold")

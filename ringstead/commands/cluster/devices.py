@@ -185,7 +185,7 @@ def _ring_devices(settings: StorageConfig) -> list[str]:
 
 
 def _storage_settings(device_name: str, data: Path, config: Path | None) -> StorageConfig:
-    """Those of the process that serves a device. Raises RingsteadError."""
+    """The settings of the process that serves a device. Raises RingsteadError."""
     from ringstead.commands.access import service_settings
     from ringstead.settings.config import StorageConfig
 

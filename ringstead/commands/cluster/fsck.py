@@ -22,7 +22,6 @@ SHOWN_MAX = 100
 
 
 def describe(report: Report) -> list[str]:
-    """The report in lines for people."""
     lines = [f"{report.path}: device {report.name} ({report.uuid})"]
     lines += [f"  recovery: {note}" for note in report.notes]
     if report.fenced:

@@ -49,7 +49,6 @@ DONE_EXIT, NOTHING_EXIT = 0, 3
 
 
 def file_option(function: F) -> F:
-    """`--file FILE`: the topology file."""
     return click.option(
         "-f", "--file", type=click.Path(path_type=Path, dir_okay=False), help="Topology file, with --config."
     )(function)
@@ -121,7 +120,7 @@ def _explained(work: Callable[[], Any]) -> Any:
 
 
 def rate_options(function: F) -> F:
-    """`--rate` and `--device-rate`."""
+    """Add the options `--rate` and `--device-rate`."""
     function = click.option("--device-rate", metavar="RATE", help="Limit for each receiving device.")(function)
     return click.option("--rate", metavar="RATE", help="Limit for the whole cluster, such as 50MB/s.")(function)
 

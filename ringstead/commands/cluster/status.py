@@ -57,8 +57,6 @@ _COLOURS: Final = ("green", "yellow", "yellow", "red")
 
 @dataclass(frozen=True)
 class ClusterStatus:
-    """Everything that the command shows."""
-
     endpoint: str
     epoch: int
     replicas: float
@@ -339,7 +337,6 @@ def _forecast_line(forecast: Forecast) -> str:
 
 
 def _verdict_json(verdict: HealthVerdict) -> dict[str, Any]:
-    """For programs."""
     room = verdict.room
     return {
         "level": verdict.level.name.lower(),

@@ -231,7 +231,6 @@ def describe_key(full_name: str, one: AccessKey, now_s: float) -> dict[str, Any]
 
 
 def limits_text(shown: dict[str, Any]) -> str:
-    """The restrictions of a described key in words."""
     parts = ["read-only"] if shown["read_only"] else []
     if "policy" in shown:
         parts.append("own policy")

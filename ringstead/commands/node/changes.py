@@ -256,7 +256,7 @@ def _wait_for_controllers(node: Node) -> None:
 
 
 def _wait(node: Node) -> None:
-    """Until the last step is done, or this node has left. Interrupting this does not stop the move."""
+    """Wait until the last step is done, or this node has left. Interrupting this does not stop the move."""
     settings, generations = node.proxy(), load_generations(node.directory.ring_file)
     said = ""
     moves = follow_move(settings, generations)

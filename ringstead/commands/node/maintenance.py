@@ -119,7 +119,7 @@ class _Maintenance:
         self._notes: list[str] = []
 
     def wait(self, obstacle: Callable[[], str]) -> None:
-        """Until `obstacle` returns nothing. It is asked again during a failover."""
+        """Wait until `obstacle` returns nothing. It is asked again during a failover."""
         progress = Progress()
         try:
             while True:
@@ -137,7 +137,6 @@ class _Maintenance:
             progress.clear()
 
     def report(self, text: str, *, is_on: bool, as_json: bool) -> None:
-        """Print the result."""
         if as_json:
             click.echo(json.dumps({"node": self.member.name, "maintenance": is_on, "notes": self._notes}))
         else:

@@ -90,7 +90,6 @@ def restart(controller: bool) -> None:
 
 
 def start_and_say(node: Node) -> None:
-    """Start it, and say where it serves."""
     check_node_folder(node.directory)
     check_address(node)
     click.echo(f"Starting {node.member} ...", err=True)

@@ -12,7 +12,7 @@ NOTICED_S: Final = 3.0
 
 @dataclass
 class Requests:
-    """Those of one client."""
+    """The requests of one client."""
 
     count: int = 0
     failed_count: int = 0
@@ -23,7 +23,6 @@ class Requests:
     """The beginning and the end of the longest time without a success."""
 
     def add(self, began_s: float, ended_s: float, *, ok: bool) -> None:
-        """Count one."""
         self.count += 1
         self.failed_count += not ok
         self.slowest_s = max(self.slowest_s, ended_s - began_s)
@@ -62,8 +61,6 @@ class Workload:
 
 @dataclass
 class Rehearsal:
-    """All observations of one drill."""
-
     cut_s: float = 0.0
     """How long the cut lasted."""
     ended_early: str = ""

@@ -18,8 +18,6 @@ RETRY_S: Final = 5.0
 
 
 class AddressKeeper:
-    """Of one node."""
-
     def __init__(self, node: Node) -> None:
         self._node = node
         self._address = self._problem = ""
@@ -49,7 +47,6 @@ class AddressKeeper:
         return {"in_use": await is_in_use(self._node, address)}
 
     async def run(self) -> None:
-        """Until cancelled."""
         while True:
             with trio.CancelScope() as self._until_change:
                 if not self._address:

@@ -80,7 +80,6 @@ class AddressLease:
 
     @property
     def is_held(self) -> bool:
-        """Whether this node answers at the address."""
         return self._set_until_s > time.monotonic()
 
     @property
@@ -90,7 +89,7 @@ class AddressLease:
         return self._obstacle or self._fault or ("" if self._leases.is_able else few)
 
     async def run(self) -> None:
-        """Until cancelled. It then hands the address over. Raises OSError if the UDP port is taken."""
+        """Run until cancelled. It then hands the address over. Raises OSError if the UDP port is taken."""
         place = self._node.member.place
         self._datagrams.bind((place.address, place.port))
         try:

@@ -26,8 +26,6 @@ class Peer(NamedTuple):
 
 @dataclass(frozen=True)
 class Assignment:
-    """The content of the file."""
-
     chosen: bool = False
     """This node runs a controller even without `run_controller`."""
     failover: str = ""

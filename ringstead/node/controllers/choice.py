@@ -57,7 +57,6 @@ class Controllers:
     """By node number."""
 
     def with_entry(self, number: int, entry: Entry) -> Controllers:
-        """With this entry for that node."""
         return replace(self, entries={**self.entries, number: entry})
 
     def running(self, members: Sequence[Member]) -> list[Member]:
@@ -101,7 +100,6 @@ class Controllers:
         return {member: self.entries[member.number] for member in members if member.number in self.entries}
 
     def dumps(self) -> bytes:
-        """As it is stored."""
         entries = [(number, asdict(entry)) for number, entry in sorted(self.entries.items())]
         return bytes(msgpack.packb({"version": VERSION, "policy": self.policy, "entries": entries}))
 

@@ -33,7 +33,7 @@ class ControllerFollower:
         self._configured = str(settings.tables.get("controller", {}).get("failover", ""))
 
     async def follow(self, members: Sequence[Member], ring: Ring, *, has_hosts: bool) -> Assignment:
-        """One step. Raises StoreError, RingsteadError, OSError."""
+        """Raises StoreError, RingsteadError, OSError."""
         before, stored = Assignment.read(self._directory.path), await self._stored.read()
         entry = replace(self._entry, runs=self._entry.pinned or before.chosen)
         controllers, chosen, failover = stored.with_entry(self._number, entry), False, ""

@@ -28,7 +28,6 @@ from ringstead.processes.relay import LinkBroken, open_link, tunnel
 async def serve_gateway(
     finder: Finder, socket_dir: Path, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
-    """Serve until cancelled."""
     console_port = 0
 
     async def forward(request: Mapping[str, Any]) -> Answer:

@@ -25,8 +25,6 @@ SETTLE_S_MAX: Final = 60.0
 
 @dataclass(frozen=True)
 class ControllerState:
-    """One node's controller."""
-
     node: str
     address: str
     zone: str

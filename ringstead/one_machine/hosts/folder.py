@@ -38,13 +38,10 @@ RESERVED_MIB_MIN: Final = 1024
 
 @dataclass(frozen=True)
 class HostsFolder:
-    """The paths of the hosts of the cluster in `data`."""
-
     data: Path
 
     @property
     def path(self) -> Path:
-        """All of it."""
         return self.data / "hosts"
 
     @property
@@ -54,12 +51,11 @@ class HostsFolder:
 
     @property
     def switch(self) -> Path:
-        """The switch's files."""
         return self.path / "switch"
 
     @property
     def shared(self) -> Path:
-        """Shared storage."""
+        """The folder of shared storage."""
         return self.path / "shared"
 
     @property
@@ -69,7 +65,6 @@ class HostsFolder:
 
     @property
     def key_file(self) -> Path:
-        """The private SSH key."""
         return self.path / "ssh/key"
 
     @property
@@ -79,7 +74,7 @@ class HostsFolder:
 
     @property
     def known_hosts_file(self) -> Path:
-        """Servers' host keys."""
+        """The file of servers' SSH host keys."""
         return self.path / "ssh/known_hosts"
 
     @property
@@ -89,7 +84,7 @@ class HostsFolder:
 
     @property
     def numbers(self) -> range:
-        """Of the hosts."""
+        """The numbers of the hosts."""
         return range(1, 1 + (1 if self.is_session else ROOT_HOST_COUNT))
 
     @property
@@ -98,7 +93,6 @@ class HostsFolder:
         return Path("/tmp/rs-" + hashlib.sha256((self.session / "name").read_bytes()).hexdigest()[:10])
 
     def host(self, number: int) -> Path:
-        """A host's files."""
         return self.path / f"host-{number}"
 
 

@@ -65,7 +65,7 @@ def qemu_settings(*, as_root: bool) -> str:
 
 
 def await_socket(path: Path, daemon: subprocess.Popen[bytes], log: Path, name: str = "libvirt") -> None:
-    """Until the daemon listens. Raises ServiceFailed if it ends first."""
+    """Wait until the daemon listens. Raises ServiceFailed if it ends first."""
     assert len(bytes(path)) <= SOCKET_PATH_BYTES_MAX
     deadline = time.monotonic() + START_S_MAX
     while time.monotonic() < deadline:
@@ -157,7 +157,7 @@ class LocalHost:
         self.daemons[daemon] = self.namespaces.start([*limited, *agent], self.network_log, environment)
 
     def await_daemons(self) -> None:
-        """Until they listen."""
+        """Wait until the daemons listen."""
         for daemon, name in (("virtlogd", "virtlogd-sock"), ("libvirtd", "libvirt-sock")):
             await_socket(Path(f"/proc/{self.namespaces.pid}/root/run/libvirt/{name}"), self.daemons[daemon], self.log)
         if self.network_log is not None:
@@ -165,7 +165,6 @@ class LocalHost:
             await_socket(path, self.daemons[NETWORK_AGENT], self.network_log, f"the {NETWORK_AGENT}")
 
     def virsh(self) -> list[str]:
-        """The command line of virsh for this host."""
         return self.namespaces.command("virsh", "--connect", "qemu:///system")
 
     def power_cut(self) -> None:

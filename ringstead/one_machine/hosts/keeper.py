@@ -40,7 +40,7 @@ def _start(daemon: str) -> int:
 
 
 def keep(daemons: Sequence[str]) -> None:
-    """Until standard input ends."""
+    """Runs until standard input ends."""
     running: dict[int, str] = {}
     while True:
         for daemon in set(daemons) - set(running.values()):

@@ -49,7 +49,6 @@ def kill_inside(process: subprocess.Popen[bytes], number: int = signal.SIGKILL) 
 
 
 def last_words(log: Path) -> str:
-    """The last line of a log."""
     with suppress(OSError, IndexError):
         return log.read_text(errors="replace").strip().splitlines()[-1]
     return "it said nothing"

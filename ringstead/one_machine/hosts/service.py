@@ -167,7 +167,6 @@ async def _run(folder: HostsFolder, ready: Callable[[], None], stop: Stop) -> No
 
 
 def main(data: Path) -> None:
-    """Run until told to stop."""
     tie_to_supervisor()
     ready = take_ready_pipe()
     logs.set_up(HOSTS, file=data / "logs" / f"{HOSTS}.log")

@@ -65,13 +65,12 @@ class SessionHost:
         (settings / "qemu.conf").write_text('security_driver = "none"\nmax_core = 0\n')
 
     def await_daemons(self) -> None:
-        """Until both listen."""
+        """Wait until the daemons listen."""
         assert self._keeper is not None
         for name in ("virtlogd-sock", "libvirt-sock"):
             await_socket(self._sockets / "libvirt" / name, self._keeper, self.log)
 
     def virsh(self) -> list[str]:
-        """The command line of virsh for this host."""
         return ["virsh", "--connect", f"qemu+unix:///session?socket={self._sockets}/libvirt/libvirt-sock"]
 
     def power_cut(self) -> None:

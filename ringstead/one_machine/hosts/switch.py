@@ -26,7 +26,7 @@ def host_address(number: int) -> str:
 
 
 def bridge_commands(number: int, address: str) -> list[str]:
-    """For `ip`. Without a MAC address of its own, a bridge would change it as ports come and go."""
+    """Commands for `ip`. Without a MAC address of its own, a bridge would change it as ports come and go."""
     return [
         "link set lo up",
         f"link add {BRIDGE} address 02:00:0a:e7:00:{number:02x} type bridge",
@@ -78,5 +78,5 @@ class Switch:
         host.ip(*bridge_commands(number, host_address(number)), f"link set eth0 master {BRIDGE} up")
 
     def close(self) -> None:
-        """Idempotent."""
+        """Closing twice is harmless."""
         self.namespaces.close()

@@ -139,13 +139,11 @@ def server(details: ServerDetails) -> Answer:
 
 
 def shown_server(found: tuple[ServerDetails, tuple[SnapshotRecord, ...]]) -> Answer:
-    """A server with its snapshots."""
     details, snapshots = found
     return {"server": {**server(details), "snapshots": [plain(each) for each in snapshots]}}
 
 
 def server_work(work: ServerWork) -> Answer:
-    """A server, and the task that works on it."""
     answer: Answer = {"server": server(work.server), "task": work.task_id}
     if work.deletes:
         name = work.server.record.name
@@ -154,13 +152,11 @@ def server_work(work: ServerWork) -> Answer:
 
 
 def console_token(local_url: str, public_url: str, made: ConsoleToken) -> Answer:
-    """A token as URLs of the console endpoint."""
     query = f"?token={made.token}"
     return {"url": public_url + query, "local_url": local_url + query, "expires_s": made.expires_s}
 
 
 def volume(details: VolumeDetails) -> Answer:
-    """A volume with the names of where it is and what has it."""
     return {
         **plain(details.record),
         "asked_zone": details.record.zone,
@@ -174,7 +170,6 @@ def volume(details: VolumeDetails) -> Answer:
 
 
 def volume_work(work: VolumeWork) -> Answer:
-    """A volume, and the task that works on it."""
     answer: Answer = {"volume": volume(work.volume), "task": work.task_id}
     if work.deletes:
         name = work.volume.record.name
@@ -183,14 +178,12 @@ def volume_work(work: VolumeWork) -> Answer:
 
 
 def group(details: GroupDetails) -> Answer:
-    """A server group with its members."""
     keep = ("id", "name", "state", "host", "zone")
     members = [server(each) for each in details.servers]
     return {**plain(details.record), "servers": [{key: member[key] for key in keep} for member in members]}
 
 
 def placement(report: PlacementReport) -> Answer:
-    """Where a server would go, and why not elsewhere."""
     found, by_id = report.placement, report.hosts
     return {
         "chosen": None if found is None else by_id[found.chosen.host_id].name,
@@ -219,14 +212,12 @@ def image(record: ImageRecord) -> Answer:
 
 
 def shown_image(details: ImageDetails) -> Answer:
-    """An image, and where it is cached."""
     return {
         "image": {**image(details.record), "cached_on": [{"pool": pool, "sr": sr} for pool, sr in details.cached_on]}
     }
 
 
 def image_work(work: ImageWork) -> Answer:
-    """An image, and the task that saves it."""
     return {"image": image(work.image), "task": work.task_id}
 
 
@@ -257,12 +248,10 @@ def pool(details: PoolDetails) -> Answer:
 
 
 def switched_host(switched: SwitchedHost) -> Answer:
-    """A host that was enabled or disabled."""
     return {"host": plain(switched.record), "warning": switched.warning}
 
 
 def drain(work: Drain) -> Answer:
-    """Hosts that are emptied."""
     return {"task": work.task_id, "hosts": list(work.hosts)}
 
 

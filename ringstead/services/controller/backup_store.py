@@ -42,8 +42,6 @@ from storage_node.wire.operations import GetNewest
 
 
 class StoreBackups:
-    """Backups in one cluster's store."""
-
     def __init__(self, store: ObjectStore) -> None:
         self._store = store
         self._created = False
@@ -64,7 +62,6 @@ class StoreBackups:
             raise TryAgain(f"the object store cannot serve backups: {str(error) or type(error).__name__}") from error
 
     async def put(self, name: str, data: bytes) -> None:
-        """See `BackupStore.put`."""
         async with self._object(name) as target:
             before = None
             with suppress(NoSuchObject):
@@ -76,7 +73,6 @@ class StoreBackups:
                     await self._store.delete_object(*target, version=before.version)
 
     async def get(self, name: str, *, certain: bool = True) -> bytes | None:
-        """See `BackupStore.get`."""
         async with self._object(name, create=certain) as target:
             with suppress(NoSuchObject, NoSuchContainer):
                 info, data = await self._store.read_object(*target)
@@ -86,8 +82,6 @@ class StoreBackups:
         return None
 
     async def lock(self, name: str, until_s: float) -> None:
-        """See `BackupStore.lock`."""
-
         def extended(info: ObjectInfo, _now_us: int) -> Metadata:
             present = object_lock.retention_of(info.metadata)
             until_us = max(int(until_s * 1e6), present.until_us if present else 0)
@@ -114,7 +108,6 @@ class StoreBackups:
                 return True
 
     async def names(self, prefix: str) -> list[str]:
-        """See `BackupStore.names`."""
         found: list[str] = []
         marker = b""
         async with self._object(prefix) as target:

@@ -32,8 +32,6 @@ _LOCAL: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
 class ConsoleProxy:
-    """One controller's endpoint."""
-
     def __init__(self, tools: Tools) -> None:
         self._tools = tools
         self._connections = 0

@@ -97,7 +97,7 @@ class Failover:
         return head.node if head and head.lease_s else ""
 
     def operations(self) -> dict[str, Operation]:
-        """For the control socket, in both roles."""
+        """The operations for the control socket, in both roles."""
         return {
             "controller.role": self._role,
             "controller.promote": self._promote,

@@ -116,7 +116,7 @@ def host_families(hosts: Sequence[HostStats], controller: str) -> list[Family]:
 
 
 def server_families(servers: Sequence[ServerStats], controller: str) -> list[Family]:
-    """Of servers that were measured."""
+    """The metrics of servers that were measured."""
     cpus = Family("ringstead_server_cpus", "vCPUs.", GAUGE)
     memory = Family("ringstead_server_memory_size_bytes", "Memory that it has.", GAUGE)
     loads = []
@@ -160,7 +160,7 @@ def health_families(health: CloudHealth, controller: str) -> list[Family]:
 
 
 def ring_families(ring: RingHealth, controller: str) -> list[Family]:
-    """Of the disks on the ring."""
+    """The metrics of the disks on the ring."""
     known = Family("ringstead_ring_disks_known", "1 if a host that answers reports the disks on the ring.", GAUGE)
     disks = Family("ringstead_ring_disks", "Disks on the ring, by state.", GAUGE)
     failed = Family("ringstead_ring_disk_failed_copies", "Copies whose file system is full or returns errors.", GAUGE)

@@ -39,14 +39,11 @@ VHD_FOOTER_BYTES: Final = 512
 
 
 class StoreImages:
-    """Images in one cluster's store."""
-
     def __init__(self, store: ObjectStore, *, segment_bytes: int = SEGMENT_BYTES) -> None:
         self._store = store
         self._segment_bytes = segment_bytes
 
     def source(self, image: ImageRecord) -> StoredImage:
-        """The bytes of an image."""
         image_format: ImageFormat = "vhd" if image.format == "vhd" else "raw"
         return StoredImage(self._store, image.object_name, image.size_bytes, image_format)
 
@@ -86,7 +83,7 @@ class StoreImages:
                     await self._store.delete_object(ACCOUNT, SEGMENTS, segment.name)
 
     async def has(self, object_name: str) -> bool:
-        """Whether a majority has it. ImageUnreadable."""
+        """Whether a majority has it. Raises ImageUnreadable."""
         try:
             info = await self._store.head_object(ACCOUNT, CONTAINER, object_name.encode())
         except (NoSuchObject, NoSuchContainer):
@@ -158,7 +155,6 @@ class _Pieces:
 
     @property
     def length(self) -> int | None:
-        """Not known beforehand."""
         return None
 
     async def begin(self) -> bool:
@@ -170,7 +166,6 @@ class _Pieces:
         return bool(self._next) or first
 
     async def read(self) -> bytes:
-        """The next piece of the body."""
         piece = self._next
         if not piece or self._sent >= self._segment_bytes:
             return b""

@@ -53,7 +53,6 @@ class ServerDesk:
         self._cloud = CloudService(controller, images, PoolSecrets(b""), connect, may)
 
     def operations(self) -> dict[str, Operation]:
-        """By name."""
         found = control_operations(self._cloud)
         return {
             name: operation
@@ -69,7 +68,6 @@ class CloudDesk:
         self._cloud = CloudService(controller, controller.tools.images, secrets, connect, may)
 
     def operations(self) -> dict[str, Operation]:
-        """By name."""
         found = control_operations(self._cloud)
         return {name: operation for name, operation in found.items() if name.startswith(_OF_CLOUD_DESK)}
 
@@ -80,7 +78,6 @@ def guarded(operation: Callable[[Request], Awaitable[Answer]]) -> Operation:
 
 
 def project_of(request: Request) -> str:
-    """The project that a request is about."""
     return reading.project(request)
 
 
@@ -97,7 +94,6 @@ def new_server_of(request: Request) -> NewServer:
 
 
 def zone_of(record: PoolRecord) -> Zone:
-    """The zone that a pool is in."""
     return (record.region, record.zone)
 
 
@@ -115,7 +111,6 @@ def server_view(connection: Connection, server: ServerRecord) -> View:
 
 
 def volume_view(connection: Connection, volume: VolumeRecord) -> View:
-    """A volume with the names of where it is and what has it."""
     return answers.volume(volume_details(connection, volume))
 
 
@@ -125,12 +120,10 @@ def pool_view(record: PoolRecord, link: PoolLink | None) -> View:
 
 
 def flavor_view(flavor: FlavorRecord) -> View:
-    """A flavor."""
     return plain(flavor)
 
 
 def usage_view(memory_mib: int, limit_mib: int, vcpus: int, vcpu_limit: int) -> Mapping[str, int]:
-    """What is claimed of a host."""
     return {"memory_mib": memory_mib, "memory_limit_mib": limit_mib, "vcpus": vcpus, "vcpu_limit": vcpu_limit}
 
 
@@ -145,17 +138,14 @@ def plan_view(connection: Connection, plan: MovePlan, host_names: Mapping[str, s
 
 
 def backup_operations(serve: Serve) -> dict[str, Operation]:
-    """By name."""
     return _served(serve, backup_readers())
 
 
 def network_operations(serve: Serve) -> dict[str, Operation]:
-    """By name."""
     return _served(serve, network_readers())
 
 
 def storage_operations(serve: Serve) -> dict[str, Operation]:
-    """By name."""
     return _served(serve, storage_readers())
 
 

@@ -73,26 +73,21 @@ async def open_for_recovery(sites: Sites, place: str) -> AsyncIterator[ReplicaBu
 
 
 class LocalBucket:
-    """A container of this store."""
-
     def __init__(self, store: ObjectStore, account: str, container: bytes) -> None:
         self._store = store
         self._place = account, container
         self._title = container.decode()
 
     async def names(self, prefix: str) -> set[str]:
-        """See `ReplicaBucket`."""
         with _explained(self._title):
             return {one.name.decode() async for one in self._listed(prefix)}
 
     async def versions(self, name: str, bytes_max: int) -> AsyncGenerator[bytes]:
-        """See `ReplicaBucket`."""
         with _explained(self._title):
             for opened in await self._open(name, bytes_max):
                 yield await read_all(await opened.begin(0, opened.info.size_bytes))
 
     async def arrivals(self, name: str, bytes_max: int) -> AsyncGenerator[bytes]:
-        """See `ReplicaBucket`."""
         with _explained(self._title):
             for opened in sorted(await self._open(name, bytes_max), key=lambda one: one.info.timestamp):
                 yield await read_all(await opened.begin(0, opened.info.size_bytes))
@@ -125,7 +120,6 @@ class RemoteBucket:
         self._title = title
 
     async def names(self, prefix: str) -> set[str]:
-        """See `ReplicaBucket`."""
         with _explained(self._title):
             return {key for key, _ in await retried(partial(self._listed, prefix))}
 
@@ -140,7 +134,6 @@ class RemoteBucket:
                     yield data
 
     async def arrivals(self, name: str, bytes_max: int) -> AsyncGenerator[bytes]:
-        """See `ReplicaBucket`."""
         with _explained(self._title):
             ids = [one for key, one in reversed(await retried(partial(self._listed, name))) if key == name]
             if len(ids) > 1:

@@ -105,7 +105,6 @@ to its own loopback. The defaults are real services on a machine that is itself 
 
 
 def placement_settings(config: ControllerConfig) -> PlacementSettings:
-    """How hosts are weighed, as the settings say."""
     return PlacementSettings(
         spread=config.placement_spread,
         ring=config.placement_ring,
@@ -129,7 +128,6 @@ def _default_keys(path: Path | None) -> tuple[str, ...]:
 
 
 def controller_settings(config: ControllerConfig) -> ControllerSettings:
-    """How a controller works, as the settings say."""
     executor = ExecutorSettings(lease_s=config.lease_s)
     first = config.project_vlan_first
     self_service = SelfService(
@@ -207,7 +205,7 @@ def _master_keys(config: ControllerConfig) -> list[bytes]:
 
 
 def _service_ports(config: ControllerConfig) -> tuple[int, ...]:
-    """Those of this machine's S3 and APIs, or the defaults if it has no such settings."""
+    """The ports of this machine's S3 and APIs, or the defaults if it has no such settings."""
     try:
         api = load(ApiConfig, config.api_file)
         return tuple(sorted({load(ProxyConfig, api.proxy_file).port, api.port} - {0}))

@@ -23,7 +23,7 @@ SWITCH_S: Final = 0.001
 
 
 class Watchdog:
-    """This process's. It takes SIGALRM."""
+    """This process's watchdog. It takes SIGALRM."""
 
     def arm(self, within_s: float) -> None:
         """Have the kernel kill the process after this time, unless this is called again."""

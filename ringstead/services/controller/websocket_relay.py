@@ -10,7 +10,7 @@ from trio_websocket import ConnectionClosed, WebSocketConnection
 
 
 async def relay(websocket: WebSocketConnection, stream: trio.abc.Stream) -> None:
-    """Until either side ends, or a text message comes. A slow reader slows the other side down."""
+    """Run until either side ends, or a text message comes. A slow reader slows the other side down."""
 
     async def to_stream() -> None:
         while not isinstance(message := await websocket.get_message(), str):

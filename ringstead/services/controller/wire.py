@@ -123,7 +123,6 @@ def _resolved(answer: object, module: str) -> Any:
 
 
 def encode_answer(request: Request[A], answer: A) -> Any:
-    """An answer with all its fields."""
     return _converter(strict=False).unstructure(answer, answer_type(type(request)))
 
 

@@ -51,8 +51,6 @@ from ringstead.services.daemons.store_daemons import (
 
 @dataclass(frozen=True)
 class DaemonSettings:
-    """The settings of each daemon."""
-
     replicator: ReplicatorSettings = field(default_factory=ReplicatorSettings)
     auditor: AuditorSettings = field(default_factory=AuditorSettings)
     updater: UpdaterSettings = field(default_factory=UpdaterSettings)

@@ -67,8 +67,6 @@ class DaemonControl:
     # --------------------------------------------------------------------------------------------------------- operations
 
     def operations(self) -> dict[str, Operation]:
-        """What the control socket offers."""
-
         async def status(_: Mapping[str, Any]) -> Answer:
             return {"daemons": {name: self.describe(name) for name in self.daemons}}
 

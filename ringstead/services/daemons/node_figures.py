@@ -74,7 +74,6 @@ async def leave_figures(
 
 
 def daemon_families(desk: DaemonControl) -> list[Family]:
-    """What all daemons tell."""
     backlog = Family("ringstead_daemon_backlog", "Known items in the daemon's backlog.", GAUGE)
     oldest = Family("ringstead_daemon_oldest_seconds", "Age of the oldest item in the backlog.", GAUGE)
     paused = Family("ringstead_daemon_paused", "1 while an operator has paused the daemon.", GAUGE)

@@ -27,8 +27,6 @@ FILE_BYTES_MAX: Final = 1024**2
 
 @dataclass(frozen=True)
 class Wish:
-    """What was asked of one daemon."""
-
     paused: bool = False
     rates: dict[str, float] = field(default_factory=dict)
     """By name; the others are as the settings say."""
@@ -53,7 +51,6 @@ class DaemonState:
             ) from error
 
     def of(self, name: str) -> Wish:
-        """What was asked of the daemon of that name."""
         return self._wishes.get(name, Wish())
 
     def keep(self, name: str, wish: Wish) -> None:

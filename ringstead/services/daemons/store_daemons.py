@@ -63,27 +63,23 @@ class StoreQueue:
         self._now_us = now_us
 
     def rank(self, shard: int) -> int | None:
-        """See Queue."""
         return self._store.expiry_queue.rank(shard)
 
     async def due(
         self, shard: int, start_s: int, until_s: int, marker: bytes, limit: int
     ) -> Sequence[QueuedExpiry] | None:
-        """See Queue."""
         try:
             return await self._store.expiry_queue.due(shard, start_s, until_s, marker, limit)
         except _NOT_NOW:
             return None
 
     async def settle(self, row: QueuedExpiry, take: Take) -> Literal["deleted", "dropped", "early", "failed"]:
-        """See Queue."""
         try:
             return await self._expiry.settle(row, take)
         except _NOT_NOW:
             return "failed"
 
     async def clear_leftovers(self, take: Take) -> int:
-        """See Queue."""
         leftover_segments = self._store.leftover_segments
         rank = leftover_segments.rank()
         if rank is None:
@@ -115,18 +111,15 @@ class StoreDeletedAccounts:
         self._deleted = DeletedAccounts(store, now_us)
 
     def rank(self) -> int | None:
-        """See DeletedAccounts."""
         return self._deleted.rank()
 
     async def pending(self) -> Sequence[DeletedAccount] | None:
-        """See DeletedAccounts."""
         try:
             return await self._deleted.pending()
         except _NOT_NOW:
             return None
 
     async def remove(self, deleted: DeletedAccount, take: Take, note: Callable[[int, int], None]) -> bool:
-        """See DeletedAccounts."""
         try:
             return await self._deleted.remove(deleted, take, note)
         except _NOT_NOW:
@@ -147,15 +140,12 @@ class StoreUploads:
         self._now_us = now_us
 
     def bucket_of(self, container_key: bytes) -> tuple[str, bytes] | None:
-        """See Uploads."""
         return bucket_of(container_key)
 
     def leads(self, bucket: tuple[str, bytes]) -> bool:
-        """See Uploads."""
         return self._unfinished.leads(*bucket)
 
     async def tend(self, bucket: tuple[str, bytes], age_s: float, take: Take) -> Held | None:
-        """See Uploads."""
         if not self._now_us():
             return None
         try:
@@ -172,23 +162,19 @@ class StoreRules:
         self._transitions = LifecycleTransitions(store, self._expiration, day_us)
 
     def state_of(self, container: Catalog) -> int:
-        """See Buckets."""
         rules, changed_at = container.meta.get(_RULES, (b"", 0))
         return changed_at if rules and is_live(container) else 0
 
     def rank(self, bucket: tuple[str, bytes]) -> int | None:
-        """See Buckets."""
         return self._expiration.rank(*bucket)
 
     async def rules_version(self, bucket: tuple[str, bytes]) -> int | None:
-        """See Buckets."""
         try:
             return await self._expiration.rules_version(*bucket)
         except _NOT_NOW:
             return None
 
     async def expire_page(self, bucket: tuple[str, bytes], marker: bytes, until_us: int, take: Take) -> Page | None:
-        """See Buckets."""
         if until_us <= 0:
             return None
         try:
@@ -197,7 +183,6 @@ class StoreRules:
             return None
 
     async def transitions_version(self, bucket: tuple[str, bytes]) -> int | None:
-        """See Transitions."""
         try:
             return await self._expiration.transitions_version(*bucket)
         except _NOT_NOW:
@@ -206,7 +191,6 @@ class StoreRules:
     async def transition_page(
         self, bucket: tuple[str, bytes], marker: bytes, until_us: int, take: Callable[[float], Awaitable[None]]
     ) -> TransitionPage | None:
-        """See Transitions."""
         if until_us <= 0:
             return None
         try:

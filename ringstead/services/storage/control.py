@@ -56,8 +56,6 @@ log = structlog.get_logger("ringstead.devices")
 
 
 class DeviceServer(Protocol):
-    """What serves the devices."""
-
     def add_device(self, name: str, device: Device) -> None:
         """Serve it from now on."""
 
@@ -67,7 +65,7 @@ class DeviceServer(Protocol):
 
 
 class DeviceControl:
-    """Of one process. `devices` is the process's own table of open devices, which changes as devices come and go."""
+    """Controls one process. `devices` is its own table of open devices, which changes as devices come and go."""
 
     def __init__(
         self,
@@ -98,7 +96,6 @@ class DeviceControl:
             self._could_not_open(name, error)
 
     async def run(self) -> None:
-        """Watch until cancelled."""
         while True:
             if trio.current_time() >= self._try_at_s:
                 self._try_at_s = trio.current_time() + TRY_AGAIN_S
@@ -164,8 +161,6 @@ class DeviceControl:
     # ---------------------------------------------------------------------------------------------------------- operations
 
     def operations(self) -> dict[str, Operation]:
-        """What the control socket offers."""
-
         async def status(_: Mapping[str, Any]) -> Answer:
             return {"devices": {name: self.describe(name) for name in self._devices}, "closed": dict(self._closed)}
 
@@ -190,7 +185,6 @@ class DeviceControl:
         return {"status": status, "fence": fence, "release": release, "enable_format": enable_format}
 
     def describe(self, name: str) -> dict[str, Any]:
-        """One device, fit for JSON."""
         device = self._device(name)
         statistics = device.statistics()._asdict()
         statistics["progress"] = statistics["progress"].hex()

@@ -74,13 +74,10 @@ def make_root(folder: Path) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Unpacked:
-    """A folder with the files of some packages."""
-
     root: Path
 
     @classmethod
     def of(cls, archives: Iterable[Path], root: Path) -> Unpacked:
-        """Unpacks the packages into a new folder."""
         make_root(root)
         for archive in archives:
             content = run("dpkg-deb", "--fsys-tarfile", archive)
@@ -101,7 +98,6 @@ class Unpacked:
         return cls(root)
 
     def program(self, name: str) -> Path:
-        """The path of a program of the packages."""
         found = shutil.which(name, path=f"{self.root}/usr/bin:{self.root}/usr/sbin")
         if found is None:
             raise BuildError(

@@ -144,7 +144,6 @@ async def _apply(host: Host, definition: Definition) -> None:
 
 
 async def probe_storage(host: Host, call: ProbeStorage, channel: Channel) -> str:
-    """See `ProbeStorage`."""
     try:
         with trio.move_on_after(PROBE_S_MAX):
             return await KINDS[call.definition.spec.kind].probe(host, call)
@@ -154,7 +153,6 @@ async def probe_storage(host: Host, call: ProbeStorage, channel: Channel) -> str
 
 
 async def keep_definitions(host: Host, call: KeepDefinitions, channel: Channel) -> None:
-    """See `KeepDefinitions`."""
     async with host.locks[_LOCK]:
         for definition in lacking(host.definitions.values(), call.definitions):
             await trio.to_thread.run_sync(_write, host, definition)
@@ -162,7 +160,6 @@ async def keep_definitions(host: Host, call: KeepDefinitions, channel: Channel) 
 
 
 async def read_definitions(host: Host, call: ReadDefinitions, channel: Channel) -> tuple[Definition, ...]:
-    """See `ReadDefinitions`."""
     return tuple(host.definitions.values())
 
 

@@ -63,7 +63,7 @@ def attribute(parent: Element, path: str, name: str) -> str:
 
 
 def name_of(domain: Element) -> str:
-    """For people. A domain that was a server has that server's name as its title."""
+    """The name for people. A domain that was a server has that server's name as its title."""
     name = domain.findtext("name", "")
     return (name.startswith(NAME_PREFIX) and domain.findtext("title")) or name
 
@@ -108,7 +108,6 @@ def nics_of(domain: Element, networks: Mapping[str, str]) -> tuple[Nic, ...]:
 
 
 def firmware_of(domain: Element) -> Firmware:
-    """How it boots."""
     if attribute(domain, "os", "firmware") != "efi" and attribute(domain, "os/loader", "type") != "pflash":
         return Firmware.BIOS
     secure = (

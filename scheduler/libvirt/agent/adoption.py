@@ -88,7 +88,7 @@ async def _require_free(host: Host, found: _Found, owner: str, disk_id: str, tak
 
 
 async def _take(host: Host, found: _Found, owner: str, disk_id: str, attached_to: str, server_id: str = "") -> None:
-    """After `_require_free`."""
+    """Must be called after `_require_free`."""
 
     def taken(disk: Disk) -> Disk:
         host.require_holder(disk)
@@ -119,7 +119,6 @@ async def _foreign_domains(host: Host) -> dict[str, foreign.Devices]:
 
 
 async def adopt_disk(host: Host, call: AdoptDisk, channel: Channel) -> None:
-    """See `AdoptDisk`."""
     async with host.locks[_ADOPTING]:
         record = next((disk for disk in await _recorded(host) if disk.uuid == call.uuid), None)
         if record is not None and (record.owner, record.disk_id) == (call.owner, call.disk_id):
@@ -153,7 +152,6 @@ async def _source_of(host: Host, uuid: str, in_domains: Collection[str]) -> str:
 
 
 async def adopt_vm(host: Host, call: AdoptVm, channel: Channel) -> None:
-    """See `AdoptVm`."""
     wanted = call.adoption
     async with host.locks[_ADOPTING], host.locks[checked_id(wanted.server_id)]:
         domain, vm = await host.libvirt.domain(wanted.vm), host.vms.find(wanted.server_id)
@@ -262,7 +260,6 @@ async def _record(host: Host, call: AdoptVm, domain: Domain) -> None:
 
 
 async def disown_vm(host: Host, call: DisownVm, channel: Channel) -> None:
-    """See `DisownVm`."""
     if host.vms.find(call.server_id) is None:
         return
     async with host.locked_vm(call.server_id) as vm:
@@ -297,7 +294,6 @@ def _given_away(host: Host, vm: Vm, xml: str, name: str) -> str:
 
 
 async def disown_disk(host: Host, call: DisownDisk, channel: Channel) -> None:
-    """See `DisownDisk`."""
     storage = host.storage(call.sr)
     with suppress(Gone):
         async with host.locked_disk(call.sr, call.disk_id) as disk:

@@ -48,7 +48,6 @@ def with_slot(vm: Vm, slot: Slot) -> Vm:
 
 
 async def _plugged(host: Host, domain: Domain, slot: Slot) -> Element | None:
-    """The disk in that slot of the domain."""
     try:
         xml = await host.libvirt.call(domain.XMLDesc, 0)
     except Gone:
@@ -62,7 +61,6 @@ def _require_hot_plug(vm: Vm, domain: Domain | None) -> None:
 
 
 async def attach(host: Host, call: Attach, channel: Channel) -> None:
-    """See `Attach`."""
     async with host.locked_vm(call.server_id) as before:
         state, domain = await state_of(host, before)
         vm, slot = before, before.slot_of(call.disk_id)
@@ -96,7 +94,6 @@ async def attach(host: Host, call: Attach, channel: Channel) -> None:
 
 
 async def detach(host: Host, call: Detach, channel: Channel) -> None:
-    """See `Detach`."""
     if host.vms.find(call.server_id) is None:
         return
     async with host.locked_vm(call.server_id) as vm:
@@ -135,7 +132,6 @@ async def unplug(host: Host, domain: Domain, plugged: Callable[[], Awaitable[Ele
 
 
 async def set_limits(host: Host, call: SetLimits, channel: Channel) -> None:
-    """See `SetLimits`."""
     async with host.locked_disk(call.sr, call.disk_id) as disk:
         is_xen = (await host.machine()).is_xen
         if is_xen and call.limits != DiskLimits():

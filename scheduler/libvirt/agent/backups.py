@@ -32,7 +32,6 @@ UNDO_S_MAX: Final = 60.0
 
 
 async def track_changes(host: Host, call: TrackChanges, channel: Channel) -> str:
-    """See `TrackChanges`."""
     storage = host.storage(call.sr)
     if isinstance(storage, RingStorage):
         async with host.locked_disk(call.sr, call.disk_id) as disk:
@@ -51,7 +50,6 @@ async def track_changes(host: Host, call: TrackChanges, channel: Channel) -> str
 
 
 async def snapshot_together(host: Host, call: SnapshotTogether, channel: Channel) -> Consistency:
-    """See `SnapshotTogether`."""
     first = call.snapshots[0]
     async with host.locked_disk(first.sr, first.disk_id) as locked, AsyncExitStack() as stack:
         pairs = []
@@ -100,7 +98,6 @@ async def _capture(host: Host, pairs: list[tuple[Disk, Disk]]) -> Consistency:
 
 
 async def changed_blocks(host: Host, call: ChangedBlocks, channel: Channel) -> list[int]:
-    """See `ChangedBlocks`."""
     storage = host.storage(call.sr)
     if isinstance(storage, RingStorage):
         return await storage.call(RingChanges(call.older, call.newer))

@@ -24,7 +24,6 @@ from scheduler.libvirt.model import Disk, Vm
 
 
 async def begin_vm(host: Host, call: BeginVm, channel: Channel) -> bool:
-    """See `BeginVm`."""
     vm = call.vm
     async with host.locks[vm.server_id]:
         if (present := host.vms.find(vm.server_id)) is not None:
@@ -45,7 +44,6 @@ async def begin_vm(host: Host, call: BeginVm, channel: Channel) -> bool:
 
 
 async def finish_vm(host: Host, call: FinishVm, channel: Channel) -> None:
-    """See `FinishVm`."""
     async with host.locks[call.server_id]:
         vm = host.vms.find(call.server_id)
         if vm is None or vm.uuid != call.uuid:
@@ -58,7 +56,6 @@ async def finish_vm(host: Host, call: FinishVm, channel: Channel) -> None:
 
 
 async def destroy_vm(host: Host, call: DestroyVm, channel: Channel) -> None:
-    """See `DestroyVm`."""
     host.interrupt(call.server_id)
     async with host.locks[call.server_id]:
         vm = host.vms.find(call.server_id)

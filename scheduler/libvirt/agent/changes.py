@@ -36,7 +36,6 @@ async def rename(host: Host, call: Rename, channel: Channel) -> None:
 
 
 async def resize(host: Host, call: Resize, channel: Channel) -> None:
-    """See `Resize`."""
     async with host.locked_vm(call.server_id) as vm:
         if (resized := replace(vm, memory_bytes=call.memory_bytes, vcpu_count=call.vcpu_count)) != vm:
             await host.require_halted(vm)
@@ -61,7 +60,6 @@ async def require_firmware(host: Host, firmware: Firmware) -> None:
 
 
 async def check_firmware(host: Host, call: CheckFirmware, channel: Channel) -> None:
-    """See `CheckFirmware`."""
     await require_firmware(host, call.firmware)
 
 
@@ -77,7 +75,6 @@ async def set_firmware(host: Host, call: SetFirmware, channel: Channel) -> None:
 
 
 async def remove_own_disk(host: Host, call: RemoveOwnDisk, channel: Channel) -> None:
-    """See `RemoveOwnDisk`."""
     async with host.locked_vm(call.server_id) as vm, host.locks[call.disk_id]:
         disk = await host.storage(call.sr).find(call.disk_id)
         if disk is not None:
@@ -94,7 +91,6 @@ async def remove_own_disk(host: Host, call: RemoveOwnDisk, channel: Channel) -> 
 
 
 async def replace_disk(host: Host, call: ReplaceDisk, channel: Channel) -> None:
-    """See `ReplaceDisk`."""
     storage = host.storage(call.sr)
     is_there = await storage.find(call.disk_id) is not None
     async with host.locked_disk(call.sr, call.disk_id if is_there else call.by_disk_id) as disk:
@@ -111,7 +107,6 @@ async def replace_disk(host: Host, call: ReplaceDisk, channel: Channel) -> None:
 
 
 async def boot_from(host: Host, call: BootFrom, channel: Channel) -> None:
-    """See `BootFrom`."""
     async with host.locked_vm(call.server_id) as vm:
         await host.require_halted(vm)
         others = vm.without({call.disk_id})

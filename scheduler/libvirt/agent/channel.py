@@ -125,7 +125,6 @@ Handlers: TypeAlias = Mapping[type[Call[Any]], "Handler[Host]"]
 
 
 async def answer(host: S, handlers: Mapping[type[Call[Any]], Handler[S]], stream: trio.abc.Stream) -> None:
-    """Serve one connection."""
     frames = Frames(stream)
     try:
         with trio.fail_after(CONNECT_S):

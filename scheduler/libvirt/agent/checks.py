@@ -114,7 +114,6 @@ async def _inspect_confinement(host: Host, capabilities: Element) -> Confinement
 
 
 async def inspect(host: Host, call: Inspect, channel: Channel) -> Inspection:
-    """See `Inspect`."""
     firmware = []
     for each in (Firmware.BIOS, Firmware.UEFI, Firmware.SECURE_BOOT):
         with suppress(NextHost):
@@ -139,7 +138,6 @@ async def inspect(host: Host, call: Inspect, channel: Channel) -> Inspection:
 
 
 async def try_ports(host: Host, call: TryPorts, channel: Channel) -> tuple[str, ...]:
-    """See `TryPorts`."""
     closed = set(call.addresses)
 
     async def connect(address: str) -> None:

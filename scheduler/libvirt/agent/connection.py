@@ -206,7 +206,6 @@ class Libvirt:
                 return await self.call(function, *arguments)
 
     async def domain(self, uuid: str) -> Domain | None:
-        """The domain with that uuid."""
         try:
             return await self.call(self.connection.lookupByUUIDString, uuid)
         except Gone:
@@ -229,7 +228,6 @@ class Libvirt:
                 await self.call(domain.suspend)
 
     async def end_stall(self, domain: Domain) -> None:
-        """Resume the domain if it is stalled."""
         async with self._pausing[domain.UUIDString()]:
             if await self.call(is_stalled, domain):
                 await self.call(domain.resume)

@@ -46,7 +46,6 @@ async def _running(host: Host, server_id: str) -> Domain:
 
 
 async def open_screen(host: Host, call: OpenScreen, channel: Channel) -> None:
-    """See `OpenScreen`."""
     domain = await _running(host, call.server_id)
     if (machine := await host.machine()).is_xen:
         if not machine.has_hvm:
@@ -91,7 +90,6 @@ def _open_terminal(domain: Domain) -> int:
 
 
 async def open_serial(host: Host, call: OpenSerial, channel: Channel) -> None:
-    """See `OpenSerial`."""
     domain, key = await _running(host, call.server_id), (host.uuid, call.server_id)
     port: trio.abc.Stream
     if await trio.Path(socket := host.vms.files(call.server_id).serial_socket).is_socket():
@@ -142,7 +140,6 @@ def trim_log(path: Path) -> None:
 
 
 async def read_log(host: Host, call: ReadLog, channel: Channel) -> bytes:
-    """See `ReadLog`."""
     host.vms.get(call.server_id)
     if host.libvirt.uri.startswith("xen"):  # the log needs no libvirt, so libvirt is not asked
         raise Refused("Xen keeps no console log; use the serial console")

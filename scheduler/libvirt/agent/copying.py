@@ -236,7 +236,6 @@ async def _download(source: Agent, call: ReadLayer, path: Path, progress: Progre
 
 
 async def describe_original(host: Host, call: DescribeOriginal, channel: Channel) -> Original:
-    """See `DescribeOriginal`."""
     storage = host.storage(call.sr)
     disks = tuple(disk for disk in await _members(storage, call.disk_id) if not disk.unfinished)
     running = None
@@ -268,7 +267,6 @@ def _version(descriptor: int) -> tuple[int, int]:
 
 
 async def read_layer(host: Host, call: ReadLayer, channel: Channel) -> None:
-    """See `ReadLayer`."""
     storage, layer = host.storage(call.sr), call.layer
     if not isinstance(storage, Directory):
         raise Refused(f"storage {storage.name} is not a directory")
@@ -280,7 +278,6 @@ async def read_layer(host: Host, call: ReadLayer, channel: Channel) -> None:
 
 
 async def open_original(host: Host, call: OpenOriginal, channel: Channel) -> None:
-    """See `OpenOriginal`."""
     await serve_disk(host, await host.disk(call.sr, call.disk_id), channel)
 
 

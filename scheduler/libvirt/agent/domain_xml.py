@@ -77,24 +77,20 @@ class Medium:
 
 
 def text_of(element: Element) -> str:
-    """For libvirt."""
     return tostring(element, encoding="unicode")
 
 
 def add(parent: Element, tag: str, text: object = None, /, **attributes: object) -> Element:
-    """A new last child."""
     child = SubElement(parent, tag, {name: str(value) for name, value in attributes.items()})
     child.text = None if text is None else str(text)
     return child
 
 
 def machine_type(firmware: Firmware) -> str:
-    """QEMU's name for it."""
     return "q35" if firmware is Firmware.SECURE_BOOT else "pc"
 
 
 def new_domain(vm: Vm, hypervisor: str) -> Element:
-    """Its names and its size."""
     domain = Element("domain", type=DOMAIN_TYPES[hypervisor])
     add(domain, "name", NAME_PREFIX + vm.server_id)
     add(domain, "uuid", vm.uuid)
@@ -105,7 +101,7 @@ def new_domain(vm: Vm, hypervisor: str) -> Element:
 
 
 def domain_xml(vm: Vm, platform: Platform, media: Mapping[str, Medium]) -> str:
-    """For QEMU. `media` has each of the VM's disks by its id."""
+    """The domain for QEMU. `media` has each of the VM's disks by its id."""
     domain = new_domain(vm, platform.hypervisor)
     _add_firmware(domain, vm, platform)
     _add_cpu(domain, vm, platform)
@@ -307,13 +303,12 @@ def cd_element(vm: Vm, medium: Medium | None, *, drivers: bool = False) -> Eleme
 
 
 def nic_queues(vm: Vm) -> int:
-    """How many queues each of its NICs has."""
     is_wanted = vm.fast_io if vm.hardware.multiqueue is None else vm.hardware.multiqueue
     return min(vm.vcpu_count, QUEUES_MAX) if is_wanted and vm.hardware.nic_model in ("", "virtio") else 1
 
 
 def multiqueue_macs(element: Element) -> tuple[str, ...]:
-    """Of the NICs in a domain or `<interface>` that need a tap with several queues from the network agent."""
+    """The MACs of the NICs in a domain or `<interface>` that need a tap with several queues from the network agent."""
     nics = (nic for nic in element.iter("interface") if nic.get("type") == "ethernet")
     several = (nic for nic in nics if any(int(each.get("queues", 1)) > 1 for each in nic.findall("driver")))
     return tuple(mac.attrib["address"] for nic in several for mac in nic.findall("mac"))
@@ -353,7 +348,6 @@ def _add_user_mode_nics(domain: Element, vm: Vm, outbound: bool) -> None:
 
 
 def _add_arguments(domain: Element, *words: str) -> None:
-    """To QEMU's command line."""
     line = domain.find(f"{_QEMU}commandline")
     if line is None:
         line = add(domain, f"{_QEMU}commandline")
@@ -362,12 +356,10 @@ def _add_arguments(domain: Element, *words: str) -> None:
 
 
 def find_disk(domain: Element, device: str) -> Element | None:
-    """The `<disk>` of that name in a domain's description."""
     return domain.find(f"devices/disk/target[@dev='{device}']/..")
 
 
 def find_nic(domain: Element, mac: str) -> Element | None:
-    """The `<interface>` with that MAC."""
     nics = domain.iterfind("devices/interface")
     return next((nic for nic in nics if any(each.get("address") == mac for each in nic.iter("mac"))), None)
 

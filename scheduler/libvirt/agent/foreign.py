@@ -43,7 +43,7 @@ class ForeignDisk:
 
 @dataclass(frozen=True)
 class Devices:
-    """Of one domain. The disks are in the order of `disks_of`."""
+    """The devices of one domain. The disks are in the order of `disks_of`."""
 
     disks: tuple[ForeignDisk, ...] = ()
     nics: tuple[Nic, ...] = ()
@@ -81,7 +81,7 @@ def read_devices(connection: Any, domain: Any, root: Element) -> Devices:
 
 
 def read_all(connection: Any, uuids: Iterable[str]) -> dict[str, Devices]:
-    """By uuid, without domains that are gone. Blocks."""
+    """The devices by uuid, without domains that are gone. Blocks."""
     found = {}
     for uuid in uuids:
         with suppress(libvirt.libvirtError):

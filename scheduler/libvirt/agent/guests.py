@@ -158,7 +158,7 @@ def _key(vm: Vm, domain: Domain) -> tuple[str, int]:
 
 
 async def watch(host: Host) -> None:
-    """Keep `host.guests` current."""
+    """Keep `host.guests` up to date."""
     async with trio.open_nursery() as nursery:
         watcher = _Watcher(host, nursery)
         while True:

@@ -24,7 +24,6 @@ from scheduler.libvirt.model import Vm
 
 
 async def set_hardware(host: Host, call: SetHardware, channel: Channel) -> None:
-    """See `SetHardware`."""
     async with host.locked_vm(call.server_id) as vm:
         await host.require_halted(vm)
         if not vm.adopted or call.hardware != vm.hardware:

@@ -71,5 +71,4 @@ async def described(host: Host, vm: Vm, disk: Disk) -> Medium:
 
 
 async def media(host: Host, vm: Vm) -> dict[str, Medium]:
-    """All of a VM's, by disk id."""
     return {slot.disk_id: await medium(host, vm, slot) for slot in vm.media}

@@ -39,8 +39,6 @@ GIVE_WAY_S: Final = 3.0
 
 @dataclass(frozen=True)
 class Identity:
-    """What a host remembers of itself."""
-
     uuid: str
     boot: str = ""
     booted_s: float = 0.0
@@ -51,8 +49,6 @@ class Identity:
 
 
 class Host:
-    """Created once in the agent's process."""
-
     def __init__(self, settings: AgentSettings, access: Access) -> None:
         """Reads the host's folder, and creates it at the first start. Raises Unreadable, OSError."""
         self.settings = settings
@@ -91,7 +87,7 @@ class Host:
         self._machine: tuple[Any, Machine] | None = None
 
     def set_identity(self, **changes: Any) -> None:
-        """Blocks."""
+        """This call blocks the thread."""
         identity = replace(self.identity, **changes)
         write_record(self._identity_file, identity)
         self.identity = identity
@@ -128,7 +124,6 @@ class Host:
             raise Unreachable(f"host {self.name} answers at the address of host {asked[1]}")
 
     def error_of(self, error: OSError) -> HypervisorError:
-        """A failed system call, for the controller."""
         text = f"host {self.name}: {f'{error.filename}: ' if error.filename else ''}{error.strerror or error}"
         return (NextSr if error.errno in (errno.ENOSPC, errno.EDQUOT) else Refused)(text)
 

@@ -51,7 +51,6 @@ _MALLOC: Final = {"MALLOC_MMAP_THRESHOLD_": str(16 << 20), "MALLOC_TRIM_THRESHOL
 
 
 async def import_disks(host: Host, call: ImportDisks, channel: Channel) -> str:
-    """See `ImportDisks`."""
     source = channel.unframed()
     if host.vms.get(call.server_id).import_state is ImportState.PARTIAL:
         host.interrupt(call.server_id)

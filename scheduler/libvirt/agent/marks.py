@@ -18,8 +18,6 @@ from scheduler.libvirt.marks import Entry, applied
 
 @dataclass(frozen=True)
 class Stored:
-    """The file's content."""
-
     entries: tuple[Entry, ...] = ()
 
 
@@ -28,13 +26,11 @@ def _path(host: Host, owner: str) -> Path:
 
 
 async def read_marks(host: Host, call: ReadMarks, channel: Channel) -> tuple[Entry, ...]:
-    """See `ReadMarks`."""
     stored = await trio.to_thread.run_sync(read_record, _path(host, call.owner), Stored)
     return () if stored is None else stored.entries
 
 
 async def write_marks(host: Host, call: WriteMarks, channel: Channel) -> tuple[Entry, ...]:
-    """See `WriteMarks`."""
     async with host.locks[f"marks of {call.owner}"]:
         entries = applied(await read_marks(host, ReadMarks(call.owner), channel), call.change)
         await trio.to_thread.run_sync(write_record, _path(host, call.owner), Stored(entries))

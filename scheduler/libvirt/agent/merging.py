@@ -44,7 +44,6 @@ log = structlog.get_logger("scheduler.agent")
 
 
 async def keep_merging(host: Host) -> None:
-    """Runs until cancelled."""
     retry_at, domains = 0.0, set[int]()
     while True:
         await trio.sleep(LOOK_EVERY_S)

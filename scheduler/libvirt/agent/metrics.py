@@ -32,7 +32,6 @@ _FLAGS: Final = libvirt.VIR_CONNECT_GET_ALL_DOMAINS_STATS_ACTIVE | libvirt.VIR_C
 
 
 async def read_counters(host: Host, call: ReadCounters, channel: Channel) -> Reading:
-    """See `ReadCounters`."""
     # One at a time: while libvirt hangs, calls must not use up the threads that other work needs.
     async with host.locks["the counters"]:
         read = _read_xen if (await host.machine()).hypervisor == "xen" else _read_qemu

@@ -32,7 +32,6 @@ async def _plugged(host: Host, domain: Domain, mac: str) -> Element | None:
 
 
 async def set_nics(host: Host, call: SetNics, channel: Channel) -> None:
-    """See `SetNics`."""
     wanted = {mac.lower(): bridge for mac, bridge in call.wanted}
     async with host.locked_vm(call.server_id) as vm:
         for nic in vm.nics:

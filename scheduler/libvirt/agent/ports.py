@@ -79,12 +79,11 @@ async def apply_plan(host: Host, call: ApplyPlan, channel: Channel) -> NetworkSt
 
 
 async def check_tunnels(host: Host, call: CheckTunnels, channel: Channel) -> TunnelFaults:
-    """See `CheckTunnels`."""
     return await ask(host, call)
 
 
 def switched_macs(vm: Vm) -> tuple[str, ...]:
-    """Of its NICs on project networks."""
+    """The MACs of a VM's NICs on project networks."""
     return tuple(nic.mac for nic in vm.nics if nic.bridge == SWITCHED)
 
 
@@ -149,7 +148,7 @@ async def announce(host: Host, vm: Vm) -> None:
 
 
 async def export_connections(host: Host, vm: Vm) -> tuple[Connection, ...]:
-    """Those of a guest that has just left. Raises nothing."""
+    """The connections of a guest that has just left. Raises nothing."""
     return await _try(host, vm, ExportConnections(vm.server_id)) or () if switched_macs(vm) else ()
 
 
@@ -219,7 +218,7 @@ async def _needed(host: Host, server_id: str, macs: Sequence[str]) -> tuple[str,
 
 
 def _devices_in_use(connection: Any) -> set[str]:
-    """Blocks."""
+    """This call blocks the thread."""
     domains = connection.listAllDomains(libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE)
     targets = (target for each in domains for target in fromstring(each.XMLDesc()).iterfind("devices/interface/target"))
     return {target.get("dev", "") for target in targets}

@@ -81,7 +81,6 @@ async def state_of(host: Host, vm: Vm) -> tuple[PowerState, Domain | None]:
 
 
 async def power(host: Host, call: Power, channel: Channel) -> None:
-    """See `Power`."""
     action = call.action
     host.interrupt(call.server_id)
     async with host.locked_vm(call.server_id) as vm:

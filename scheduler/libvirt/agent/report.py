@@ -50,7 +50,7 @@ class DomainFacts:
 
 
 def read_domains(connection: Any) -> dict[str, DomainFacts]:
-    """By uuid, without Xen's control domain. Blocks."""
+    """The domains by uuid, without Xen's control domain. Blocks."""
     found = {}
     for domain in connection.listAllDomains():
         try:
@@ -79,7 +79,6 @@ async def memory_of(host: Host, domains: Mapping[str, DomainFacts]) -> tuple[int
 
 
 async def describe(host: Host, call: Describe, channel: Channel) -> Report:
-    """See `Describe`."""
     generation, machine, settings = host.generation, await host.machine(), host.settings
     definitions = tuple(each.without_secret() for each in host.definitions.values())
     ring_config = "" if (ring := ring_of(host)) is None else ring.config.digest
@@ -180,7 +179,6 @@ def _foreign(host: Host, uuid: str, domain: DomainFacts, overhead_bytes: int) ->
 
 
 async def await_change(host: Host, call: AwaitChange, channel: Channel) -> bool:
-    """See `AwaitChange`."""
     if host.generation == call.generation:
         with trio.move_on_after(call.wait_s):
             await host.next_change.wait()
@@ -188,7 +186,6 @@ async def await_change(host: Host, call: AwaitChange, channel: Channel) -> bool:
 
 
 async def set_enabled(host: Host, call: SetEnabled, channel: Channel) -> None:
-    """See `SetEnabled`."""
     await trio.to_thread.run_sync(lambda: host.set_identity(enabled=call.enabled))
 
 

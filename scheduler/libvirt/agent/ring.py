@@ -112,7 +112,6 @@ async def configure_ring(host: Host, call: ConfigureRing, channel: Channel) -> N
 
 
 async def read_ring_config(host: Host, call: ReadRingConfig, channel: Channel) -> RingConfig | None:
-    """See `ReadRingConfig`."""
     return None if (ring := ring_of(host)) is None else ring.config
 
 
@@ -155,7 +154,7 @@ async def _await_news(ring: RingStorage, generation: str) -> tuple[str, str]:
 
 
 async def pass_on(host: Host, call: Call[Any], channel: Channel) -> Any:
-    """To the disk service."""
+    """Pass a call on to the disk service."""
     if (ring := ring_of(host)) is None:
         raise Refused(f"host {host.name} keeps no disks on the ring")
     return await ring.call(call)

@@ -86,10 +86,10 @@ def is_shutting_down() -> bool:
 
 
 class Runs:
-    """Of all VMs of one host."""
+    """The runs of all VMs of one host."""
 
     def __init__(self, vms: Vms, boot: str, changed: Callable[[], None]) -> None:
-        """Reads the files."""
+        """Read the runs from their files."""
         self._vms, self._boot, self._changed = vms, boot, changed
         self._runs: dict[str, Run] = {}
         """By the VM's uuid."""

@@ -38,12 +38,11 @@ VM_NVRAM_BYTES_MAX: Final = 4 << 20
 
 
 def nvram_bytes(*vms: Vm) -> int:
-    """Of their snapshots."""
+    """The size of the UEFI variables in these VMs' snapshots."""
     return sum(len(snapshot.nvram) for vm in vms for snapshot in vm.snapshots)
 
 
 def snapshot_record(disk: Disk, snapshot_id: str, name: str, server_id: str = "") -> Disk:
-    """The record of a new snapshot of that disk."""
     made = Disk(checked_id(snapshot_id), disk.owner, str(uuid.uuid4()), disk.sr, name, disk.size_bytes)
     return replace(made, server_id=server_id, snapshot_of=disk.disk_id, epoch=disk.epoch)
 
@@ -64,7 +63,6 @@ async def undo_snapshot(host: Host, snapshot: Disk) -> None:
 
 
 async def snapshot_disk(host: Host, call: SnapshotDisk, channel: Channel) -> Disk:
-    """See `SnapshotDisk`."""
     storage = host.storage(call.sr)
     if call.snapshot_id == call.disk_id:
         raise Refused(f"disk {call.disk_id} and its snapshot cannot have the same id")
@@ -124,7 +122,6 @@ def _with(vm: Vm, snapshot_id: str, *snapshot: VmSnapshot) -> Vm:
 
 
 async def snapshot_vm(host: Host, call: SnapshotVm, channel: Channel) -> None:
-    """See `SnapshotVm`."""
     async with host.locked_vm(call.server_id) as vm:
         if (found := _find(vm, call.snapshot_id)) is not None:
             if not found.unfinished:
@@ -195,7 +192,6 @@ async def _revert(host: Host, vm: Vm, slot: Slot, snapshot: Disk) -> None:
 
 
 async def delete_vm_snapshot(host: Host, call: DeleteVmSnapshot, channel: Channel) -> None:
-    """See `DeleteVmSnapshot`."""
     if host.vms.find(call.server_id) is None:
         return
     async with host.locked_vm(call.server_id) as vm:

@@ -59,8 +59,6 @@ log = structlog.get_logger("scheduler.agent")
 
 
 async def watch_stalls(host: Host) -> None:
-    """Runs until cancelled."""
-
     async def follow(server_id: str) -> None:
         with suppress(HypervisorError, OSError):  # libvirt is away, or the guest has stopped
             await _follow(host, server_id)
@@ -109,7 +107,7 @@ async def access_of(host: Host, vms: Sequence[Vm], *, fresh: bool) -> dict[str, 
 
 
 async def _follow(host: Host, server_id: str) -> None:
-    """Until the guest has recovered or stopped."""
+    """Run until the guest has recovered or stopped."""
     delay_s, last, since_s = DELAY_S_FIRST, DiskAccess.HELD, 0.0
     while (domain := await host.domain(vm := host.vms.get(server_id))) is not None:
         access = (await access_of(host, [vm], fresh=False))[server_id]
@@ -148,7 +146,7 @@ def _show(host: Host, vm: Vm, stall: Stall) -> None:
 
 
 async def _cause(host: Host, vm: Vm, domain: Domain) -> Stall:
-    """Of a pause that QEMU has made."""
+    """The cause of a pause that QEMU has made."""
     errors = await host.libvirt.call(domain.diskErrors)
     full = {device for device, error in errors.items() if error == libvirt.VIR_DOMAIN_DISK_ERROR_NO_SPACE}
     if not full:

@@ -40,12 +40,10 @@ log = structlog.get_logger("scheduler.agent")
 
 
 async def probe(host: Host, call: Probe, channel: Channel) -> bool:
-    """See `Probe`."""
     return await machine_answers(call.address)
 
 
 async def take_disks(host: Host, call: TakeDisks, channel: Channel) -> None:
-    """See `TakeDisks`."""
     async with host.locks[call.server_id]:
         vm = host.vms.find(call.server_id)
         if call.as_home:
@@ -83,7 +81,6 @@ async def _take_disks(host: Host, server_id: str, call: TakeDisks | TakeOver) ->
 
 
 async def take_over(host: Host, call: TakeOver, channel: Channel) -> None:
-    """See `TakeOver`."""
     vm = call.vm
     async with host.locks[vm.server_id]:
         present = host.vms.find(vm.server_id)
@@ -155,8 +152,6 @@ async def _with_held_disks(host: Host, vm: Vm) -> Vm:
 
 
 async def free_disk(host: Host, call: FreeDisk, channel: Channel) -> None:
-    """See `FreeDisk`."""
-
     def freed(disk: Disk) -> Disk:
         if (disk.holder, disk.attached_to, disk.server_id) != (call.from_host, call.server_id, ""):
             return disk
@@ -169,7 +164,6 @@ async def free_disk(host: Host, call: FreeDisk, channel: Channel) -> None:
 
 
 async def forget(host: Host, call: Forget, channel: Channel) -> None:
-    """See `Forget`."""
     async with host.locks[call.server_id]:
         vm = host.vms.find(call.server_id)
         if vm is not None and vm.uuid == call.uuid and vm.epoch <= call.epoch_max:

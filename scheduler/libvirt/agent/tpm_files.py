@@ -36,8 +36,6 @@ log = structlog.get_logger("scheduler.agent")
 
 @dataclass(frozen=True)
 class TpmFiles:
-    """A folder in that of the VM."""
-
     folder: Path
 
     @property

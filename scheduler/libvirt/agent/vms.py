@@ -37,13 +37,11 @@ def checked_id(text: str) -> str:
 
 @dataclass(frozen=True)
 class VmFiles:
-    """The files of one VM."""
-
     folder: Path
 
     @property
     def record(self) -> Path:
-        """Its `Vm`."""
+        """The file of the `Vm` record."""
         return self.folder / "vm.json"
 
     @property
@@ -53,22 +51,20 @@ class VmFiles:
 
     @property
     def memory(self) -> Path:
-        """Its memory, while it is suspended."""
         return self.folder / "memory"
 
     @property
     def nvram(self) -> Path:
-        """Its UEFI variables."""
+        """The file of UEFI variables."""
         return self.folder / "nvram"
 
     @property
     def rescue_nvram(self) -> Path:
-        """Those that it uses during a rescue."""
+        """The UEFI variables that it uses during a rescue."""
         return self.folder / "rescue-nvram"
 
     @property
     def console_log(self) -> Path:
-        """What it wrote to its serial port."""
         return self.folder / "console.log"
 
     @property
@@ -83,7 +79,6 @@ class VmFiles:
 
     @property
     def tpm(self) -> TpmFiles:
-        """The state of its TPM."""
         return TpmFiles(self.folder / "tpm")
 
     def read_variables(self) -> bytes | None:
@@ -126,7 +121,6 @@ class Vms:
         return iter(list(self._records.values()))
 
     def find(self, server_id: str) -> Vm | None:
-        """That server's VM."""
         return self._records.get(server_id)
 
     def get(self, server_id: str) -> Vm:
@@ -136,7 +130,6 @@ class Vms:
         return vm
 
     def files(self, server_id: str) -> VmFiles:
-        """Where that server's files are, or would be."""
         return VmFiles(self._folder / checked_id(server_id))
 
     def read_nvram(self, server_id: str) -> bytes:

@@ -51,7 +51,6 @@ async def open_local_storage(host: Host) -> None:
 
 
 async def make_disk(host: Host, call: MakeDisk, channel: Channel) -> Disk | None:
-    """See `MakeDisk`."""
     disk, storage = call.disk, host.storage(call.disk.sr)
     async with AsyncExitStack() as stack:
         content: Content | None = None
@@ -125,7 +124,6 @@ async def make_filled(storage: Storage, disk: Disk, content: Content | None, pro
 
 
 async def grow_disk(host: Host, call: GrowDisk, channel: Channel) -> Disk:
-    """See `GrowDisk`."""
     async with host.locked_disk(call.sr, call.disk_id) as disk:
         if call.size_bytes < disk.size_bytes:
             raise Refused(f"disk {disk.name} has {disk.size_bytes:,} bytes; disks do not shrink")
@@ -160,7 +158,6 @@ def require_unread(host: Host, sr: str, disk_id: str) -> None:
 
 
 async def delete_disk(host: Host, call: DeleteDisk, channel: Channel) -> None:
-    """See `DeleteDisk`."""
     require_unread(host, call.sr, call.disk_id)
     with suppress(Gone):
         async with host.locked_with_original(call.sr, call.disk_id) as disk:

@@ -10,7 +10,7 @@ from scheduler.libvirt.wire import Call
 
 @dataclass(frozen=True)
 class TrackChanges(Call[str]):
-    """As `BackupVerbs.track_changes`."""
+    """See `BackupVerbs.track_changes`."""
 
     changes = False
 
@@ -20,8 +20,6 @@ class TrackChanges(Call[str]):
 
 @dataclass(frozen=True)
 class WantedSnapshot:
-    """Of one disk."""
-
     sr: str
     disk_id: str
     snapshot_id: str

@@ -9,7 +9,7 @@ from scheduler.libvirt.wire import Call
 
 @dataclass(frozen=True)
 class NetworkInspection:
-    """Of a host that is to have project networks. `silence` says why its network agent does not answer."""
+    """Facts of a host that is to have project networks. `silence` says why its network agent does not answer."""
 
     missing_packages: tuple[str, ...] = ()
     missing_modules: tuple[str, ...] = ()
@@ -80,7 +80,7 @@ class Inspection:
 
 @dataclass(frozen=True)
 class Inspect(Call[Inspection]):
-    """Changes nothing."""
+    """Inspect a host without changing it."""
 
     changes = False
     cancellable = True

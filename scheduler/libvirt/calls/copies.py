@@ -34,8 +34,6 @@ class Original:
 
 @dataclass(frozen=True)
 class DescribeOriginal(Call[Original]):
-    """What there is to copy."""
-
     changes = False
 
     sr: str
@@ -54,7 +52,7 @@ class ReadLayer(Call[None]):
 
 @dataclass(frozen=True)
 class OpenOriginal(Call[None]):
-    """As `OpenDisk`."""
+    """See `OpenDisk`."""
 
     changes = False
 

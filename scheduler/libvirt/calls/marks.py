@@ -10,8 +10,6 @@ from scheduler.libvirt.wire import Call
 
 @dataclass(frozen=True)
 class ReadMarks(Call[tuple[Entry, ...]]):
-    """The entries of that cluster."""
-
     changes = False
 
     owner: str

@@ -31,7 +31,5 @@ class Reading:
 
 @dataclass(frozen=True)
 class ReadCounters(Call[Reading]):
-    """The counters as they are now."""
-
     changes = False
     cancellable = True

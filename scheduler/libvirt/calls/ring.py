@@ -53,7 +53,6 @@ class RingConfig:
 
     @property
     def digest(self) -> str:
-        """Equal for equal values."""
         return hashlib.sha256(pack(self)).hexdigest()[:16]
 
 
@@ -258,8 +257,6 @@ class ReplaceCopy(Call[None]):
 
 @dataclass(frozen=True)
 class ScrubRingDisk(Call[None]):
-    """Begin a scrub now."""
-
     disk_id: str
 
 

@@ -53,7 +53,7 @@ class Power(Call[None]):
 
 @dataclass(frozen=True)
 class Rename(Call[None]):
-    """As `Hypervisor.set_name`."""
+    """See `Hypervisor.set_name`."""
 
     server_id: str
     name: str
@@ -61,7 +61,7 @@ class Rename(Call[None]):
 
 @dataclass(frozen=True)
 class Attach(Call[None]):
-    """As `Hypervisor.attach_disk`."""
+    """See `Hypervisor.attach_disk`."""
 
     server_id: str
     sr: str
@@ -90,7 +90,7 @@ class SetLimits(Call[None]):
 
 @dataclass(frozen=True)
 class Resize(Call[None]):
-    """As `ChangeVerbs.resize`."""
+    """See `ChangeVerbs.resize`."""
 
     server_id: str
     memory_bytes: int
@@ -117,7 +117,7 @@ class SetFirmware(Call[None]):
 
 @dataclass(frozen=True)
 class RemoveOwnDisk(Call[None]):
-    """As `ChangeVerbs.remove_disk`."""
+    """See `ChangeVerbs.remove_disk`."""
 
     server_id: str
     sr: str
@@ -137,7 +137,7 @@ class ReplaceDisk(Call[None]):
 
 @dataclass(frozen=True)
 class BootFrom(Call[None]):
-    """As `ChangeVerbs.boot_from`."""
+    """See `ChangeVerbs.boot_from`."""
 
     server_id: str
     disk_id: str

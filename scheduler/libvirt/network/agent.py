@@ -58,7 +58,6 @@ class NetworkAgent:
         self._storing = trio.Lock()
 
     def error_of(self, error: OSError) -> HypervisorError:
-        """A failed system call, for the controller."""
         return Refused(f"host {self.name}: {f'{error.filename}: ' if error.filename else ''}{error.strerror or error}")
 
     def changed(self) -> None:
@@ -102,7 +101,6 @@ class NetworkAgent:
         self.leases.tick()
 
     def status(self, *, accepted: bool = True) -> NetworkStatus:
-        """As it is now."""
         switch, (by_name, by_address) = self.switch, self._mtus
         return NetworkStatus(
             self.head.serial,
@@ -121,7 +119,6 @@ class NetworkAgent:
 
 
 async def apply_plan(agent: NetworkAgent, call: ApplyPlan, channel: Channel) -> NetworkStatus:
-    """See `ApplyPlan`."""
     if not await agent.take(call):
         return agent.status(accepted=False)
     head = agent.head
@@ -130,7 +127,6 @@ async def apply_plan(agent: NetworkAgent, call: ApplyPlan, channel: Channel) -> 
 
 
 async def plug_ports(agent: NetworkAgent, call: PlugPorts, channel: Channel) -> None:
-    """See `PlugPorts`."""
     switch, server_id = agent.switch, call.server_id
     check_ids(server_id)
     check_macs(*call.macs)
@@ -160,7 +156,6 @@ async def check_multiqueue(agent: NetworkAgent, call: CheckMultiqueue, channel: 
 
 
 async def list_plugged(agent: NetworkAgent, call: ListPlugged, channel: Channel) -> Mapping[str, tuple[str, ...]]:
-    """See `ListPlugged`."""
     found: dict[str, tuple[str, ...]] = {}
     for mac, server_id in sorted(agent.switch.taps.items()):
         found[server_id] = (*found.get(server_id, ()), mac)
@@ -168,7 +163,6 @@ async def list_plugged(agent: NetworkAgent, call: ListPlugged, channel: Channel)
 
 
 async def check_tunnels(agent: NetworkAgent, call: CheckTunnels, channel: Channel) -> TunnelFaults:
-    """See `CheckTunnels`."""
     async with agent.checking:
         if (own := agent.switch.own) is None:
             raise TryAgain(f"host {agent.name} has not received its networks from the controller yet")
@@ -176,13 +170,11 @@ async def check_tunnels(agent: NetworkAgent, call: CheckTunnels, channel: Channe
 
 
 async def check_firewall(agent: NetworkAgent, call: CheckFirewall, channel: Channel) -> Firewall:
-    """See `CheckFirewall`."""
     async with agent.checking:
         return await firewall_check.check_firewall(call.bridges)
 
 
 async def export_connections(agent: NetworkAgent, call: ExportConnections, channel: Channel) -> tuple[Connection, ...]:
-    """See `ExportConnections`."""
     found: list[Connection] = []
     for namespace, port in _filtered_ports(agent.switch, call.server_id):
         found += await connections.export_connections(namespace, port)
@@ -190,7 +182,6 @@ async def export_connections(agent: NetworkAgent, call: ExportConnections, chann
 
 
 async def import_connections(agent: NetworkAgent, call: ImportConnections, channel: Channel) -> None:
-    """See `ImportConnections`."""
     for namespace, port in _filtered_ports(agent.switch, call.server_id):
         await connections.import_connections(
             namespace, port, [each for each in call.connections if each.mac == port.mac]

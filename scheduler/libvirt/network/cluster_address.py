@@ -35,8 +35,6 @@ _DISCARD_PORT: Final = 9
 
 @dataclass(frozen=True, slots=True)
 class Device:
-    """The device on an address's network."""
-
     name: str
     mac: bytes
     has_address: bool
@@ -59,7 +57,6 @@ def device_for(address: IPv4Address | IPv6Address, links: Sequence[Mapping[str, 
 
 
 async def hold_address(_: object, call: HoldAddress, channel: Channel) -> None:
-    """See `HoldAddress`."""
     address = ip_address(call.address)
     device = device_for(address, await HOST.show("address", "show"))
     single = f"{address}/{address.max_prefixlen} dev {device.name}"

@@ -98,7 +98,6 @@ class Switch:
 
     @property
     def index(self) -> Index:
-        """Of the present plan."""
         if self._index.networks is not self.plan.networks:
             self._index = Index(self.plan.networks)
         return self._index
@@ -119,7 +118,6 @@ class Switch:
         return site is not None and site.applied is not None and site.applied[0] == thing
 
     def port_of(self, mac: str, owner_id: str) -> tuple[Network, Port] | None:
-        """The port with that MAC, if it is that owner's."""
         found = self.index.ports.get(mac)
         return found if found is not None and found[1].owner_id == owner_id else None
 

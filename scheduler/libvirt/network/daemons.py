@@ -84,7 +84,6 @@ class Daemon:
 
     @property
     def runs(self) -> bool:
-        """Whether its process is alive."""
         return self._record is not None and self._record.runs()
 
     async def apply(self, program: Program | None) -> None:

@@ -56,7 +56,6 @@ async def links_of(namespace: Namespace, name: str = "") -> Links:
 
 
 def is_up(links: Links, name: str) -> bool:
-    """Whether it exists and was set up."""
     return name in links and "UP" in links[name]["flags"]
 
 

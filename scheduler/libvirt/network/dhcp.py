@@ -40,8 +40,6 @@ def _program(place: Place, daemon: Daemon, settings: str, reloaded: Mapping[str,
 
 
 class ServiceAddresses:
-    """The addresses of BRIDGE."""
-
     def __init__(self, place: Place) -> None:
         self._namespace = place.namespace
         self._applied: tuple[LocalNetwork, set[str]] | None = None
@@ -84,7 +82,7 @@ class Dnsmasq:
         """The MAC that the running dnsmasq may have leased each address to."""
 
     async def apply(self, wanted: LocalNetwork) -> None:
-        """As `Part.apply`."""
+        """See `Part.apply`."""
         if not dnsmasq.served_subnets(wanted.network):
             await self._daemon.apply(None)
             return
@@ -111,7 +109,7 @@ class Advertiser:
         self._daemon = Daemon(place, "dnsmasq")
 
     async def apply(self, wanted: Router) -> None:
-        """As `Part.apply`."""
+        """See `Part.apply`."""
         interfaces = [each for each in wanted.inside if each.advertised]
         settings = dnsmasq.router_settings(interfaces)
         await self._daemon.apply(_program(self._place, self._daemon, settings, {}) if interfaces else None)

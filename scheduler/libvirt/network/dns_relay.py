@@ -52,8 +52,6 @@ def _socket_for(address: str, kind: socket.SocketKind) -> trio.socket.SocketType
 
 
 class DnsRelay:
-    """The relay of one network."""
-
     def __init__(self, place: Place) -> None:
         self._place = place
         self._forwarders: tuple[str, ...] = ()
@@ -62,7 +60,7 @@ class DnsRelay:
         self._listens = False
 
     async def apply(self, wanted: LocalNetwork) -> None:
-        """As `Part.apply`."""
+        """See `Part.apply`."""
         if not served_subnets(wanted.network):
             return
         self._forwarders = wanted.cluster.dns_forwarders

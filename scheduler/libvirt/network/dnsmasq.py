@@ -28,7 +28,7 @@ _LEASE_KEYWORD: Final = re.compile(r"ignore|infinite|[0-9]*[smhdw]?")
 
 
 def served_subnets(network: Network) -> list[Subnet]:
-    """Those with DHCP."""
+    """The subnets that have DHCP."""
     return [subnet for subnet in network.subnets if subnet.service_address]
 
 

@@ -21,7 +21,7 @@ _REMOVE: Final = f"add table {_TABLE}\ndelete table {_TABLE}\n"
 
 
 def cut_script(call: CutOff) -> str:
-    """For nftables."""
+    """The script for nftables."""
     addresses = {ip_address(each) for each in call.addresses}
     one, other = call.kept_ports
     timeout_s = max(call.duration_s, 1)  # 0 would mean for ever
@@ -43,7 +43,6 @@ def cut_script(call: CutOff) -> str:
 
 
 async def cut_off(_: object, call: CutOff, channel: Channel) -> None:
-    """See `CutOff`."""
     try:
         await HOST.nft(cut_script(call))
         with suppress(*BROKEN), trio.move_on_after(call.duration_s):

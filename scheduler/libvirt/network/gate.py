@@ -62,7 +62,7 @@ class Gate:
         self._namespace = place.namespace
 
     async def apply(self, wanted: object) -> None:
-        """As `Part.apply`."""
+        """See `Part.apply`."""
         await self._namespace.nft(_TABLES)
 
 

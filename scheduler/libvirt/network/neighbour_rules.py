@@ -112,7 +112,7 @@ def _addresses_of(port: Port) -> list[Any]:
 
 
 def tables(around: Surroundings, known: Sequence[Neighbour]) -> dict[str, Table]:
-    """By family and name. ARP has a family of its own, which shares no sets with IP."""
+    """The tables by family and name. ARP has a family of its own, which shares no sets with IP."""
     thing = around.thing
     own = [each.partition("/")[0] for interface in thing.interfaces for each in interface.addresses]
     outside = "none"

@@ -42,7 +42,7 @@ class RouterRules:
         self._written: tuple[Router, Table] | None = None
 
     async def apply(self, wanted: Router) -> None:
-        """As `Part.apply`."""
+        """See `Part.apply`."""
         if self._written is None or self._written[0] != wanted:
             self._written = wanted, await trio.to_thread.run_sync(router_rules.table, wanted)
         await self._loader.load({router_rules.TABLE: self._written[1]})
@@ -59,7 +59,7 @@ class FloatingAddresses:
         self._repeating = trio.CancelScope()
 
     async def apply(self, wanted: Router) -> None:
-        """As `Part.apply`."""
+        """See `Part.apply`."""
         namespace, before = self._namespace, self._applied
         self._applied = None
         if (outside := wanted.outside) is not None:

@@ -32,7 +32,7 @@ _FAMILIES: Final = {4: "ip", 6: "ip6"}
 
 
 def floating_addresses(router: Router) -> list[str]:
-    """Those that its outside interface answers for."""
+    """The floating addresses that its outside interface answers for."""
     return sorted({each.floating for each in router.translations}) if router.outside else []
 
 
@@ -161,7 +161,6 @@ def _chains(router: Router) -> dict[str, list[str]]:
 
 
 def table(router: Router) -> Table:
-    """The contents of TABLE."""
     return Table(list(_sets(router)), _chains(router))
 
 

@@ -68,11 +68,9 @@ class Site(Generic[W]):
         """None after a failure."""
 
     def has(self, kind: type) -> bool:
-        """Whether it has a part of that class."""
         return any(isinstance(each, kind) for each in self.parts)
 
     def part(self, kind: type[P]) -> P:
-        """Its guard or part of that class."""
         return next(each for each in (*self.guards, *self.parts) if isinstance(each, kind))
 
     async def apply_guards(self, wanted: object) -> None:
@@ -81,7 +79,7 @@ class Site(Generic[W]):
             await guard.apply(wanted)
 
     async def apply_parts(self, wanted: object) -> None:
-        """One that fails does not hold up the others."""
+        """A part that fails does not hold up the others."""
         await _try_all(*(partial(part.apply, wanted) for part in self.parts))
 
 

@@ -45,7 +45,7 @@ async def add_taps(server_id: str, macs: Collection[str], multiqueue: Collection
 
 
 async def remove_taps(macs: Iterable[str]) -> None:
-    """With their veth pairs."""
+    """Remove taps with their veth pairs."""
     await HOST.batch("ip", *(f"link delete dev {n(mac)}" for mac in macs for n in (veth_name, tap_name)), check=False)
 
 

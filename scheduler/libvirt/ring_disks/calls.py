@@ -53,7 +53,7 @@ class ReadThere(Call[bytes]):
 
 @dataclass(frozen=True)
 class NextDataThere(Call[tuple[int, int] | None]):
-    """The same, for `Volume.next_data`."""
+    """Like `ReadThere`, for `Volume.next_data`."""
 
     changes = False
     cancellable = True

@@ -52,12 +52,11 @@ class Listing:
 
 
 def copy_key(status: Status) -> str:
-    """Names a copy among those of its host."""
     return f"{status.store}/{status.group}"
 
 
 def brief(status: Status) -> Status:
-    """For a listing."""
+    """The status, shortened for a listing."""
     if (record := status.record) is None or not any(entry.tracking for entry in record.layout.entries):
         return status
     entries = tuple(replace(entry, tracking=None) for entry in record.layout.entries)
@@ -66,7 +65,7 @@ def brief(status: Status) -> Status:
 
 @dataclass(frozen=True)
 class Group:
-    """One replica set."""
+    """The state of one replica set."""
 
     id: str
     record: Record

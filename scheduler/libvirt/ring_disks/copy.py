@@ -200,7 +200,7 @@ class Copy:
             self._stamps.heat(sorted(cold))
 
     def write(self, file: int, offset: int, data: Buffer, tag: int) -> None:
-        """After `prepare`."""
+        """Must be called after `prepare`."""
         self._stamp(file, self._keys(file, offset, len(data)), tag)
         self.files.write(file_name(file), offset, data)
 

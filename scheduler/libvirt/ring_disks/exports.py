@@ -34,7 +34,6 @@ def export_name(opening: Opening, key: bytes) -> str:
 
 
 def opening_of(name: str, key: bytes) -> Opening | None:
-    """The reverse of `export_name`."""
     parts = name.split(".")
     opening = Opening(*parts[:3]) if len(parts) == 4 else None
     return opening if opening and hmac.compare_digest(export_name(opening, key).encode(), name.encode()) else None
@@ -67,7 +66,6 @@ class Export:
         self.has_written = False
 
     def close(self) -> None:
-        """Let go of the writer."""
         if (opened := self._opened) is not None:
             opened.user_count -= 1
             opened.used_s = trio.current_time()

@@ -11,7 +11,7 @@ class Files(Protocol):
     """The sparse files of one copy. A power cut keeps any sectors of what was not synced."""
 
     def sizes(self) -> dict[str, int]:
-        """Of all files, by name."""
+        """The sizes of all files, by name."""
         ...
 
     def read(self, name: str, offset: int, length: int) -> bytes:
@@ -43,7 +43,7 @@ class Files(Protocol):
         ...
 
     def remove(self, name: str) -> None:
-        """Durably."""
+        """Remove a file durably."""
         ...
 
     def identity(self) -> str:
@@ -51,7 +51,7 @@ class Files(Protocol):
         ...
 
     def used_bytes(self) -> int:
-        """Physically taken."""
+        """The space that the files physically take."""
         ...
 
     def close(self) -> None:
@@ -67,7 +67,7 @@ class Folder(Protocol):
         ...
 
     def groups(self) -> list[str]:
-        """Of all copies."""
+        """The groups of all copies."""
         ...
 
     def open(self, group: str) -> Files:

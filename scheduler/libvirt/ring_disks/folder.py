@@ -60,12 +60,10 @@ class CopyFiles:
         return self._descriptors[name]
 
     def sizes(self) -> dict[str, int]:
-        """See `Files.sizes`."""
         with os.scandir(self._path) as found:
             return {each.name: each.stat().st_size for each in found}
 
     def read(self, name: str, offset: int, length: int) -> bytes:
-        """See `Files.read`."""
         descriptor = self._open(name)
         data = b"" if descriptor is None else os.pread(descriptor, length, offset)
         # A read is also short when it meets a bad block. Only the next one tells that from the end of the file.
@@ -78,13 +76,11 @@ class CopyFiles:
         return data.ljust(length, b"\0")
 
     def prefetch(self, name: str, offset: int, length: int) -> None:
-        """See `Files.prefetch`."""
         with suppress(OSError):
             if (descriptor := self._open(name)) is not None:
                 os.posix_fadvise(descriptor, offset, length, os.POSIX_FADV_WILLNEED)
 
     def write(self, name: str, offset: int, data: Buffer) -> None:
-        """See `Files.write`."""
         if (descriptor := self._open(name)) is None:
             self._are_names_synced = False
             descriptor = self._descriptors[name] = os.open(
@@ -108,7 +104,6 @@ class CopyFiles:
                 self.write(name, at, bytes(min(_ZEROS_BYTES, end - at)))
 
     def extents(self, name: str, start: int, end: int, count_max: int) -> list[Span]:
-        """See `Files.extents`."""
         found: list[Span] = []
         descriptor = self._open(name)
         try:
@@ -124,7 +119,6 @@ class CopyFiles:
         return found
 
     def sync(self, name: str) -> None:
-        """See `Files.sync`."""
         if (descriptor := self._open(name)) is not None:
             os.fdatasync(descriptor)
         self._syncs_often, self._write_count = self._write_count <= _FEW_WRITES, 0
@@ -133,7 +127,6 @@ class CopyFiles:
             self._are_names_synced = True
 
     def drop_cache(self) -> None:
-        """See `Files.drop_cache`."""
         with suppress(OSError):
             for name in self.sizes():
                 if (descriptor := self._open(name)) is not None:
@@ -153,12 +146,10 @@ class CopyFiles:
         return f"{(self._path / _MARKER).stat().st_ctime_ns} {inodes}"
 
     def used_bytes(self) -> int:
-        """See `Files.used_bytes`."""
         with os.scandir(self._path) as found:
             return sum(each.stat().st_blocks * 512 for each in found)
 
     def close(self) -> None:
-        """See `Files.close`."""
         while self._descriptors:
             with suppress(OSError):
                 os.close(self._descriptors.popitem()[1])
@@ -171,7 +162,6 @@ class StoreFolder:
         self._sr, self._directory, self._path = sr, Path(path), Path(path, FOLDER)
 
     def check(self) -> None:
-        """See `Folder.check`."""
         try:
             label = read_record(self._directory / LABEL, Label)
         except Refused as error:
@@ -187,7 +177,6 @@ class StoreFolder:
         return [name for name in names if _GROUP.fullmatch(name)]
 
     def open(self, group: str) -> CopyFiles:
-        """See `Folder.open`."""
         if not _GROUP.fullmatch(group):
             raise OSError(errno.EINVAL, "that is not the id of a replica set")
         path = self._path / group
@@ -201,7 +190,6 @@ class StoreFolder:
         return CopyFiles(path)
 
     def remove(self, group: str) -> None:
-        """See `Folder.remove`."""
         removed = (self._path / group).rename(self._path / f"{group}.{os.urandom(4).hex()}{_REMOVED}")
         sync(self._path)
         threading.Thread(target=shutil.rmtree, args=(removed, True), daemon=True).start()

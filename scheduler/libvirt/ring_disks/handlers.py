@@ -35,8 +35,6 @@ async def configure(node: Node, call: ring.Configure) -> None:
 
 
 async def list_disks(node: Node, call: ring.ListRingDisks) -> ring.RingDisks:
-    """See `ListRingDisks`."""
-
     def listed() -> ring.RingDisks:
         catalog = node.catalog
         disks = tuple(catalog.disk(*pair) for _, pair in sorted(catalog.entries.items()))
@@ -56,13 +54,11 @@ async def list_disks(node: Node, call: ring.ListRingDisks) -> ring.RingDisks:
 
 
 async def find_disk(node: Node, call: ring.FindRingDisk) -> Disk | None:
-    """See `FindRingDisk`."""
     found = await node.find(call.disk_id)
     return None if found is None else found[1].disk
 
 
 async def check_disks(node: Node, call: ring.CheckRingDisks) -> tuple[DiskAccess, ...]:
-    """See `CheckRingDisks`."""
     if call.fresh:
         await node.refresh()
     return tuple(_access(node, *each) for each in call.disks)
@@ -84,8 +80,6 @@ def _access(node: Node, disk_id: str, server_id: str) -> DiskAccess:
 
 
 async def list_copies(node: Node, call: calls.ListCopies) -> Listing | None:
-    """See `ListCopies`."""
-
     def differs() -> bool:
         return (node.run, node.generation) != (call.run, call.generation)
 
@@ -96,24 +90,20 @@ async def list_copies(node: Node, call: calls.ListCopies) -> Listing | None:
 
 
 async def read_there(node: Node, call: calls.ReadThere) -> bytes:
-    """See `ReadThere`."""
     with closing(Export(node, call.opening, forwards=False)) as export:
         return bytes(await export.read(call.offset, call.length))
 
 
 async def next_data_there(node: Node, call: calls.NextDataThere) -> tuple[int, int] | None:
-    """See `NextDataThere`."""
     with closing(Export(node, call.opening, forwards=False)) as export:
         return await export.next_data(call.start, call.end)
 
 
 async def list_silent_hosts(node: Node, call: ring.ListSilentHosts) -> ring.SilentHosts:
-    """See `ListSilentHosts`."""
     return node.witness.report(trio.current_time())
 
 
 async def note_stop(node: Node, call: calls.Stopping) -> None:
-    """See `Stopping`."""
     node.witness.stopped[call.host] = call.run
     node.changed.notify()
 

@@ -40,7 +40,7 @@ class Header:
 
 
 def save(files: Files, header: Header) -> None:
-    """Blocks. Raises OSError."""
+    """Blocks the thread. Raises OSError."""
     body = pack(header)
     data = _START.pack(_MAGIC, FORMAT, len(body), xxhash.xxh3_64_intdigest(body)) + body
     for name in NAMES:

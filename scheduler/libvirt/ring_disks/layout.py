@@ -27,14 +27,11 @@ def data_file(layer: int) -> int:
 
 
 def map_file(layer: int) -> int:
-    """The number of the file with a layer's map."""
     return 2 * layer + 1
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A disk or a snapshot."""
-
     disk: Disk
     layer: int
     tracking: Tracking | None = None
@@ -55,7 +52,6 @@ class Layout:
 
     @property
     def files(self) -> frozenset[int]:
-        """All that the layers need."""
         maps = (map_file(layer) for layer, parent in self.layers if parent)
         return frozenset((*(data_file(layer) for layer, _ in self.layers), *maps))
 
@@ -65,7 +61,6 @@ class Layout:
         return next((entry.disk.holder for entry in self.entries if entry.disk.holder), "")
 
     def find(self, disk_id: str) -> Entry | None:
-        """That disk's entry."""
         return next((entry for entry in self.entries if entry.disk.disk_id == disk_id), None)
 
     def get(self, disk_id: str) -> Entry:
@@ -97,7 +92,6 @@ class Layout:
         return [(up, low) for up, low in self.layers if low and low not in named and parents.count(low) == 1]
 
     def with_entry(self, entry: Entry) -> Layout:
-        """In the place of the one with its id."""
         others = (each for each in self.entries if each.disk.disk_id != entry.disk.disk_id)
         return replace(self, entries=(*others, replace(entry, disk=replace(entry.disk, copies=(), replication=None))))
 
@@ -142,6 +136,6 @@ class Layout:
         return replace(self, entries=tuple(entries), layers=tuple(layers))
 
     def pruned(self) -> Layout:
-        """Without the layers that nothing reads."""
+        """The layout without the layers that nothing reads."""
         needed = {self.spare, *(layer for entry in self.entries for layer in self.chain(entry.layer))}
         return replace(self, layers=tuple(each for each in self.layers if each[0] in needed))

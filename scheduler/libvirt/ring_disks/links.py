@@ -95,7 +95,7 @@ class Links:
 
     @property
     def alive(self) -> list[Link]:
-        """Those of `all` that have not failed."""
+        """The links of `all` that have not failed."""
         return [link for link in self.all if not link.failure]
 
     async def greet(self, store: str) -> tuple[Link, Status] | None:

@@ -56,10 +56,8 @@ class Hello:
 
 
 def region_key(file: int, region: int) -> int:
-    """Names one region of one file."""
     return file << 32 | region
 
 
 def split_key(key: int) -> tuple[int, int]:
-    """The reverse of `region_key`."""
     return divmod(key, 1 << 32)

@@ -68,7 +68,7 @@ class Connection:
         self._waiting.cancel()
 
     async def run(self) -> None:
-        """Until the client leaves. Raises nothing."""
+        """Runs until the client leaves. Raises nothing."""
         try:
             if (export := await self._negotiate()) is not None:
                 await self._transmit(export)

@@ -50,7 +50,7 @@ class _Exact:
 
 
 def enlarge_buffers(connection: socket.socket) -> None:
-    """Of a Unix socket, which does not grow them by itself."""
+    """Enlarge the buffers of a Unix socket, which does not grow them by itself."""
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SOCKET_BYTES)
 
 
@@ -63,11 +63,9 @@ class Sockets:
         self._served: dict[socket.socket, threading.Thread] = {}
 
     async def call(self, name: str, address: str, call: Call[A], heartbeat: Progress) -> A:
-        """See `Network.call`."""
         return await Agent(name, address, self._access).call(call, heartbeat)
 
     async def connect(self, address: str) -> SocketPipe:
-        """See `Network.connect`."""
         if not address:
             ours, theirs = socket.socketpair()
             enlarge_buffers(ours)
@@ -144,7 +142,7 @@ class Sockets:
                 connection.close()
 
     def await_writers(self, wait_s: float) -> None:
-        """Until the connected writers have left this host's copies, or for that long. Blocks."""
+        """Wait until the connected writers have left this host's copies, or for that long. Blocks."""
         deadline_s = time.monotonic() + wait_s
         with self._lock:
             threads = list(self._served.values())

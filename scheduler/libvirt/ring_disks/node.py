@@ -39,8 +39,6 @@ log = structlog.get_logger("scheduler.disks")
 
 @dataclass(frozen=True)
 class Machine:
-    """What a node needs of the world."""
-
     network: Network
     folder: Callable[[str, str], Folder]
     """From a store's uuid and path. Does no I/O."""
@@ -183,14 +181,14 @@ class Node:
 
     @property
     def catalog(self) -> Catalog:
-        """From the last listings."""
+        """The catalog from the last listings."""
         if self._catalog is None:
             listings = [self.listing, *(peer.listing for peer in self.peers.values() if peer.listing)]
             self._catalog = catalog_of(self.config, listings) if self.host else Catalog()
         return self._catalog
 
     async def refresh(self, *, silent_too: bool = False) -> Catalog:
-        """From listings that are read now."""
+        """The catalog from listings that are read now."""
         async with trio.open_nursery() as nursery:
             for peer in self.peers.values():
                 if silent_too or not peer.is_silent:

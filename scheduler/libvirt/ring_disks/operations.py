@@ -49,8 +49,6 @@ class Stale(TryAgain):
 
 @dataclass
 class Step:
-    """One call, on the set's home."""
-
     node: Node
     opened: Opened
     serial: int
@@ -276,7 +274,6 @@ async def _run_here(node: Node, group: Group, serial: int, call: Call[None]) -> 
 
 
 async def forwarded(node: Node, call: Forwarded) -> None:
-    """See `Forwarded`."""
     kind = next((kind for kind in _STEPS if kind.__name__ == call.name), None)
     if kind is None:
         raise Refused(f"host {node.name} runs an earlier version of Ringstead, which lacks {call.name}; upgrade it")
@@ -358,7 +355,6 @@ async def create(node: Node, call: ring.CreateRingDisk) -> None:
 
 
 async def snapshot(node: Node, call: ring.SnapshotRingDisk) -> None:
-    """See `SnapshotRingDisk`."""
     (group, _), found = await node.get(call.seen.disk_id), node.catalog.find(call.snapshot.disk_id)
     if found is not None and found[0].id != group.id:
         raise TryAgain(f"storage ring has a disk {call.snapshot.disk_id} already")
@@ -366,7 +362,6 @@ async def snapshot(node: Node, call: ring.SnapshotRingDisk) -> None:
 
 
 async def replace_disk(node: Node, call: ring.ReplaceRingDisk) -> None:
-    """See `ReplaceRingDisk`."""
     if await node.find(call.by_disk_id) is None:
         await node.get(call.disk_id)
         return
@@ -376,7 +371,6 @@ async def replace_disk(node: Node, call: ring.ReplaceRingDisk) -> None:
 
 
 async def delete(node: Node, call: ring.DeleteRingDisk) -> None:
-    """See `DeleteRingDisk`."""
     with suppress(Gone):
         await perform(node, call.disk_id, call)
 
@@ -399,7 +393,6 @@ async def changes(node: Node, call: ring.RingChanges) -> list[int]:
 
 
 async def recover(node: Node, call: ring.RecoverRingDisk) -> None:
-    """See `RecoverRingDisk`."""
     if (found := (await node.refresh(silent_too=True)).entries.get(call.disk_id)) is None:
         raise Gone(f"no host that answers has a copy of disk {call.disk_id}")
     group, entry = found

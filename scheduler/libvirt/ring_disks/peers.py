@@ -45,8 +45,6 @@ class Network(Protocol):
 
 
 class Peer:
-    """One other host."""
-
     def __init__(self, host: str, name: str, address: str, network: Network, changed: Callable[[], None]) -> None:
         """`changed` is called when `listing` has."""
         self.host, self.name, self.address = host, name, address
@@ -60,7 +58,7 @@ class Peer:
         self.scope, self._waiting = trio.CancelScope(), trio.CancelScope()
 
     async def connect(self) -> Pipe:
-        """To its copies. Raises OSError."""
+        """Connect to the peer's copies. Raises OSError."""
         pipe = await self._network.connect(self.address)
         if self.listing is not None:
             self._pipes[pipe] = self.listing.run
@@ -121,7 +119,7 @@ class Peer:
                 self._close_dead_pipes(found.run)
 
     async def follow(self) -> None:
-        """Until `scope` is cancelled."""
+        """Runs until `scope` is cancelled."""
         with self.scope:
             while True:
                 with trio.CancelScope() as self._waiting:

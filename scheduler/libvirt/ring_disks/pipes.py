@@ -64,7 +64,6 @@ class SocketPipe:
         self._emptied = trio.lowlevel.ParkingLot()
 
     def send(self, data: Buffer) -> None:
-        """See `Pipe.send`."""
         if not self._is_broken:
             self._unsent.append(data)
             self.unsent_bytes += len(data)
@@ -139,7 +138,7 @@ class SocketPipe:
                 return data
 
     async def receive_exactly(self, size_bytes: int, start: Buffer = b"") -> bytearray:
-        """The same, without reading ahead."""
+        """Receive without reading ahead."""
         whole, count = bytearray(size_bytes), len(start)
         whole[:count] = start
         with memoryview(whole) as view:
@@ -181,7 +180,6 @@ class SocketPipe:
             raise OSError(errno.ECONNRESET, "the connection was closed")
 
     def close(self) -> None:
-        """See `Pipe.close`."""
         if not self._is_closed:
             self._is_closed = True
             self._break()

@@ -52,7 +52,7 @@ class Record:
         return replace(self, members=members, incoming=incoming, outgoing=outgoing, former=former)
 
     def deleted(self) -> Record:
-        """The tombstone."""
+        """The tombstone of this record."""
         return replace(self, layout=Layout(), tenure=None, is_deleted=True, damage="")
 
 

@@ -87,7 +87,7 @@ async def differing(source: Link, target: Link, files: Collection[int]) -> list[
 
 @dataclass
 class Repair:
-    """Methods raise LinkFailed."""
+    """The methods raise LinkFailed."""
 
     stream: Stream
     geometry: Geometry
@@ -120,7 +120,6 @@ class Repair:
         await target.ask(WRITE, file, start, 0, (wanted - found) & TAG_MASK).get()
 
     async def scrub_region(self, copies: Sequence[Link], key: int) -> tuple[int, int]:
-        """`scrub_page` for a region."""
         repaired = doubtful = 0
         for page in await self._pages(copies, key):
             async with self.turn(self.geometry.page_bytes):

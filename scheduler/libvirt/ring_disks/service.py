@@ -51,13 +51,13 @@ log = structlog.get_logger("scheduler.disks")
 
 @dataclass(frozen=True)
 class StoppedHosts:
-    """The stored `Witness.stopped`."""
+    """The stored form of `Witness.stopped`."""
 
     runs: dict[str, int]
 
 
 class Service:
-    """An `Answering`."""
+    """The disk service, an `Answering`."""
 
     def __init__(self, settings: DiskServiceSettings, access: Access, nursery: trio.Nursery) -> None:
         self.name, self.access, self._settings = settings.name, access, settings
@@ -85,7 +85,6 @@ class Service:
         self.answer_peer = partial(self.sockets.accept, partial(answer, self, _for_channels(handlers.FOR_PEERS)))
 
     def error_of(self, error: OSError) -> HypervisorError:
-        """See `Answering`."""
         return Refused(f"the disk service of host {self.name}: {error.strerror or error}")
 
     def changed(self) -> None:
@@ -129,7 +128,6 @@ class Service:
         return export
 
     async def answer_nbd(self, stream: trio.SocketStream) -> None:
-        """Serve one client."""
         connection = socket.socket(fileno=stream.socket.detach())
         enlarge_buffers(connection)
         client = nbd.Connection(SocketPipe(connection), self._open)

@@ -55,7 +55,6 @@ class Session:
         return self._answer(requests[start:])
 
     def close(self) -> None:
-        """The connection has ended."""
         if self._copy is not None:
             with self._copy.lock:
                 self._copy.release(self)

@@ -30,7 +30,7 @@ class LocalStore:
 
     @property
     def statuses(self) -> list[Status]:
-        """Of all copies. Does not block."""
+        """The statuses of all copies. Does not block."""
         return [*(copy.status for copy in list(self._copies.values())), *list(self._unreadable.values())]
 
     def check(self) -> None:
@@ -86,7 +86,7 @@ class LocalStore:
                 self._forget(copy)
 
     def status(self, group: str) -> Status:
-        """Of that copy, or of none. Does not block."""
+        """The status of that copy, or of none. Does not block."""
         copy = self._copies.get(group)
         return copy.status if copy is not None else self._unreadable.get(group, Status(self.sr, group))
 

@@ -47,8 +47,6 @@ async def tend_store(node: Node, store: LocalStore) -> None:
 
 
 class Upkeep:
-    """One for each node."""
-
     def __init__(self, node: Node) -> None:
         self._node = node
         self._again: dict[str, tuple[float, float]] = {}
@@ -58,7 +56,6 @@ class Upkeep:
         """By store and set: since when a copy has been without a disk and without a writer."""
 
     async def run(self) -> None:
-        """Until cancelled."""
         node = self._node
         while True:
             await trio.sleep(EVERY_S[0])

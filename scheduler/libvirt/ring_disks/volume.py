@@ -84,7 +84,7 @@ class Volume:
     # -------------------------------------------------------------------------------------------------------- requests
 
     def read(self, chain: tuple[int, ...], offset: int, length: int, got: Got) -> None:
-        """Through these layers."""
+        """Read through the layers of `chain`."""
         pieces = (
             self._pieces(chain, offset, offset + length) if len(chain) > 1 else [(offset, offset + length, chain[0])]
         )

@@ -39,7 +39,6 @@ class Witness:
         self.stopped = {host: run for host, run in self.stopped.items() if heard.get(host, run) == run}
 
     def report(self, now_s: float) -> SilentHosts:
-        """What this host can say now."""
         silent_s = {host: now_s - since_s for host, since_s in self._silent_since_s.items() if self._hears_most}
         return SilentHosts(self._zone_count, self._heard, silent_s, tuple(sorted(self.stopped)))
 

@@ -189,7 +189,7 @@ class Writer:
     # --------------------------------------------------------------------------------------------------------- epochs
 
     async def run(self) -> None:
-        """Until it is superseded or cancelled. Raises nothing."""
+        """Run until it is superseded or cancelled. Raises nothing."""
         retry_s = _RETRY_S[0]
         try:
             while (has_served := await self._attempt()) is not None:

@@ -40,7 +40,6 @@ class Adoptions:
         self._hosts = hosts
 
     async def adopt_server(self, adoption: Adoption) -> VmFacts:
-        """See `Hypervisor.adopt_server`."""
         view = await self._hosts.refresh_all()
         host = _host_of_vm(view, adoption)
         for uuid, disk_id in {**adoption.disks, **adoption.volumes}.items():

@@ -35,8 +35,6 @@ LIBVIRT: Final = "libvirt"
 
 
 class Backups:
-    """Of one pool."""
-
     kind = LIBVIRT
 
     def __init__(self, hosts: Hosts, volumes: Volumes) -> None:
@@ -44,25 +42,21 @@ class Backups:
         self._volumes = volumes
 
     async def track_changes(self, disk_id: str) -> str:
-        """See `BackupVerbs.track_changes`."""
         disk = await self._hosts.disk(disk_id)
         return await self._hosts.call(self._hosts.host_of_disk(disk), TrackChanges(disk.sr, disk_id))
 
     async def snapshot_together(self, snapshots: Sequence[tuple[str, str, str]]) -> Consistency:
-        """See `InstantVerbs.snapshot_together`."""
         disks = [await self._hosts.disk(disk_id) for disk_id, _, _ in snapshots]
         wanted = tuple(WantedSnapshot(disk.sr, *each) for disk, each in zip(disks, snapshots, strict=True))
         return await self._hosts.call(self._hosts.host_of_disk(disks[0]), SnapshotTogether(wanted))
 
     async def changed_blocks(self, older: str, newer: str, block_bytes: int) -> list[int]:
-        """See `BackupVerbs.changed_blocks`."""
         assert block_bytes == BLOCK_BYTES
         snapshot = await self._hosts.disk(newer)
         return await self._hosts.call(self._hosts.host_of_disk(snapshot), ChangedBlocks(snapshot.sr, older, newer))
 
     @asynccontextmanager
     async def open_snapshot(self, snapshot_id: str) -> AsyncIterator[ReadAt]:
-        """See `BackupVerbs.open_snapshot`."""
         async with self._volumes.open(snapshot_id) as client:
             yield client.read
 
@@ -101,7 +95,6 @@ class Backups:
                 await hosts.call(hosts.host_of_disk(copy), DeleteDisk(copy.sr, disk_id, copy.uuid))
 
     async def boot_settings(self, server_id: str, snapshot_id: str = "") -> dict[str, Any]:
-        """See `InstantVerbs.boot_settings`."""
         placed = await self._hosts.vm(server_id)
         snapshot = next((each for each in placed.vm.snapshots if each.snapshot_id == snapshot_id), None)
         if snapshot_id and snapshot is None:
@@ -119,7 +112,6 @@ class Backups:
         }
 
     async def set_boot_settings(self, server_id: str, settings: Mapping[str, Any]) -> None:
-        """See `BackupVerbs.set_boot_settings`."""
         if settings:
             require_whole(settings)
             nvram = base64.b64decode(settings["nvram"]) if kind_of(settings) == LIBVIRT else b""

@@ -68,14 +68,11 @@ def new_vm(view: View, spec: ServerSpec, root_sr: str) -> Vm:
 
 
 class Building:
-    """Of one pool."""
-
     def __init__(self, hosts: Hosts, volumes: Volumes) -> None:
         self._hosts = hosts
         self._volumes = volumes
 
     async def create(self, spec: ServerSpec, host: str, progress: Progress) -> VmFacts:
-        """See `Hypervisor.create_server`."""
         hosts = self._hosts
         if (present := await hosts.find_vm(spec.server_id)) is not None:
             if not present.vm.unfinished:

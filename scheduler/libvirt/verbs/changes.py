@@ -22,8 +22,6 @@ from scheduler.libvirt.verbs.volumes import Volumes
 
 
 class Changes:
-    """Of one pool."""
-
     def __init__(self, hosts: Hosts, volumes: Volumes) -> None:
         self._hosts = hosts
         self._volumes = volumes
@@ -38,7 +36,6 @@ class Changes:
         return disk
 
     async def resize(self, server_id: str, memory_bytes: int, vcpu_count: int) -> None:
-        """See `ChangeVerbs.resize`."""
         await self._hosts.call(await self._home(server_id), Resize(server_id, memory_bytes, vcpu_count))
 
     async def check_hardware(self, hardware: Hardware, server_id: str = "") -> None:
@@ -64,7 +61,6 @@ class Changes:
             await HardwareChanges(self._hosts).change(server_id, hardware.virtual)
 
     async def make_disk(self, server_id: str, spec: DiskSpec, progress: Progress = lambda done: None) -> None:
-        """See `ChangeVerbs.make_disk`."""
         await self._own_disk(server_id, spec.disk_id)
         await self._volumes.make(spec, await self._home(server_id), server_id, progress)
 
@@ -81,12 +77,10 @@ class Changes:
         await self._hosts.call(home, Attach(server_id, spec.sr, spec.disk_id))
 
     async def remove_disk(self, server_id: str, disk_id: str) -> None:
-        """See `ChangeVerbs.remove_disk`."""
         if (disk := await self._own_disk(server_id, disk_id)) is not None:
             await self._hosts.call(await self._home(server_id), RemoveOwnDisk(server_id, disk.sr, disk_id))
 
     async def replace_disk(self, server_id: str, disk_id: str, by_disk_id: str) -> None:
-        """See `ChangeVerbs.replace_disk`."""
         if (new := await self._own_disk(server_id, by_disk_id)) is not None:
             old = await self._own_disk(server_id, disk_id)
             if old is not None and old.sr != new.sr:
@@ -96,7 +90,6 @@ class Changes:
     async def boot_from(
         self, server_id: str, disk_id: str, *, cd: str = "", cd_first: bool = False, rescue: bool = False
     ) -> None:
-        """See `ChangeVerbs.boot_from`."""
         home, disk = await self._home(server_id), await self._hosts.disk(disk_id)
         cd_sr = (await self._hosts.disk(cd)).sr if cd else ""
         await self._hosts.call(home, BootFrom(server_id, disk_id, disk.sr, cd, cd_sr, cd_first, rescue))

@@ -92,11 +92,9 @@ class Checks:
         self._connect = connect
 
     def scratch(self) -> Hypervisor:
-        """See `CheckVerbs.scratch`."""
         return self._connect(f"{self._hosts.owner}-check")
 
     def remedy(self, error: Exception) -> str:
-        """See `CheckVerbs.remedy`."""
         if isinstance(error, HypervisorError) and error.code == NO_ANSWER:
             return "Start Ringstead on that host, and let the controller through its firewall."
         return next((remedy for kind, remedy in _REMEDIES if isinstance(error, kind)), "")
@@ -106,7 +104,6 @@ class Checks:
         return text
 
     async def inspect(self) -> Sequence[Finding]:
-        """See `CheckVerbs.inspect`."""
         agents = [Agent(member.name, member.address, self._hosts.access) for member in self._hosts.members()]
         if not agents:
             remedy = "Add one with `ringstead node join --compute`."
@@ -139,9 +136,7 @@ class Checks:
         return sorted(found, key=lambda each: (CONNECTION, *findings.AREAS).index(each.area))
 
     async def create_private_network(self, network_id: str, name: str) -> None:
-        """See `CheckVerbs.create_private_network`."""
         raise Unsupported("libvirt hosts have only the operator's bridges, and a check joins none of them")
 
     async def unused_vlan(self, avoided: Collection[int]) -> tuple[str, int]:
-        """See `CheckVerbs.unused_vlan`."""
         raise Unsupported(NO_VLANS.partition(";")[0])

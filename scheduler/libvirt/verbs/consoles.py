@@ -15,7 +15,6 @@ class Consoles:
         self._hosts = hosts
 
     async def connect(self, server_id: str) -> trio.abc.Stream:
-        """See `ConsoleVerbs.connect`."""
         return await self._hosts.agent((await self._hosts.vm(server_id)).host).tunnel(OpenScreen(server_id))
 
 
@@ -26,7 +25,6 @@ class SerialPorts:
         self._hosts = hosts
 
     async def connect(self, server_id: str) -> trio.abc.Stream:
-        """See `SerialVerbs.connect`."""
         return await self._hosts.agent((await self._hosts.vm(server_id)).host).tunnel(OpenSerial(server_id))
 
     async def log(self, server_id: str) -> bytes:

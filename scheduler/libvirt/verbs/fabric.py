@@ -168,7 +168,7 @@ class HostFabric(Fabric):
                 return
 
     async def _await_pending(self, recipient: _Recipient, since: int, owner_ids: Collection[str]) -> None:
-        """Until a host that has got the plan has finished these routers and load balancers, or stops answering."""
+        """Wait until a host that has got the plan has finished these routers and load balancers, or stops answering."""
         pause_s = PENDING_POLL_S
         while recipient.done_at >= since and recipient.is_pending(owner_ids) and not recipient.problem:
             await trio.sleep(pause_s)

@@ -32,8 +32,6 @@ def modernized(view: View, vm: Vm) -> Vm:
 
 
 class HardwareChanges:
-    """Of one pool."""
-
     def __init__(self, hosts: Hosts) -> None:
         self._hosts = hosts
 
@@ -60,10 +58,8 @@ class HardwareChanges:
             await self._hosts.call(placed.host, SetHardware(server_id, hardware, vm.machine, vm.fast_io, drop_tpm))
 
     async def check_drive(self, server_id: str, *, drivers: bool) -> None:
-        """See `HardwareVerbs.check_drive`."""
         await self._hosts.call((await self._hosts.vm(server_id)).host, InsertCd(server_id, drivers))
 
     async def insert_cd(self, server_id: str, disk_id: str, *, drivers: bool) -> None:
-        """See `HardwareVerbs.insert_cd`."""
         cd = Slot(int(drivers), disk_id, (await self._hosts.disk(disk_id)).sr, read_only=True)
         await self._hosts.call((await self._hosts.vm(server_id)).host, InsertCd(server_id, drivers, cd))

@@ -14,23 +14,17 @@ from scheduler.libvirt.wire import BROKEN
 
 
 class Imports:
-    """Of one pool."""
-
     def __init__(self, hosts: Hosts) -> None:
         self._hosts = hosts
 
     async def state(self, server_id: str) -> ImportState:
-        """See `ImportVerbs.state`."""
         return (await self._hosts.vm(server_id)).vm.import_state
 
     async def agent(self, server_id: str) -> tuple[str, str]:
-        """See `ImportVerbs.agent`."""
         agent = self._hosts.agent((await self._hosts.vm(server_id)).host)
         return agent.name, agent.address
 
     async def fill(self, server_id: str, fingerprint: str, size_bytes: int, pieces: AsyncIterable[bytes]) -> str:
-        """See `ImportVerbs.fill`."""
-
         async def send(stream: trio.abc.Stream) -> None:
             sent_bytes = 0
             async for piece in pieces:

@@ -25,7 +25,6 @@ class Metrics:
         self._last: dict[str, Reading] = {}
 
     async def sample(self, host: str) -> Sample | None:
-        """See `MetricVerbs.sample`."""
         reading = await self._hosts.call(host, ReadCounters())
         before, self._last[host] = self._last.get(host), reading
         for gone in self._last.keys() - self._hosts.view.hosts.keys():

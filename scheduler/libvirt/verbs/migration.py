@@ -53,8 +53,6 @@ def disks_to_copy(view: View, vm: Vm, target: str, wanted: Mapping[str, str]) ->
 
 
 class Migrations:
-    """Of one pool."""
-
     def __init__(self, hosts: Hosts, fabric: HostFabric) -> None:
         self._hosts = hosts
         self._fabric = fabric
@@ -70,7 +68,6 @@ class Migrations:
         await self._hosts.require_live(host)
 
     async def migrate(self, server_id: str, migration: Migration, progress: Progress) -> tuple[str, ...]:
-        """See `Hypervisor.migrate`."""
         await self._move(await self._hosts.vm(server_id), migration, progress)
         progress(1.0)
         return ()

@@ -26,7 +26,6 @@ NO_FILTER: Final = (
 
 
 def guest_facts(view: View, placed: Placed) -> GuestFacts:
-    """Pure."""
     vm, report = placed.vm, placed.report
     is_up = report.power in (PowerState.RUNNING, PowerState.PAUSED)
     hypervisor = view.hosts[placed.host].report.host.hypervisor
@@ -110,4 +109,4 @@ class BridgeNetworking(Networking):
         raise Unsupported(NO_VLANS)
 
     async def delete_vlan(self, network_id: str) -> None:
-        """None was created."""
+        """This driver has created no VLAN."""

@@ -35,16 +35,13 @@ class Ring:
         """By digest: those that hosts have."""
 
     async def settings(self) -> RingSettings:
-        """See `RingVerbs.settings`."""
         stored = await self._hosts.notes.read_one(_NOTE)
         return RingSettings() if stored is None else unpack(stored, RingSettings)
 
     async def store_settings(self, settings: RingSettings) -> None:
-        """See `RingVerbs.store_settings`."""
         await self._hosts.notes.write(_NOTE, pack(settings))
 
     async def configure(self, settings: RingSettings, closed: Collection[str] = ()) -> list[str]:
-        """See `RingVerbs.configure`."""
         hosts, problems = self._hosts, list[str]()
         if not any(seen.report.ring_config for seen in hosts.view.hosts.values()) and not can_begin(hosts.view):
             return []
@@ -73,21 +70,18 @@ class Ring:
         return sorted(problems)
 
     def _digests(self) -> dict[str, str]:
-        """By host, for those with a disk service that answer."""
+        """The digests by host, for those with a disk service that answer."""
         view = self._hosts.view
         live = ((host, seen.report) for host, seen in view.hosts.items() if view.is_live(host))
         return {host: report.ring_config for host, report in live if report.ring_address}
 
     async def replace_copy(self, disk_id: str, old: str, new: str) -> None:
-        """See `RingVerbs.replace_copy`."""
         await self._call(self._host_of(disk_id), ReplaceCopy(disk_id, old, new))
 
     async def scrub(self, disk_id: str) -> None:
-        """See `RingVerbs.scrub`."""
         await self._call(self._host_of(disk_id), ScrubRingDisk(disk_id))
 
     async def recover(self, disk_id: str, stores: Sequence[str]) -> None:
-        """See `RingVerbs.recover`."""
         await self._call(self._hosts.host_of_sr(stores[0]), RecoverRingDisk(disk_id, tuple(stores)))
 
     def _host_of(self, disk_id: str) -> str:

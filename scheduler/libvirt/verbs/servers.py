@@ -19,7 +19,7 @@ _STARTS: Final = {PowerAction.START: PowerState.HALTED, PowerAction.RESUME: Powe
 
 
 class Servers:
-    """Of one pool. Tests shorten the waits for guests."""
+    """The servers of one pool. Tests shorten the waits for guests."""
 
     def __init__(self, hosts: Hosts, migrations: Migrations, fabric: HostFabric) -> None:
         self._hosts = hosts
@@ -29,7 +29,6 @@ class Servers:
         self.release_s = RELEASE_S
 
     def _facts(self, server_id: str) -> VmFacts:
-        """After a call."""
         view = self._hosts.view
         if (placed := view.vms.get(server_id)) is None:
             raise Gone(f"server {server_id} was deleted meanwhile")
@@ -38,7 +37,6 @@ class Servers:
         return view.vm_facts(placed)
 
     async def power(self, server_id: str, action: PowerAction, host: str) -> VmFacts:
-        """See `Hypervisor.power`."""
         placed = await self._hosts.vm(server_id)
         home = placed.host
         if host not in ("", home) and _STARTS.get(action) is placed.report.power:
@@ -52,7 +50,6 @@ class Servers:
         return self._facts(server_id)
 
     async def set_name(self, server_id: str, name: str) -> None:
-        """See `Hypervisor.set_name`."""
         await self._hosts.call((await self._hosts.vm(server_id)).host, Rename(server_id, name))
 
     async def console_url(self, server_id: str) -> str:
@@ -63,7 +60,6 @@ class Servers:
         return f"libvirt://{self._hosts.agent(placed.host).name}/{placed.vm.uuid}"
 
     async def attach(self, server_id: str, disk_id: str, *, read_only: bool = False) -> AttachedDisk:
-        """See `Hypervisor.attach_disk`."""
         placed, disk = await self._hosts.vm(server_id), await self._hosts.disk(disk_id)
         await self._hosts.call(placed.host, Attach(server_id, disk.sr, disk_id, read_only))
         for attached in self._facts(server_id).disks:
@@ -72,7 +68,6 @@ class Servers:
         raise TryAgain(f"disk {disk.name} was detached meanwhile")
 
     async def detach(self, server_id: str, disk_id: str) -> None:
-        """See `Hypervisor.detach_disk`."""
         if (placed := await self._hosts.find_vm(server_id)) is None:
             return
         place = placed.vm.slot_of(disk_id) or await self._hosts.find_disk(disk_id)
@@ -81,8 +76,6 @@ class Servers:
 
 
 class Limits:
-    """The limits of the disks of one pool."""
-
     def __init__(self, hosts: Hosts) -> None:
         self._hosts = hosts
 

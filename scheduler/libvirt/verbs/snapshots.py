@@ -11,8 +11,6 @@ from scheduler.libvirt.verbs.volumes import Volumes
 
 
 class Snapshots:
-    """Of one pool."""
-
     def __init__(self, hosts: Hosts, volumes: Volumes) -> None:
         self._hosts = hosts
         self._volumes = volumes
@@ -44,7 +42,6 @@ class Snapshots:
         await self._hosts.call(placed.host, RevertVm(server_id, snapshot_id, (known or placed).vm.reverts))
 
     async def delete(self, snapshot_id: str) -> None:
-        """See `Hypervisor.delete_server_snapshot`."""
         for placed in (await self._hosts.refresh_all()).vms.values():
             if any(each.snapshot_id == snapshot_id for each in placed.vm.snapshots):
                 await self._hosts.call(placed.host, DeleteVmSnapshot(placed.vm.server_id, snapshot_id))

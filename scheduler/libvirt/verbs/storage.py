@@ -50,7 +50,6 @@ class Storages:
         self._problem = ""
 
     async def add(self, spec: StorageSpec) -> StorageOutcome:
-        """See `StorageVerbs.add`."""
         spec.check()
         async with self._changing:
             view = await self._hosts.refresh_all()
@@ -67,7 +66,6 @@ class Storages:
             return await self._publish([definition])
 
     async def change(self, sr: str, change: StorageChange) -> StorageOutcome:
-        """See `StorageVerbs.change`."""
         async with self._changing:
             await self._hosts.refresh_all()
             old = await self._with_secret(self._added(sr))
@@ -82,7 +80,6 @@ class Storages:
             return await self._publish([definition])
 
     async def remove(self, sr: str) -> StorageOutcome:
-        """See `StorageVerbs.remove`."""
         async with self._changing:
             view = await self._hosts.refresh_all()
             name = self._added(sr).spec.name

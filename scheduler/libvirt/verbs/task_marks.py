@@ -32,7 +32,6 @@ class TaskMarks:
         self._turn = trio.Lock()
 
     async def read(self) -> Sequence[str]:
-        """See `MarkVerbs.read`."""
         if not any(link.answers for link in self._hosts.links.values()):
             await self._hosts.refresh_all()
         async with self._turn:

@@ -22,8 +22,6 @@ _Send: TypeAlias = Callable[..., Awaitable[Disk | None]]
 
 
 class Volumes:
-    """The disks of one pool."""
-
     def __init__(self, hosts: Hosts) -> None:
         self._hosts = hosts
         self._uploads = Locks()
@@ -78,7 +76,7 @@ class Volumes:
         return Source(agent.name, agent.address, disk.sr, disk.disk_id)
 
     def facts(self, disk: Disk) -> DiskFacts:
-        """Of a disk that a call has just answered with."""
+        """The facts of a disk that a call has just answered with."""
         view = self._hosts.view
         seen = view.disks.get(disk.disk_id)
         if seen is None or seen != disk:
@@ -86,7 +84,6 @@ class Volumes:
         return view.disk_facts(seen)
 
     async def create(self, spec: DiskSpec, progress: Progress) -> DiskFacts:
-        """See `Hypervisor.create_disk`."""
         found = await self._hosts.find_disk(spec.disk_id)
         if found is not None and not found.unfinished:
             return self.facts(found)
@@ -95,14 +92,12 @@ class Volumes:
         return self.facts(await self.make(spec, self._hosts.host_of_sr(spec.sr), progress=progress))
 
     async def resize(self, disk_id: str, size_bytes: int) -> DiskFacts:
-        """See `Hypervisor.resize_disk`."""
         disk = await self._hosts.disk(disk_id)
         return self.facts(
             await self._hosts.call(self._hosts.host_of_disk(disk), GrowDisk(disk.sr, disk_id, size_bytes))
         )
 
     async def delete(self, disk_id: str) -> None:
-        """See `Hypervisor.delete_disk`."""
         if (disk := await self._hosts.find_disk(disk_id)) is not None:
             await self._delete(disk)
 
@@ -129,7 +124,6 @@ class Volumes:
 
     @asynccontextmanager
     async def export(self, disk_id: str, image_format: ImageFormat) -> AsyncIterator[AsyncIterator[bytes]]:
-        """See `Hypervisor.export_disk`."""
         async with self.open(disk_id) as client:
             if image_format == "raw":
                 async with aclosing(_raw(client)) as pieces:

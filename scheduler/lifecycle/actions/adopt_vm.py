@@ -110,7 +110,7 @@ async def adopt_cards(job: Job) -> Outcome:
 def _add_port(
     job: Job, connection: Connection, server: ServerRecord, network: NetworkRecord, mac: str, reported: Sequence[str]
 ) -> None:
-    """SchedulerError."""
+    """Raises SchedulerError."""
     ports.lock(connection)
     references.joinable_network(connection, network.id, server.project)
     subnets = [ip_network(each.cidr) for each in store.all_of(connection, SubnetRecord, network_id=network.id)]

@@ -333,7 +333,7 @@ def _verified(job: Job, **more: Any) -> Outcome:
 
 
 async def verify_backup(job: Job) -> Outcome:
-    """Read every block."""
+    """Read every block of the backup."""
     try:
         manifest = await read_manifest(job, certain=True)
         await repository_of(job.tools, manifest.record).verify(manifest.digests(), job.progress)

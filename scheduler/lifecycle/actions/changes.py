@@ -76,7 +76,6 @@ class Subject:
         raise Gone(f"server {self.server.name} has no root disk; `ringstead reconcile` says why")
 
     async def vm(self) -> VmFacts:
-        """As it is now."""
         return vm_of(self.server, await self.job.tools.pools.look(self.server.pool_id, fresh=True))
 
     async def hardware_changes(self, hardware: VirtualHardware, chosen: VirtualHardware) -> list[Change]:
@@ -114,14 +113,12 @@ class Subject:
 
 
 async def rename_server(job: Job) -> Outcome:
-    """Give the VM the name that is recorded."""
     subject = await Subject.of(job)
     await subject.hypervisor.set_name(subject.server.id, subject.server.name)
     return Outcome()
 
 
 async def eject_iso(job: Job) -> Outcome:
-    """Empty its drive, and delete its copy of the ISO."""
     subject = await Subject.of(job)
     await subject.remove(Companion.ISO)
     return Outcome(changes=[subject.change(iso="")])

@@ -123,7 +123,7 @@ async def servers_arriving(tools: Tools, host_ids: Set[str]) -> set[str]:
 
 
 async def servers_away(tools: Tools, host_id: str) -> list[ServerRecord]:
-    """Those that are to return to this host, or to its zone."""
+    """The servers that are to return to this host, or to its zone."""
     zone = zone_name(tools.pools.zone_of_host(host_id))
 
     def read(connection: Connection) -> list[ServerRecord]:
@@ -160,7 +160,6 @@ async def _unfenced(job: Job) -> dict[str, str]:
 
 
 def servers_on(host_id: str, connection: Connection) -> list[ServerRecord]:
-    """The servers that are recorded on a host."""
     return store.all_of(connection, ServerRecord, host_id=host_id)
 
 
@@ -361,7 +360,7 @@ async def failures_of(job: Job, children: list[int]) -> dict[str, str]:
 
 
 async def await_moves(job: Job) -> Outcome:
-    """Until the moves that were submitted have ended; where there were none, until something else has changed."""
+    """Wait until the moves that were submitted have ended; where there were none, until something else has changed."""
     children = job.data(MovesProgress).children
     if not children:
         await trio.sleep(4 * POLL_S)

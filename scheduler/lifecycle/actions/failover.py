@@ -100,7 +100,6 @@ async def start_failed_over(job: Job) -> Outcome:
 
 
 def open_tasks(connection: Connection) -> list[TaskRecord]:
-    """Of all subjects."""
     return store.all_of(connection, TaskRecord, state=TaskState.OPEN)
 
 

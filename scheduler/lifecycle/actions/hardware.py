@@ -41,7 +41,6 @@ async def check_drive(job: Job) -> Outcome:
 
 
 async def empty_drive(job: Job) -> Outcome:
-    """Take the CD out, and delete it."""
     subject = await Subject.of(job)
     await subject.remove(Companion.DRIVERS if job.data(CdData).drivers else Companion.ISO)
     return Outcome(changes=[_note_cd(subject, "")])

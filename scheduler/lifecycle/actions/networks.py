@@ -159,7 +159,6 @@ async def _can_stay(job: Job, vm: VmFacts, pool_id: str, mac: str) -> bool:
 
 
 async def create_vlan(job: Job) -> Outcome:
-    """Create a network's VLAN in the task's pools."""
     pools = job.tools.pools
     network = await job.tools.database.transact(lambda c: store.get(c, NetworkRecord, job.task.subject))
     for pool_id in job.data(VlanData).pools or ():

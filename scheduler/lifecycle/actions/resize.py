@@ -41,7 +41,6 @@ async def _before_and_after(job: Job) -> tuple[ServerRecord, ServerRecord]:
 
 
 def _size(*servers: ServerRecord) -> Size:
-    """What holds each of them."""
     return Size(
         max(memory_claim_mib(each.memory_mib, each.vcpus) for each in servers),
         max(each.vcpus for each in servers),

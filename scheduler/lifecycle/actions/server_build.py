@@ -225,7 +225,6 @@ def network_of(inventory: PoolInventory, name: str, host: str) -> str:
 
 
 async def attach_volumes(job: Job) -> Outcome:
-    """The volumes that the server was asked with."""
     server, volumes, _ = await read_server(job)
     hypervisor = job.tools.pools.hypervisor(job.task.data.pool)
     order = {volume_id: index for index, volume_id in enumerate(job.data(BuildData).volume_order)}

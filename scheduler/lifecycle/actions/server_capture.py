@@ -46,7 +46,7 @@ async def export_image(job: Job) -> Outcome:
 
 
 async def thaw_disk(job: Job) -> Outcome:
-    """Remove the snapshot."""
+    """Remove the temporary snapshot."""
     pool_id = job.task.data.pool
     if pool_id:
         await job.tools.pools.hypervisor(pool_id).delete_disk(job.data(CaptureData).frozen)

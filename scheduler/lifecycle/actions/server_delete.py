@@ -94,7 +94,6 @@ async def pools_of(job: Job) -> list[Hypervisor]:
 
 
 async def release_server(job: Job) -> Outcome:
-    """Let go of all that it holds."""
     new_volumes = await _new_volume_ids(job)
     await job.tools.database.block(lambda: job.tools.claims.release([job.task.subject, *new_volumes], guard=job.fenced))
     host = job.task.data.host

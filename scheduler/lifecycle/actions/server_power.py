@@ -48,7 +48,6 @@ _HARD: Final = {PowerAction.SHUT_DOWN: PowerAction.CUT, PowerAction.REBOOT: Powe
 
 
 async def power_server(job: Job) -> Outcome:
-    """Change its power state."""
     server, _, _ = await read_server(job)
     action = job.data(PowerData).action
     held, _ = await job.holds(server.id)
@@ -79,7 +78,7 @@ async def switch(job: Job, server: ServerRecord, action: PowerAction, host: str 
 
 
 async def await_turn(job: Job) -> Outcome:
-    """Until the servers that return before this one have been started, or could not be."""
+    """Wait until the servers that return before this one have been started, or could not be."""
     until_s = trio.current_time() + TURN_S_MAX
     while await job.tools.database.transact(lambda c: tasks.earlier_restarts(c, job.task)):
         if trio.current_time() >= until_s:

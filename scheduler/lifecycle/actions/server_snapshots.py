@@ -29,7 +29,6 @@ from scheduler.records.types import (
 
 
 async def snapshot_server(job: Job) -> Outcome:
-    """Keep its disks as they are."""
     server, _, _ = await read_server(job)
     data = job.data(NewSnapshotData)
     await job.tools.pools.hypervisor(server.pool_id).snapshot_server(server.id, data.snapshot, data.name)
@@ -92,7 +91,6 @@ async def finish_failed_revert(job: Job, server: ServerRecord) -> None:
 
 
 async def delete_snapshot(job: Job) -> Outcome:
-    """A snapshot of a server or of a volume."""
     snapshot_id = job.data(SnapshotData).snapshot
     snapshot = await job.tools.database.transact(lambda c: store.find(c, SnapshotRecord, snapshot_id))
     if snapshot is not None:

@@ -115,7 +115,7 @@ async def _best_sr(job: Job, volume: VolumeRecord, suitable: list[Sr], size_byte
 
 
 async def copy_volume(job: Job) -> Outcome:
-    """Copy and compare."""
+    """Copy the volume, and compare the copy."""
     volume, data = await read_volume(job), job.data(VolumeMoveData)
     source, target = (job.tools.pools.hypervisor(pool_id) for pool_id in (volume.pool_id, data.pool))
     await _assert_detached(job, volume)

@@ -24,7 +24,7 @@ from scheduler.records.types import ImageRecord, ImageState, TaskRecord
 
 
 async def freeze_volume(job: Job) -> Outcome:
-    """Take the snapshot."""
+    """Take a temporary snapshot."""
     volume, hypervisor = await read_volume(job), job.tools.pools.hypervisor(job.task.data.pool)
     await hypervisor.snapshot_disk(volume.id, scratch_id(job.task, 0), f"{volume.name} image")
     return Outcome()
@@ -62,7 +62,7 @@ async def export_volume(job: Job) -> Outcome:
 
 
 async def thaw_volume(job: Job) -> Outcome:
-    """Remove the snapshot."""
+    """Remove the temporary snapshot."""
     await job.tools.pools.hypervisor(job.task.data.pool).delete_disk(scratch_id(job.task, 0))
     return Outcome()
 

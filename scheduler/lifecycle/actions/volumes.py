@@ -86,7 +86,7 @@ async def claim_volume(job: Job) -> Outcome:
 
 
 def _earlier_storage(connection: Connection, volume: VolumeRecord, data: VolumeCreateData) -> str:
-    """Of the disk that a new volume is copied or restored from, if that decides."""
+    """The storage of the disk that a new volume is copied or restored from, if that decides."""
     backup = store.find(connection, BackupRecord, data.backup) if data.backup else None
     if backup is None:
         return storage_of_copy(connection, volume)
@@ -158,7 +158,6 @@ async def delete_disk(job: Job) -> Outcome:
 
 
 async def release_volume(job: Job) -> Outcome:
-    """Let go of its bytes."""
     await job.tools.database.block(lambda: job.tools.claims.release([job.task.subject], guard=job.fenced))
 
     def note(connection: Connection) -> None:
@@ -168,8 +167,6 @@ async def release_volume(job: Job) -> Outcome:
 
 
 async def forget_volume(job: Job) -> Outcome:
-    """Remove its records."""
-
     def forget(connection: Connection) -> None:
         for snapshot in store.all_of(connection, SnapshotRecord, volume_id=job.task.subject):
             store.remove(connection, SnapshotRecord, snapshot.id)
@@ -179,7 +176,6 @@ async def forget_volume(job: Job) -> Outcome:
 
 
 async def attach_volume(job: Job) -> Outcome:
-    """Into the server that the task names."""
     volume = await read_volume(job)
     server_id = job.data(AttachData).server
     server = await job.tools.database.transact(lambda c: store.find(c, ServerRecord, server_id))
@@ -211,7 +207,6 @@ async def attach_volume(job: Job) -> Outcome:
 
 
 async def detach_volume(job: Job) -> Outcome:
-    """Out of the server that has it."""
     volume = await read_volume(job)
     if volume.server_id:
         await job.tools.pools.hypervisor(volume.pool_id).detach_disk(volume.server_id, volume.id)
@@ -252,7 +247,6 @@ async def extend_volume(job: Job) -> Outcome:
 
 
 async def snapshot_volume(job: Job) -> Outcome:
-    """Keep the volume as it is now."""
     volume = await read_volume(job)
     data = job.data(NewSnapshotData)
     hypervisor, name = job.tools.pools.hypervisor(volume.pool_id), data.name

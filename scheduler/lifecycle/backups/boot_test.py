@@ -66,7 +66,6 @@ class NoPlace(Exception):
 
 
 async def sign_of_life(hypervisor: Hypervisor, server_id: str) -> str:
-    """See `signs.sign_of_life`."""
     return signs.sign_of_life(*await _look(hypervisor, server_id))
 
 

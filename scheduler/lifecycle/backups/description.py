@@ -79,7 +79,7 @@ class RestoredServer:
 
 
 def vm_of(server: ServerRecord, inventory: PoolInventory) -> VmFacts:
-    """Gone."""
+    """Raises Gone."""
     for vm in inventory.vms:
         if vm.server_id == server.id and not vm.snapshot_id and not vm.unfinished:
             return vm
@@ -87,7 +87,6 @@ def vm_of(server: ServerRecord, inventory: PoolInventory) -> VmFacts:
 
 
 def config_drive_id(server: ServerRecord) -> str:
-    """The disk id of its config drive."""
     return Companion.CONFIG_DRIVE.of(server.disk_id)
 
 

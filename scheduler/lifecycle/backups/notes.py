@@ -25,7 +25,7 @@ def volume_backup(connection: Connection, name: str, project: str) -> BackupReco
 
 
 def default_notes(backup: BackupRecord) -> BackupNotesRecord:
-    """For a backup that a command or a schedule has made."""
+    """The notes for a backup that a command or a schedule has made."""
     size_bytes = sum(disk.size_bytes for disk in backup.disks)
     return BackupNotesRecord(backup.id, backup.name, backup.created_s, size_bytes, incremental=backup.increments > 0)
 

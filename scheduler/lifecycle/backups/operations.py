@@ -53,7 +53,6 @@ def queue_of(source_id: str) -> str:
 
 
 def snapshot_id(backup_id: str, disk_index: int) -> str:
-    """The id of the snapshot that a backup reads."""
     return f"{BACKUP_DISK}{backup_id}-{disk_index}"
 
 
@@ -63,14 +62,13 @@ def scratch_id(task: TaskRecord, disk_index: int) -> str:
 
 
 def backup_store(tools: Tools) -> BackupStore:
-    """SchedulerError for a controller without one."""
+    """Raises SchedulerError for a controller without one."""
     if tools.backups is None:
         raise SchedulerError("this controller has no store for backups")
     return tools.backups
 
 
 def repository_of(tools: Tools, backup: BackupRecord) -> Repository:
-    """Where a backup is."""
     return Repository(backup_store(tools), backup.source_id)
 
 
@@ -80,7 +78,7 @@ def has_disks(source: Source) -> bool:
 
 
 def check_lock(lock_s: int) -> None:
-    """RequestError."""
+    """Raises RequestError."""
     if not 0 <= lock_s <= LOCK_DAYS_MAX * policy.DAY_S:
         raise RequestError(f"a backup can be locked for {LOCK_DAYS_MAX} days at most")
 
@@ -134,7 +132,7 @@ def with_free_name(connection: Connection, backup: BackupRecord) -> BackupRecord
 
 
 def named_backup(connection: Connection, name: str, project: str) -> BackupRecord:
-    """Locked for this transaction. NoSuchRecord."""
+    """Locked for this transaction. Raises NoSuchRecord."""
     backup = references.owned(connection, BackupRecord, name, project, lock=True)
     if backup.state is BackupState.DELETED:
         raise store.NoSuchRecord(f"there is no backup {name!r}")
@@ -142,7 +140,7 @@ def named_backup(connection: Connection, name: str, project: str) -> BackupRecor
 
 
 def complete_backup(connection: Connection, name: str, project: str) -> BackupRecord:
-    """One that can be read; of a damaged one some disks may be whole. NoSuchRecord, WrongStateForThis."""
+    """A backup that can be read; of a damaged one some disks may be whole. NoSuchRecord, WrongStateForThis."""
     backup = named_backup(connection, name, project)
     if backup.state not in COMPLETE:
         raise WrongStateForThis(f"backup {backup.name} is {backup.state.value}; this needs one that is available")
@@ -164,7 +162,7 @@ def verify_backup(
 
 
 def delete_backup(desk: TransactionContext, name: str, project: str) -> tuple[BackupRecord, TaskRecord]:
-    """One that is neither locked nor being read or written. InUse, Busy."""
+    """Remove a backup that is neither locked nor being read or written. InUse, Busy."""
     backup = named_backup(desk.connection, name, project)
     if backup.locked_until_s > desk.now_s:
         raise InUse(f"backup {backup.name} is locked until {_time(backup.locked_until_s):%F %T} UTC")

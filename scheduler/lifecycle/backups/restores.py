@@ -48,7 +48,7 @@ async def read_backup(job: Job) -> BackupRecord:
 
 
 async def read_manifest(job: Job, *, certain: bool = False) -> Manifest:
-    """Of the backup that the task names; `certain`: by a majority of its replicas. Gone, Damaged."""
+    """The manifest of the task's backup; `certain`: by a majority of its replicas. Raises Gone, Damaged."""
     backup = await read_backup(job)
     return await repository_of(job.tools, backup).read_manifest(backup.id, certain=certain)
 

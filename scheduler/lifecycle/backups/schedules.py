@@ -44,13 +44,13 @@ class ScheduleSettings:
 def create_schedule(
     desk: TransactionContext, name: str, project: str, wanted: ScheduleSettings, *, id_: str = ""
 ) -> ScheduleRecord:
-    """RequestError, NoSuchRecord, NameTaken."""
+    """Raises RequestError, NoSuchRecord, NameTaken."""
     blank = ScheduleRecord(id_, check_name("backup schedule", name), check_name("project", project))
     return add_record(desk, _changed(desk.connection, blank, wanted))
 
 
 def set_schedule(desk: TransactionContext, name: str, project: str, wanted: ScheduleSettings) -> ScheduleRecord:
-    """RequestError, NoSuchRecord."""
+    """Raises RequestError, NoSuchRecord."""
     schedule = _changed(
         desk.connection, references.owned(desk.connection, ScheduleRecord, name, project, lock=True), wanted
     )
@@ -92,7 +92,6 @@ def _check(schedule: ScheduleRecord) -> None:
 
 
 def sources_of(connection: Connection, schedule: ScheduleRecord) -> list[Source]:
-    """What it covers now."""
     servers = store.all_of(connection, ServerRecord, project=schedule.project)
     volumes = store.all_of(connection, VolumeRecord, project=schedule.project)
     return [

@@ -22,7 +22,6 @@ from scheduler.records.types import ServerRecord, TaskRecord, TaskState, VolumeR
 
 
 def is_clone(task: TaskRecord) -> bool:
-    """Whether the task builds a clone."""
     return task.kind == "build" and bool(BuildData.of(task.data).clone_of)
 
 

@@ -17,7 +17,7 @@ from scheduler.records.types import ServerRecord
 
 
 async def forecast(tools: Tools, host_ids: Collection[str]) -> FailoverPlan:
-    """For all servers of these hosts, which may still answer. Nothing is claimed."""
+    """The forecast for all servers of these hosts, which may still answer. Nothing is claimed."""
     servers = await tools.database.transact(
         lambda c: [server for host in host_ids for server in store.all_of(c, ServerRecord, host_id=host)]
     )

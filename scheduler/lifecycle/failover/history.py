@@ -29,7 +29,7 @@ class Failover:
 
     @property
     def text(self) -> str:
-        """For people, about the server."""
+        """A sentence about the server, for people."""
         began = datetime.fromtimestamp(self.began_s, UTC)
         way = f"from host {self.from_host} to {self.to_host} ({began:%Y-%m-%d %H:%M} UTC, task {self.task_id})"
         if self.state is TaskState.FAILED:
@@ -38,7 +38,7 @@ class Failover:
 
 
 def failover_tasks(connection: Connection, since_s: float = 0.0, server_id: str = "") -> list[TaskRecord]:
-    """Of one server or of all, oldest first."""
+    """The failover tasks of one server or of all, oldest first."""
     query = select(TASKS).where(TASKS.c.kind == FAILOVER, TASKS.c.created_s >= since_s).order_by(TASKS.c.id)
     rows = connection.execute(query.where(TASKS.c.subject == server_id) if server_id else query)
     return [store.from_row(TaskRecord, row) for row in rows]

@@ -38,8 +38,6 @@ log = structlog.get_logger("scheduler.failover")
 
 
 class FailoverKeeper:
-    """Of all pools."""
-
     def __init__(self, tools: Tools, refresher: Refresher, executor: Executor) -> None:
         self._tools, self._refresher, self._executor = tools, refresher, executor
         self.stranded: Mapping[str, str] = {}
@@ -49,12 +47,11 @@ class FailoverKeeper:
         self._due_s = 0.0
 
     def losses(self) -> dict[str, HostLoss]:
-        """By host id, for the silent hosts of the ring."""
+        """The losses by host id, for the silent hosts of the ring."""
         pools = filter(None, (failover_verbs(link.hypervisor) for link in self._tools.pools.links.values()))
         return {host: loss for verbs in pools for host, loss in verbs.losses().items()}
 
     async def run(self) -> None:
-        """Until cancelled."""
         await self._tools.jobs.repeat("failover", self._run_once, POLL_S, is_due=self._is_due)
 
     def _confirmed_losses(self) -> dict[str, HostLoss]:

@@ -39,7 +39,7 @@ SUBJECTS_MAX: Final = 8
 
 
 class BackupSummary(NamedTuple):
-    """Of one server or volume. `good_s` is the time of its newest good backup, or 0."""
+    """The backups of one server or volume. `good_s` is the time of its newest good backup, or 0."""
 
     good_s: float
     has_failed: bool
@@ -65,8 +65,6 @@ class OtherRecords:
 
 @dataclass(frozen=True)
 class CloudFacts:
-    """The cloud at one moment."""
-
     records: Records
     other: OtherRecords
     links: Mapping[str, PoolLink]
@@ -77,7 +75,7 @@ class CloudFacts:
 
     @cached_property
     def hosts(self) -> dict[str, HostFacts]:
-        """By id, as last seen."""
+        """The hosts by id, as last seen."""
         return {host.uuid: host for link in self.links.values() if link.inventory for host in link.inventory.hosts}
 
     @cached_property
@@ -93,7 +91,7 @@ class CloudFacts:
         return {key for pool in pools for key in pool.local_servers} - {router.id for router in self.other.routers}
 
     def without_backup(self, servers: Iterable[ServerRecord]) -> list[ServerRecord]:
-        """Those that have no good backup."""
+        """The servers that have no good backup."""
         backups = self.other.backups
         return [server for server in servers if server.id not in backups or not backups[server.id].good_s]
 

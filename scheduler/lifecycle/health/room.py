@@ -36,8 +36,6 @@ PLAN_KEPT_S: Final = 300.0
 
 
 class RoomCheck:
-    """Of one controller."""
-
     def __init__(self, tools: Tools) -> None:
         self._tools = tools
         self._turn = trio.Lock()

@@ -38,7 +38,6 @@ def leaving(
 
 
 def returning(requests: Requests, away: Collection[ServerRecord], host_id: str) -> Requests:
-    """The requests that bring these servers to that host."""
     ready = {each.id for each in away if each.state in (ServerState.ACTIVE, ServerState.PAUSED, ServerState.STOPPED)}
     return {
         key: replace(each, host_ids=frozenset([host_id]), leaves_zone=key in ready)

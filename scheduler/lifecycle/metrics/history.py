@@ -23,8 +23,6 @@ _GAP: Final = array("f", [math.nan] * _WIDTH)
 
 
 class Period(Enum):
-    """How far back a graph goes."""
-
     HOUR = "hour"
     DAY = "day"
 

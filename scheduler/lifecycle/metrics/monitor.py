@@ -35,7 +35,7 @@ FRESH_S: Final = 3 * INTERVAL_S
 
 
 class Histories:
-    """By the id of a host or server."""
+    """The histories by the id of a host or server."""
 
     def __init__(self) -> None:
         self._by_id: dict[str, History] = {}
@@ -57,7 +57,7 @@ class Histories:
         return found.latest, found.totals
 
     def of_server(self, server: ServerRecord) -> tuple[Load, Totals] | tuple[None, None]:
-        """The same for a server, unless it has stopped since."""
+        """A server's load, unless it has stopped since."""
         is_off = server.state in (ServerState.STOPPED, ServerState.SUSPENDED)
         return (None, None) if is_off else self.current(server.id, server.host_id)
 
@@ -76,7 +76,7 @@ class Histories:
 
 
 class Monitor:
-    """Of one controller. Several controllers each measure for themselves."""
+    """The monitor of one controller. Several controllers each measure for themselves."""
 
     def __init__(self, pools: Pools) -> None:
         self._pools = pools
@@ -86,7 +86,6 @@ class Monitor:
         """By host id: why its last sample failed."""
 
     async def run(self, jobs: PeriodicJobs) -> None:
-        """Sample until cancelled."""
         await jobs.repeat("load-samples", self._run_once, INTERVAL_S)
 
     async def _run_once(self) -> float:

@@ -73,7 +73,7 @@ def _aliases(part: Part) -> tuple[str, ...]:
 
 
 class Editor:
-    """For one load balancer, under the networking lock. Methods raise RequestError, NoSuchRecord or AmbiguousName."""
+    """Edits one load balancer, under the networking lock. Methods raise RequestError, NoSuchRecord or AmbiguousName."""
 
     def __init__(self, transaction: TransactionContext, record: BalancerRecord) -> None:
         self._transaction, self._connection = transaction, transaction.connection
@@ -123,7 +123,6 @@ class Editor:
         return self.find(MemberRecord, name, pool and self.pool(pool).id)
 
     def monitor(self, pool: MemberPoolRecord) -> MonitorRecord:
-        """The pool's."""
         for monitor in self._all(MonitorRecord, pool.id):
             return monitor
         raise store.NoSuchRecord(f"pool {pool.name or pool.id} has no health monitor")
@@ -210,7 +209,7 @@ class Editor:
         return pool.id
 
     def change_pool(self, pool: MemberPoolRecord, settings: PoolSettings) -> str:
-        """Its protocol stays."""
+        """A pool's protocol can't be changed."""
         return self._put(with_settings(pool if settings.persistence is None else replace(pool, cookie=""), settings))
 
     def add_monitor(self, pool: MemberPoolRecord, wanted: NewMonitor, *, id_: str = "") -> str:
@@ -220,7 +219,7 @@ class Editor:
         return self.change(self._new(MonitorRecord, id_, pool_id=pool.id, kind=wanted.kind or usual), wanted.settings)
 
     def change(self, part: Part, settings: Settings) -> str:
-        """For settings that refer to nothing."""
+        """Change settings that refer to nothing."""
         return self._put(with_settings(part, settings))
 
     # ---------------------------------------------------------------------------------------------------------- members
@@ -228,7 +227,7 @@ class Editor:
     def add_members(
         self, pool: MemberPoolRecord, wanted: Sequence[NewMember], *, ids: Sequence[str] = ()
     ) -> tuple[str, ...]:
-        """Returns their ids."""
+        """Returns the new members' ids."""
         usual_port = self._usual_port(pool)
         pairs = zip(wanted, id_for_each(ids, len(wanted)), strict=True)
         return tuple(self._put(self._member(pool, each, usual_port, id_=id_)) for each, id_ in pairs)
@@ -247,7 +246,7 @@ class Editor:
         return tuple(ids)
 
     def change_member(self, member: MemberRecord, settings: MemberSettings) -> str:
-        """Its address and port stay."""
+        """A member's address and port can't be changed."""
         return self._put(self._with_member_settings(member, settings))
 
     def _with_member_settings(self, member: MemberRecord, settings: MemberSettings) -> MemberRecord:

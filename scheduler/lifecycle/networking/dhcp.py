@@ -72,7 +72,7 @@ def set_service_address(connection: Connection, subnet: SubnetRecord, *, require
 
 
 def check_ipv6_modes(block: Block, address_mode: str, ra_mode: str) -> None:
-    """RequestError."""
+    """Raises RequestError."""
     modes = {address_mode, ra_mode} - {""}
     if unknown := modes.difference(IPV6_MODES):
         raise RequestError(f"{short(min(unknown))!r} is not an IPv6 mode; there are {', '.join(IPV6_MODES)}")

@@ -45,7 +45,7 @@ ROUTES_MAX: Final = 1000
 
 
 def require_on_hosts(router: RouterRecord, feature: str) -> None:
-    """RequestError for a router VM."""
+    """Raises RequestError for a router VM."""
     if not router.on_hosts:
         raise RequestError(f"router {router.name} is a VM, and only routers on libvirt hosts have {feature}")
 
@@ -56,7 +56,7 @@ def create(transaction: TransactionContext, name: str, project: str, *, any_name
 
 
 def delete(connection: Connection, router: RouterRecord) -> None:
-    """With its ports. InUse."""
+    """Delete a router with its ports. Raises InUse."""
     routers.check_no_floating(connection, router)
     ports.release_server(connection, router.id)
 
@@ -137,7 +137,7 @@ def parse_routes(routes: Iterable[tuple[str, str]]) -> set[tuple[str, str]]:
 
 
 def set_routes(connection: Connection, router: RouterRecord, routes: set[tuple[str, str]]) -> None:
-    """Replace its static routes. RequestError."""
+    """Replace its static routes. Raises RequestError."""
     if len(routes) > ROUTES_MAX:
         raise RequestError(f"a router has at most {ROUTES_MAX} static routes")
     own = [each for port in read_own_layout(connection, router.id).all_ports() for each in port.fixed]

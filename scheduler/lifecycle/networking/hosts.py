@@ -24,7 +24,7 @@ from scheduler.records.networks import NetworkRecord, Protection
 
 
 def networking(link: PoolLink) -> Networking:
-    """A pool's networking. Refused."""
+    """A pool's networking. Raises Refused."""
     found = networking_of(link.hypervisor)
     if found is None:
         raise Refused(f"the driver of pool {link.record.name} does not manage networks")

@@ -56,14 +56,14 @@ class Notes:
 
 
 def check_text(noun: str, text: str) -> str:
-    """One short line. RequestError."""
+    """One short line. Raises RequestError."""
     if len(text) > CHARACTERS_MAX or not text.isprintable():
         raise RequestError(f"a {noun} is one line of at most {CHARACTERS_MAX} printable characters")
     return text
 
 
 def check_tags(tags: Collection[str]) -> tuple[str, ...]:
-    """Sorted, each once. RequestError."""
+    """Sorted, each once. Raises RequestError."""
     if len(tags) > TAGS_MAX or not all(check_text("tag", tag) and "," not in tag for tag in tags):
         raise RequestError(f"there can be {TAGS_MAX} tags, and none of them is empty or has a comma")
     return tuple(sorted({*tags}))

@@ -32,7 +32,7 @@ def free_vni(random_id: str, taken: Collection[int]) -> int:
 
 
 def require_libvirt_hosts(pools: Pools) -> None:
-    """RequestError in a cluster without any."""
+    """Raises RequestError in a cluster without any."""
     if cluster_fabric(pools) is None:
         raise RequestError(
             "an overlay needs libvirt hosts, and this cluster has none; use one of these kinds: vlan, flat"

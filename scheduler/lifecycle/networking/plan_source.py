@@ -85,7 +85,7 @@ class RecordedPlan:
         return {each.id: pem for each, pem in found.items()}
 
     async def group(self, group_id: str) -> Group:
-        """With one query."""
+        """Read a group with one query."""
         with _database_errors():
             rules = await self.database.transact(lambda c: store.all_of(c, RuleRecord, group_id=group_id))
         return group_part(group_id, rules, Refusals())

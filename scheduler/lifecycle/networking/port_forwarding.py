@@ -50,7 +50,7 @@ class Forwarding:
 
 
 def find(connection: Connection, floating: FloatingIpRecord, forwarding_id: str) -> PortForwardingRecord:
-    """One of that address. NoSuchRecord."""
+    """A forwarding of that address. Raises NoSuchRecord."""
     for each in store.all_of(connection, PortForwardingRecord, floating_id=floating.id):
         if each.id == forwarding_id:
             return each

@@ -41,7 +41,7 @@ def check_policy(connection: Connection, policy: QosPolicyRecord) -> None:
 
 
 def delete_policy(connection: Connection, policy: QosPolicyRecord) -> None:
-    """With its limits. InUse."""
+    """Delete a policy with its limits. Raises InUse."""
     for user in _users(connection, policy.id):
         noun = store.NOUNS[type(user)]
         raise InUse(f"{noun} {user.name or user.id} has QoS policy {policy.name or policy.id}; detach it first")
@@ -56,7 +56,6 @@ def _users(connection: Connection, policy_id: str) -> list[NetworkRecord | PortR
 
 
 def limited_servers(connection: Connection, policy_id: str) -> set[str]:
-    """The ids of the servers that a policy limits."""
     ports = store.all_of(connection, PortRecord, qos_policy_id=policy_id)
     for network in store.all_of(connection, NetworkRecord, qos_policy_id=policy_id):
         on_network = store.all_of(connection, PortRecord, network_id=network.id)

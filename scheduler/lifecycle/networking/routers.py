@@ -192,7 +192,6 @@ def removable_port(connection: Connection, router: RouterRecord, subnet_name: st
 def create_floating(
     transaction: TransactionContext, external: str, project: str, address: ports.WantedAddress, *, id_: str = ""
 ) -> FloatingIpRecord:
-    """Reserve an address of an external network for a project."""
     connection, floating_id = transaction.connection, id_ or transaction.new_id()
     network = external_network(connection, external, check_name("project", project))
     floating = FloatingIpRecord(

@@ -62,7 +62,7 @@ def rename(connection: Connection, group: SecurityGroupRecord, name: str) -> Sec
 
 
 def remove_referring_rules(connection: Connection, group: SecurityGroupRecord) -> None:
-    """Those of other groups that name this one as their remote end. Unenforceable."""
+    """The rules of other groups that name this one as their remote end. Unenforceable."""
     for rule in store.all_of(connection, RuleRecord, remote_group_id=group.id):
         if rule.group_id != group.id:
             remove_rule(connection, rule.group_id, group.project, rule.id)
@@ -85,12 +85,10 @@ def delete_group(connection: Connection, name: str, project: str) -> SecurityGro
 
 
 def members(connection: Connection, group: SecurityGroupRecord) -> list[PortRecord]:
-    """The ports in a group."""
     return [port for port in store.all_of(connection, PortRecord, project=group.project) if group.id in port.group_ids]
 
 
 def servers_in(connection: Connection, group_id: str) -> set[str]:
-    """The ids of the servers with a port in a group."""
     return {port.server_id for port in members(connection, store.get(connection, SecurityGroupRecord, group_id))}
 
 
@@ -101,7 +99,7 @@ def referring_servers(connection: Connection, group_ids: Iterable[str]) -> set[s
 
 
 def add_rule(transaction: TransactionContext, name: str, project: str, wanted: NewRule, *, id_: str = "") -> RuleRecord:
-    """Allow more traffic. RequestError, NameTaken, Unenforceable."""
+    """Allow more traffic. Raises RequestError, NameTaken, Unenforceable."""
     return add_rules(transaction, name, project, [wanted], ids=[id_])[0]
 
 
@@ -143,7 +141,7 @@ def _add_rules(
 
 
 def remove_rule(connection: Connection, name: str, project: str, rule_id: str) -> RuleRecord:
-    """Revoke a rule. NoSuchRecord, Unenforceable."""
+    """Revoke a rule. Raises NoSuchRecord, Unenforceable."""
     lock(connection)
     group = references.owned(connection, SecurityGroupRecord, name, project)
     rule = references.find_rule(connection, rule_id, group.id)

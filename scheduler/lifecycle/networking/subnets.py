@@ -116,7 +116,7 @@ class SubnetChange:
 
 
 def check_network_name(name: str) -> None:
-    """RequestError."""
+    """Raises RequestError."""
     if "=" in check_name("network", name):
         raise RequestError(f"network name {name!r} has an equals sign, which --network uses for a fixed address")
 
@@ -164,7 +164,7 @@ def new_network(network_id: str, name: str, project: str, wanted: NewNetwork) ->
 
 
 def check_mtu(mtu: int) -> None:
-    """RequestError."""
+    """Raises RequestError."""
     if not MTU_MIN <= mtu <= MTU_MAX:
         raise RequestError(f"MTU {mtu} is outside {MTU_MIN}..{MTU_MAX}")
 

@@ -27,8 +27,6 @@ from scheduler.records.types import ServerRecord, SnapshotRecord, VolumeRecord
 
 @dataclass(frozen=True, slots=True)
 class DiskAdoption:
-    """A disk that is the one of an id."""
-
     disk: str
     disk_id: str
 

@@ -52,7 +52,6 @@ class ServerChange:
     ending: Ending = field(default=Ending.UNKNOWN, compare=False)
 
     def has_moved(self, server: ServerRecord) -> bool:
-        """Whether it is elsewhere."""
         return (self.pool_id, self.host_id) != (server.pool_id, server.host_id)
 
 

@@ -38,7 +38,6 @@ def needless(disks: Iterable[DiskFacts], image_ids: Collection[str], *, idle: bo
 
 
 async def keep_sweeping(tools: Tools) -> None:
-    """Until cancelled."""
     await tools.jobs.repeat("image-cache", lambda: sweep(tools), SWEEP_S, pause_first=True)
 
 

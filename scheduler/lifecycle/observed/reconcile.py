@@ -35,8 +35,6 @@ from scheduler.records.types import ServerRecord, ServerState, VolumeRecord, Vol
 
 
 class Kind(Enum):
-    """What can be the matter."""
-
     VM_WITHOUT_SERVER = "vm-without-server"
     SERVER_WITHOUT_VM = "server-without-vm"
     TWIN_VM = "twin-vm"
@@ -59,8 +57,6 @@ class Kind(Enum):
 
 
 class Remedy(Enum):
-    """What repairs a difference."""
-
     DESTROY_VM = "destroy the VM with its disks"
     REMOVE_VM = "remove the leftover VM"
     DELETE_DISK = "delete the disk"

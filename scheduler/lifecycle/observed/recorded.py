@@ -27,7 +27,6 @@ class Records:
 
 
 def read_records(connection: Connection, cache: ServerCache | None = None) -> Records:
-    """All servers, volumes and snapshots."""
     servers = [each.record for each in cache.read(connection)] if cache else store.all_of(connection, ServerRecord)
     return Records(
         tuple(sorted(servers, key=attrgetter("name", "id"))),

@@ -68,8 +68,6 @@ class Follows(Protocol):
 
 @dataclass
 class Refresher:
-    """Looks at all pools."""
-
     database: Database
     claims: Claims
     pools: Pools
@@ -202,7 +200,7 @@ def _volume_types(connection: Connection) -> tuple[list[VolumeTypeRecord], froze
 
 
 def _server_counts(connection: Connection) -> dict[str, int]:
-    """By host, without offloaded servers."""
+    """The number of servers by host, without offloaded servers."""
     counts = select(SERVERS.c.host_id, func.count().label("servers")).where(~SERVERS.c.offloaded)
     rows = connection.execute(counts.group_by(SERVERS.c.host_id))
     return {row.host_id: row.servers for row in rows}
@@ -214,7 +212,6 @@ def _renumber(
     srs: Mapping[str, SrRecord],
     numbers: Mapping[str, int],
 ) -> None:
-    """The topology's numbers into the records."""
     for uuid, number in numbers.items():
         if uuid in hosts and hosts[uuid].device_id != number:
             store.change(connection, HostRecord, uuid, device_id=number)

@@ -33,23 +33,18 @@ MISSING: Final = "its data is not in the object store"
 
 @runtime_checkable
 class SearchableImages(Protocol):
-    """An `ImageLibrary` that can be audited."""
-
     async def has(self, object_name: str) -> bool:
         """Raises ImageUnreadable while no majority answers."""
         ...
 
 
 class StoreAudit:
-    """The audits of one controller."""
-
     def __init__(self, tools: Tools) -> None:
         self._tools = tools
         self.backups_checked = False
         """Until then, records may show backups that are gone, and retention must wait."""
 
     async def run(self) -> None:
-        """Until cancelled."""
         await self._tools.jobs.repeat("store-audit", self._run_once, AUDIT_S, retry_s=RETRY_S)
 
     async def _run_once(self) -> None:

@@ -54,8 +54,6 @@ REBOOT_S: Final = 60.0
 
 
 class Watcher:
-    """Watches the servers and volumes of all pools."""
-
     def __init__(self, tools: Tools, servers: ServerCache | None = None) -> None:
         self._servers = servers or ServerCache()
         self._tools = tools
@@ -214,7 +212,7 @@ class Watcher:
             log.warning("what an earlier version made could not be identified", reason=str(error))
 
     def _complain(self, unclear: Iterable[Ambiguous]) -> None:
-        """Once for each."""
+        """Complain once about each unclear item."""
         now = {each.id: each for each in unclear}
         for key in now.keys() - self._unclear:
             where = ", ".join(f"{uuid} ({name})" for _, uuid, name in now[key].claimants)

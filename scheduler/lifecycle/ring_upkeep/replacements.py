@@ -82,7 +82,6 @@ Choose: TypeAlias = Callable[[Group, Collection[str], Collection[str], Mapping[s
 
 
 def groups_of(inventory: PoolInventory) -> list[Group]:
-    """This cluster's disks on the ring."""
     homes = {each.disk: vm.home for vm in inventory.vms if not vm.snapshot_id for each in vm.disks}
     members: dict[str, list[tuple[DiskFacts, Replication]]] = {}
     for disk in inventory.disks:

@@ -29,7 +29,7 @@ UNKNOWN: Final = "unknown"
 
 
 class Safety(StrEnum):
-    """Of a disk, the worst first."""
+    """The safety of a disk, the worst first."""
 
     STALLED = "stalled"
     """No majority of its copies is current, so its guest waits."""
@@ -70,7 +70,7 @@ class DiskSafety:
     """When its last scrub ended; 0 before the first one, and off the ring."""
 
     def without_hosts(self) -> DiskSafety:
-        """For members of a project."""
+        """The answer for members of a project."""
         if not self.copies:
             return self
         copies = tuple([Copy(c.state, zone=c.zone, progress=c.progress, incoming=c.incoming) for c in self.copies])
@@ -104,7 +104,7 @@ def judge(copies: Sequence[Copy] | None, *, shared: bool = True, host: str = "",
 
 
 def members(copies: Iterable[Copy]) -> list[Copy]:
-    """Those that count."""
+    """The copies that count."""
     return [copy for copy in copies if not copy.incoming]
 
 

@@ -33,7 +33,6 @@ class PoolDisks:
         self._of_servers: dict[str, tuple[DiskSafety, ...]] = {}
 
     def of_disk(self, disk_id: str) -> DiskSafety:
-        """By its disk id."""
         if disk_id not in self._judged:
             disk = self._disks.get(disk_id)
             self._judged[disk_id] = NOT_REPORTED if disk is None else self._judge(disk)

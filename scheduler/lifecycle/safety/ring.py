@@ -63,8 +63,6 @@ class Loss:
 
 @dataclass(frozen=True, slots=True)
 class RingHealth:
-    """The state of all disks on the ring."""
-
     known: bool
     """False if no host that answers can list them all."""
     disks: Mapping[str, int] = field(default_factory=dict)
@@ -112,7 +110,7 @@ def ring_disks(pool: PoolDisks, names: Mapping[str, str]) -> list[RingDisk]:
 
 
 def ring_health(pool: PoolDisks, disks: Sequence[RingDisk]) -> RingHealth:
-    """Of a pool that has the ring."""
+    """The health of a pool that has the ring."""
     assert pool.ring is not None
     counts = Counter(disk.safety.state for disk in disks)
     by_state = {state.value: counts[state] for state in RING_STATES}
@@ -226,7 +224,7 @@ def _failures(disks: Sequence[RingDisk]) -> Iterator[Trouble]:
 
 
 def _remedy(disks: Sequence[RingDisk]) -> str:
-    """For disks in one state. An unknown copy of a stalled disk may be the one that still works."""
+    """The remedy for disks in one state. An unknown copy of a stalled disk may be the one that still works."""
     copies, steps = _members(disks), []
     absent = (AWAY,) if disks[0].safety.state is Safety.STALLED else (AWAY, UNKNOWN)
     if any(copy.state in absent for copy in copies):

@@ -13,8 +13,6 @@ from scheduler.records.types import TaskData
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class BackupData(TaskData):
-    """The base of the tasks on one backup."""
-
     backup: str
 
 
@@ -32,7 +30,7 @@ class BackupProgress(TaskData):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class NewBackupData(BackupData, BackupProgress):
-    """`backup` and `snapshot-backup`."""
+    """The data of the tasks `backup` and `snapshot-backup`."""
 
     lock_s: int
     full: bool
@@ -42,12 +40,12 @@ class NewBackupData(BackupData, BackupProgress):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class VerifyData(BackupData, ScratchData):
-    """`backup-verify` and `backup-test`."""
+    """The data of the tasks `backup-verify` and `backup-test`."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class RecoverData(BackupData):
-    """`backup-recover`."""
+    """The data of the task `backup-recover`."""
 
     bucket: str
     """`BUCKET` or `REMOTE/BUCKET`."""
@@ -55,7 +53,7 @@ class RecoverData(BackupData):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class PruneData(TaskData):
-    """`backup-prune`."""
+    """The data of the task `backup-prune`."""
 
     source: str
     """The id of the server or volume."""
@@ -81,12 +79,12 @@ class RestoreData(BackupData, ScratchData, RestoreProgress):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class RestoreServerData(RestoreData, StartData):
-    """`restore`."""
+    """The data of the task `restore`."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class RestoreNewData(BackupData, StartData):
-    """`restore-new`."""
+    """The data of the task `restore-new`."""
 
     volumes: tuple[tuple[int, str, str], ...]
     """(index of the backup's disk, id, name) of each new volume."""

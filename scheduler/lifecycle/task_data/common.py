@@ -31,7 +31,7 @@ class StartData(TaskData):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class StopData(TaskData):
-    """Of tasks that ask a guest to shut down or reboot."""
+    """The data of tasks that ask a guest to shut down or reboot."""
 
     or_hard: bool = False
     """Cut the power if the guest does not obey in time."""
@@ -39,7 +39,7 @@ class StopData(TaskData):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class ScratchData(TaskData):
-    """Of tasks that make temporary disks."""
+    """The data of tasks that make temporary disks."""
 
     scratch: str
     """A random part of those disks' ids."""
@@ -47,7 +47,7 @@ class ScratchData(TaskData):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class NewDiskData(TaskData):
-    """Of tasks that make a disk, which may be restored from a backup."""
+    """The data of tasks that make a disk, which may be restored from a backup."""
 
     backup: str = ""
     disk_index: int = 0
@@ -56,7 +56,7 @@ class NewDiskData(TaskData):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Dismissed(TaskData):
-    """Of a failed task of any kind."""
+    """The data of a failed task of any kind."""
 
     dismissed: bool = field(default=False, metadata=OMIT_DEFAULT)
     """Its project has deleted the message about it."""

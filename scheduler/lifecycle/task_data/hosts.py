@@ -37,7 +37,7 @@ class MovesProgress(TaskData):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class DrainProgress(MovesProgress):
-    """Of `drain`."""
+    """The progress of `drain`."""
 
     failed: tuple[str, ...] = ()
     """A server's id for each of its moves that failed."""
@@ -49,7 +49,7 @@ class DrainProgress(MovesProgress):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class LevelProgress(MovesProgress):
-    """Of `level`."""
+    """The progress of `level`."""
 
     failed: Mapping[str, str] = field(default_factory=dict)
     """Server id -> why its move failed."""
@@ -59,7 +59,7 @@ class LevelProgress(MovesProgress):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class PoolCheckData(TaskData):
-    """`pool-check`."""
+    """The data of the task `pool-check`."""
 
     run: str
     """A random part of its scratch objects' ids."""

@@ -9,7 +9,7 @@ from scheduler.records.types import TaskData
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class CardData(TaskData):
-    """`nic-add` and `nic-remove`."""
+    """The data of the tasks `nic-add` and `nic-remove`."""
 
     mac: str
 

@@ -19,7 +19,7 @@ UNSHELVE: Final = "unshelve"
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class BuildData(NewDiskData):
-    """`build`."""
+    """The data of the task `build`."""
 
     stopped: bool = field(default=False, metadata=OMIT_DEFAULT)
     volume_order: tuple[str, ...] = field(default=(), metadata=OMIT_DEFAULT)
@@ -47,7 +47,7 @@ class CloneData(BuildData, ScratchData):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class DeleteData(TaskData):
-    """`delete`."""
+    """The data of the task `delete`."""
 
     vm: str = ""
     """The VM's uuid, if it was known when the deletion was asked for."""
@@ -57,7 +57,7 @@ class DeleteData(TaskData):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class PowerData(StopData):
-    """`power`."""
+    """The data of the task `power`."""
 
     action: PowerAction
     shelve: bool = False
@@ -65,13 +65,12 @@ class PowerData(StopData):
 
 
 def power_action(task: TaskRecord) -> PowerAction | None:
-    """None for a task of another kind."""
     return PowerData.of(task.data).action if task.kind == "power" else None
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class RestartData(TaskData):
-    """`restart`."""
+    """The data of the task `restart`."""
 
     order: int = 0
     """The server's `start_order`."""
@@ -151,7 +150,7 @@ class ImageData(StartData):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class RebuildData(ImageData):
-    """`rebuild`."""
+    """The data of the task `rebuild`."""
 
     firmware: Firmware
     drive: bool
@@ -160,7 +159,7 @@ class RebuildData(ImageData):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class HardwareData(TaskData):
-    """`hardware`."""
+    """The data of the task `hardware`."""
 
     wanted: VirtualHardware
     newest_machine: bool
@@ -176,7 +175,7 @@ class CdData(TaskData):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class CaptureData(TaskData):
-    """`capture`."""
+    """The data of the task `capture`."""
 
     image: str
     object_name: str = field(metadata={"key": "object"})
@@ -194,7 +193,7 @@ class AdoptData(TaskData):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class AdoptVmData(ScratchData):
-    """`adopt-vm`."""
+    """The data of the task `adopt-vm`."""
 
     own: Mapping[str, str]
     """Disk uuid -> disk id, of the disks that become the server's own instead of volumes."""

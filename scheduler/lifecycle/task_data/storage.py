@@ -20,7 +20,7 @@ class SnapshotData(TaskData):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class NewSnapshotData(SnapshotData):
-    """`snapshot` and `volume-snapshot`."""
+    """The data of the tasks `snapshot` and `volume-snapshot`."""
 
     name: str
     fields: Mapping[str, Any] = field(default_factory=dict)
@@ -29,7 +29,7 @@ class NewSnapshotData(SnapshotData):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class RevertData(SnapshotData):
-    """`revert`."""
+    """The data of the task `revert`."""
 
     start: bool = False
     reverted: bool = False
@@ -71,7 +71,7 @@ class VolumeUploadData(ScratchData):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class VolumeDeleteData(TaskData):
-    """`volume-delete`."""
+    """The data of the task `volume-delete`."""
 
     disk: str = ""
     """The disk's uuid, if it was known when the deletion was asked for."""
@@ -86,7 +86,7 @@ class VolumeAdoptData(TaskData):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class AttachData(TaskData):
-    """`attach`."""
+    """The data of the task `attach`."""
 
     server: str
     read_only: bool = False
@@ -95,7 +95,7 @@ class AttachData(TaskData):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class DetachData(TaskData):
-    """`detach`."""
+    """The data of the task `detach`."""
 
     from_server: str = ""
     """The server's id, for its history. Earlier releases do not record it."""

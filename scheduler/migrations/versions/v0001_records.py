@@ -13,7 +13,6 @@ down_revision = None
 
 
 def upgrade() -> None:
-    """Make the tables."""
     op.create_table(
         "flavors",
         sa.Column("id", sa.String(length=64), nullable=False),

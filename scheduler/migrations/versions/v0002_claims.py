@@ -13,7 +13,6 @@ down_revision = "0001"
 
 
 def upgrade() -> None:
-    """Make the tables."""
     op.create_table(
         "claim_groups",
         sa.Column("group_id", sa.String(length=255), nullable=False),

@@ -10,7 +10,6 @@ down_revision = "0007"
 
 
 def upgrade() -> None:
-    """There are none yet."""
     op.create_table(
         "backups",
         sa.Column("id", sa.String(64), primary_key=True),

@@ -10,7 +10,6 @@ down_revision = "0008"
 
 
 def upgrade() -> None:
-    """There are none yet."""
     op.create_table(
         "console_tokens",
         sa.Column("id", sa.String(64), primary_key=True),

@@ -50,7 +50,6 @@ class Configuration:
 
     @property
     def parts(self) -> tuple[Part, ...]:
-        """Of all kinds."""
         return (*self.listeners, *self.pools, *self.members, *self.monitors)
 
     @property
@@ -63,15 +62,14 @@ class Configuration:
         return next((each for each in self.pools if each.id == listener.pool_id), None)
 
     def listeners_of(self, pool_id: str) -> list[ListenerRecord]:
-        """The listeners that use the pool."""
         return [each for each in self.listeners if each.pool_id == pool_id]
 
     def members_of(self, pool_id: str) -> list[MemberRecord]:
-        """Also the disabled ones."""
+        """The pool's members, including disabled ones."""
         return [each for each in self.members if each.pool_id == pool_id]
 
     def monitor_of(self, pool_id: str) -> MonitorRecord | None:
-        """Also a disabled one."""
+        """The pool's monitor, even if it is disabled."""
         return next((each for each in self.monitors if each.pool_id == pool_id), None)
 
     def in_service(self) -> Configuration:
@@ -88,18 +86,17 @@ class Configuration:
 
 
 def member_text(member: MemberRecord) -> str:
-    """Its address and port, as people write them."""
     return f"[{member.address}]:{member.port}" if ":" in member.address else f"{member.address}:{member.port}"
 
 
 def read_configuration(connection: Connection, record: BalancerRecord) -> Configuration:
-    """Of one load balancer. The caller holds the networking lock."""
+    """The configuration of one load balancer. The caller holds the networking lock."""
     parts = (part for kind in PART_KINDS for part in store.all_of(connection, kind, balancer_id=record.id))
     return Configuration.of(record, parts)
 
 
 def read_configurations(connection: Connection, **where: str) -> list[Configuration]:
-    """Of all load balancers that have these values."""
+    """The configurations of all load balancers that have these values."""
     lock(connection)
     return [read_configuration(connection, each) for each in store.all_of(connection, BalancerRecord, **where)]
 

@@ -55,7 +55,7 @@ def check_choice(noun: str, value: str, choices: Any) -> None:
 
 
 def check(configuration: Configuration) -> None:
-    """RequestError, Duplicate."""
+    """Raises RequestError, Duplicate."""
     for noun, count, limit in (
         ("listeners", len(configuration.listeners), LISTENERS_MAX),
         ("pools", len(configuration.pools), POOLS_MAX),

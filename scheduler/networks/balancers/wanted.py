@@ -14,8 +14,6 @@ from scheduler.errors import RequestError
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """What a load balancer and all kinds of parts have."""
-
     new_name: str | None = None
     enabled: bool | None = None
     description: str | None = None
@@ -24,7 +22,7 @@ class Settings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MonitorSettings(Settings):
-    """Those from `method` on are for HTTP and HTTPS checks."""
+    """The fields from `method` on are for HTTP and HTTPS checks."""
 
     delay_s: int | None = None
     timeout_s: int | None = None

@@ -27,7 +27,7 @@ def uplink_of(network: NetworkRecord, bridges: Mapping[str, str]) -> tuple[str, 
 
 
 def network_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iterable[Network]:
-    """Those that libvirt hosts can reach."""
+    """The networks that libvirt hosts can reach."""
     ports = layout.grouped(records.layout.all_ports(), lambda port: port.network.id)
 
     def part(network: NetworkRecord) -> Network:

@@ -14,8 +14,6 @@ from scheduler.errors import RequestError
 
 
 class HasId(Protocol):
-    """A record."""
-
     @property
     def id(self) -> str: ...
 

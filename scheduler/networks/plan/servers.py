@@ -44,7 +44,7 @@ class ServedServer:
 
 
 def read_servers(connection: Connection, services: GuestServices) -> Mapping[str, ServedServer]:
-    """By id, the oldest first. Without a metadata service they have no user data."""
+    """The servers by id, the oldest first. Without a metadata service they have no user data."""
     if not services.addresses:
         _USER_DATA.pop(connection.engine, None)
         return {}

@@ -47,7 +47,7 @@ def next_hop(interfaces: Sequence[Interface], routes: Iterable[Route], destinati
 
 
 def addresses_of(router: Router, mac: str = "") -> set[str]:
-    """Those that it answers for: all, or those on one interface."""
+    """The addresses that it answers for: all, or those on one interface."""
     interfaces = [each for each in router.interfaces if mac in ("", each.mac)]
     floating = {each.floating for each in router.translations} if router.outside in interfaces else set()
     return floating | {cidr.partition("/")[0] for each in interfaces for cidr in each.addresses}

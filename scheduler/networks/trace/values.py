@@ -20,7 +20,7 @@ _ADDRESS_AND_PORT: Final = re.compile(r"(?:\[(.*)\]|([^:]*)):([0-9]{1,9})")
 
 
 class Outcome(StrEnum):
-    """Of one step, and of a whole trace. `unknown`: the connection goes where Ringstead or the caller cannot see."""
+    """The result of a step or a whole trace. `unknown`: the connection goes where Ringstead or the caller cannot see."""
 
     PASSES = "passes"
     BLOCKED = "blocked"
@@ -44,7 +44,6 @@ class Trace:
 
     @property
     def outcome(self) -> Outcome:
-        """Of the connection."""
         return self.steps[-1].outcome
 
 
@@ -59,7 +58,7 @@ class Packet:
 
     @property
     def version(self) -> int:
-        """4 or 6."""
+        """The IP version: 4 or 6."""
         return version_of(self.destination)
 
     @property

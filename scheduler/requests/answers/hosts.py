@@ -60,14 +60,11 @@ class HostDetails:
 
 @dataclass(frozen=True, slots=True)
 class HostState:
-    """A host's `state`, as in `HostDetails`."""
-
     name: str
     state: str
 
     @property
     def is_down(self) -> bool:
-        """See `HostDetails.is_down`."""
         return self.state in _DOWN_STATES
 
 
@@ -129,7 +126,6 @@ class ZoneSummary:
 
     @property
     def name(self) -> str:
-        """The zone."""
         return self.zone
 
 
@@ -261,7 +257,6 @@ class HostStats:
 
     @property
     def memory_bytes(self) -> int:
-        """All that it has."""
         return self.facts.memory_total_bytes if self.facts else 0
 
 

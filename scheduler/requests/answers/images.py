@@ -18,8 +18,6 @@ class ImageDetails:
 
 @dataclass(frozen=True, slots=True)
 class ImageWork:
-    """An image that is being saved, and the task that does it."""
-
     image: ImageRecord
     task_id: int
 
@@ -34,8 +32,6 @@ class ImageFile:
 
 @dataclass(frozen=True, slots=True)
 class ImageMember:
-    """One project's membership."""
-
     image_id: str
     project: str
     status: str

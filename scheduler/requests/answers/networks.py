@@ -68,8 +68,6 @@ class NetworkDetails:
 
 @dataclass(frozen=True, slots=True)
 class CardWork:
-    """The task that adds or removes the card with this MAC."""
-
     server: ServerDetails
     task_id: int
     mac: str
@@ -112,14 +110,12 @@ class Gateway:
 
     @property
     def addresses(self) -> list[ports.WantedAddress]:
-        """Those that are asked for. None means one of each IP version that the router can have."""
+        """The addresses that are asked for. None means one of each IP version that the router can have."""
         return [each for each in (self.address, self.second_address) if self.network and each != ports.WantedAddress()]
 
 
 @dataclass(frozen=True, slots=True)
 class RouterAddress:
-    """An address of one of a router's ports."""
-
     port_id: str
     subnet_id: str
     address: str
@@ -147,8 +143,6 @@ class RouterDetails:
 
 @dataclass(frozen=True, slots=True)
 class RouterWork:
-    """A router, and the task that works on its server, if it has one."""
-
     record: RouterRecord
     task_id: int | None
 
@@ -200,8 +194,6 @@ class SecurityGroupDetails:
 
 @dataclass(frozen=True, slots=True)
 class QosPolicyDetails:
-    """A policy with its limits."""
-
     record: QosPolicyRecord
     limits: tuple[BandwidthLimitRecord, ...] = ()
 
@@ -233,7 +225,6 @@ class BalancerDetails:
 
     @property
     def record(self) -> BalancerRecord:
-        """The load balancer's own."""
         return self.configuration.record
 
 

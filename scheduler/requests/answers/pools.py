@@ -27,14 +27,12 @@ class PoolDetails:
 
     @classmethod
     def of(cls, record: PoolRecord, link: PoolLink | None) -> PoolDetails:
-        """From its connection, if there is one."""
         if link is None:
             return cls(record, connected=False, problem="", inventory=None)
         return cls(record, connected=True, problem=link.problem, inventory=link.inventory)
 
     @property
     def name(self) -> str:
-        """What people call it."""
         return self.record.name
 
     @property
@@ -44,7 +42,6 @@ class PoolDetails:
 
     @property
     def zones(self) -> tuple[str, ...]:
-        """The zones of its hosts."""
         reported = reported_zones(self.record, self.inventory, {}) if self.inventory else {}
         return tuple(map(zone_name, sorted(zones_of_pool(self.record, reported))))
 
@@ -99,7 +96,6 @@ class ExerciseProgress:
 
     @classmethod
     def of(cls, task: TaskRecord) -> ExerciseProgress:
-        """From its task."""
         state = PoolCheckData.of(task.data)
         findings = state.findings
         if task.state is TaskState.FAILED:

@@ -13,8 +13,6 @@ from scheduler.records.types import TaskRecord
 
 @dataclass(frozen=True, slots=True)
 class QuotaDetails:
-    """A project's quota, and what is used of it."""
-
     project: str
     quota: Quota
     usage: ProjectUsage
@@ -41,7 +39,7 @@ class Statistics:
 
 @dataclass(frozen=True, slots=True)
 class NetworkQuota:
-    """By kind. A kind without a limit is missing in `limits`."""
+    """The quota by kind. A kind without a limit is missing in `limits`."""
 
     limits: Mapping[str, int]
     used: Mapping[str, int]

@@ -73,8 +73,6 @@ class PlacementReport:
 
 @dataclass(frozen=True, slots=True)
 class GroupDetails:
-    """A server group with its members."""
-
     record: GroupRecord
     servers: tuple[ServerDetails, ...]
 
@@ -109,7 +107,7 @@ class ImportBegun:
 
 @dataclass(frozen=True, slots=True)
 class ConsoleToken:
-    """For `open_console`."""
+    """A token for `open_console`."""
 
     token: str = field(repr=False)
     expires_s: float

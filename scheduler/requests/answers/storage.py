@@ -110,8 +110,6 @@ class RingUpkeep:
 
 @dataclass(frozen=True, slots=True)
 class BackupWork:
-    """A backup, and the task that works on it."""
-
     backup: BackupRecord
     task_id: int
 

@@ -214,7 +214,6 @@ class RpcTransport(xmlrpc.client.Transport):
             held.abort()
 
     def close(self) -> None:
-        """Close the connection."""
         held, self._held = self._held, None
         if held is not None:
             held.close()

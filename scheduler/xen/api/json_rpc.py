@@ -19,7 +19,6 @@ _DECODER: Final = json.JSONDecoder(parse_int=str)
 
 
 def write_call(method: str, args: Sequence[Any]) -> bytes:
-    """The body of a request."""
     return orjson.dumps({"jsonrpc": "2.0", "method": method, "params": args, "id": 1})
 
 

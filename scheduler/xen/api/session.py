@@ -99,7 +99,7 @@ class Whereabouts:
         self._known = list(addresses)
 
     def first(self) -> Address:
-        """Where to call."""
+        """The address to call first."""
         with self._lock:
             return self._known[0]
 
@@ -416,7 +416,6 @@ class PoolSession:
                     nursery.start_soon(self.end, worker)
 
     async def end(self, worker: Worker) -> None:
-        """Log a worker out."""
         deadline = time.monotonic() + GRACE_S
         try:
             await trio.to_thread.run_sync(worker.logout, deadline, abandon_on_cancel=True, limiter=self._limit)

@@ -24,8 +24,6 @@ class BadPoolSettings(ValueError):
 
 @dataclass(frozen=True)
 class Address:
-    """Where a host's XenAPI listens."""
-
     scheme: str
     host: str
     port: int

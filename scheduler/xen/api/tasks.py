@@ -41,7 +41,7 @@ Wait = Callable[[str, float], Awaitable[None]]
 
 
 async def sleep(_task: str, seconds: float) -> None:
-    """Waiting without events."""
+    """Wait without following events."""
     await trio.sleep(seconds)
 
 
@@ -64,8 +64,6 @@ def plain_result(text: str) -> str:
 
 
 class Tasks:
-    """Runs messages as tasks on one pool."""
-
     def __init__(self, session: PoolSession, wait: Wait = sleep, ended: Ended = unknown) -> None:
         self._session = session
         self._wait = wait
@@ -166,7 +164,6 @@ class Tasks:
             return  # it ended, or it does not let itself be cancelled: the watcher sees which
 
     async def clear(self, task: str) -> None:
-        """Remove a task that ended."""
         try:
             await self._session.call("task.destroy", task, timeout_s=5)
         except HypervisorError:

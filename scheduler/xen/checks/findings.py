@@ -44,12 +44,10 @@ _NEEDS: Final = (
 
 
 def host_name(host: Record) -> str:
-    """The subject of a host's findings."""
     return f"host {text(host, 'name_label')}"
 
 
 def versions(picture: Picture) -> Iterator[Finding]:
-    """Of each host."""
     hosts, master = picture.table("host"), text(next(iter(picture.table("pool").values()), None), "master")
     for host in hosts.values():
         software, seen = mapping(host, "software_version"), _version(host)
@@ -99,7 +97,7 @@ def expiry(host: Record, expires: datetime, now: datetime) -> Finding:
 
 
 def storage(picture: Picture, managers: Mapping[str, Record]) -> Iterator[Finding]:
-    """Of each SR for disks. `managers` are the records of the class SM."""
+    """The findings of each SR for disks. `managers` are the records of the class SM."""
     features = {text(each, "type"): mapping(each, "features") for each in managers.values()}
     srs = [sr for sr in picture.table("SR").values() if text(sr, "type") not in DISKLESS_SR_TYPES]
     for sr in srs:
@@ -157,7 +155,7 @@ def metadata_disks(picture: Picture) -> Iterator[Finding]:
 
 
 def networks(picture: Picture, pool: str) -> Iterator[Finding]:
-    """Of each network that has interfaces, and of NBD."""
+    """The findings of each network that has interfaces, and of NBD."""
     hosts = {text(host, "uuid"): text(host, "name_label") for host in picture.table("host").values()}
     every = [(network, network_facts(picture, network)) for network in picture.table("network").values()]
     names = Counter(facts.name for _, facts in every)

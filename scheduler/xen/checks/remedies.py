@@ -132,7 +132,7 @@ _TEXT_CHARS_MAX: Final = 600
 
 
 def remedy(error: Exception, pool: str) -> str:
-    """Never empty."""
+    """The remedy is never empty."""
     found = _BY_CODE.get(getattr(error, "code", "")) or next(
         text for kind, text in _BY_CLASS if isinstance(error, kind)
     )

@@ -64,16 +64,13 @@ class Checks:
         return pool
 
     def remedy(self, error: Exception) -> str:
-        """See `CheckVerbs.remedy`."""
         return remedies.remedy(error, self._context.name)
 
     def without_secrets(self, text: str) -> str:
-        """See `CheckVerbs.without_secrets`."""
         text = text.removeprefix(f"pool {self._context.name}: ")
         return remedies.without_secrets(text, self._context.session.settings.password)
 
     async def inspect(self) -> Sequence[Finding]:
-        """See `CheckVerbs.inspect`."""
         found = await self._part(CONNECTION, "login", self._log_in)
         if found[0].status is not Status.OK:
             return [*found, Finding(CONNECTION, "all other checks", Status.SKIPPED, "they need a login")]
@@ -173,7 +170,6 @@ class Checks:
         return findings.storage(picture, await self._context.call("SM.get_all_records"))
 
     async def create_private_network(self, network_id: str, name: str) -> None:
-        """See `CheckVerbs.create_private_network`."""
         await create_network(self._context, await self._context.now(), network_id, name)
 
     async def unused_vlan(self, avoided: Collection[int]) -> tuple[str, int]:

@@ -42,14 +42,11 @@ def _fields(server_id: str, card: Card, config: Mapping[str, str]) -> dict[str, 
 
 
 class Cards:
-    """The cards of one pool's servers."""
-
     def __init__(self, context: Context, traffic: Traffic) -> None:
         self._context = context
         self._traffic = traffic
 
     async def set(self, server_id: str, cards: Sequence[tuple[str, Card]], remove: str = "") -> None:
-        """See `Networking.set_cards`."""
         context = self._context
         picture = await context.now()
         vm_ref, vm = context.vm(picture, server_id)

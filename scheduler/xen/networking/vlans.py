@@ -51,7 +51,6 @@ async def create_vlan(context: Context, network_id: str, name: str, device: str,
 
 
 async def delete_vlan(context: Context, network_id: str) -> None:
-    """See `Networking.delete_vlan`."""
     picture = await context.now()
     for ref in _ours(context, picture, network_id):
         network = picture.record("network", ref)

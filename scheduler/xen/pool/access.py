@@ -16,16 +16,13 @@ class Access:
 
     @property
     def known(self) -> KnownHosts:
-        """See `AccessVerbs.known`."""
         return self._session.trust.known
 
     def remember(self, known: KnownHosts) -> None:
-        """See `AccessVerbs.remember`."""
         self._session.remember(known)
         self._follower.try_again()
 
     def switch_to(self, other: AccessVerbs) -> None:
-        """See `AccessVerbs.switch_to`."""
         assert isinstance(other, Access)
         self._session.switch_to(other._session)
         self._follower.try_again()

@@ -31,8 +31,6 @@ QUIET_POLL_S = 0.5
 
 
 class Context:
-    """One pool, for the verbs on it."""
-
     def __init__(self, session: PoolSession, follower: Follower, cluster: str) -> None:
         self.session = session
         self.follower = follower
@@ -43,7 +41,7 @@ class Context:
 
     @property
     def name(self) -> str:
-        """The pool's, for messages."""
+        """The pool's name, for messages."""
         return self.session.settings.name
 
     async def now(self) -> Owned:

@@ -56,7 +56,6 @@ def uuid_of(picture: Picture, name: str, ref: str) -> str:
 
 
 def pool_uuid(picture: Picture) -> str:
-    """The pool's own."""
     return text(next(iter(picture.table("pool").values()), {}), "uuid")
 
 
@@ -162,7 +161,6 @@ def _seconds(written: str) -> float:
 
 
 def sr_facts(picture: Picture, sr: Record) -> SrFacts:
-    """One SR."""
     hosts = (uuid_of(picture, "host", ref) for ref in attached_hosts(picture, sr))
     return SrFacts(
         uuid=text(sr, "uuid"),
@@ -178,7 +176,6 @@ def sr_facts(picture: Picture, sr: Record) -> SrFacts:
 
 
 def network_facts(picture: Picture, network: Record) -> NetworkFacts:
-    """One network."""
     pifs = (picture.record("PIF", ref) for ref in refs(network, "PIFs"))
     hosts = (uuid_of(picture, "host", text(pif, "host")) for pif in pifs)
     return NetworkFacts(
@@ -203,7 +200,6 @@ def _claim(picture: Picture, ref: str) -> Claim:
 
 
 def disk_facts(picture: Picture, vdi: Record, cluster: str, ref: str = "") -> DiskFacts:
-    """One VDI."""
     claim = _claim(picture, ref)
     return DiskFacts(
         uuid=text(vdi, "uuid"),
@@ -227,7 +223,6 @@ _DEVICE_NAMES = {str(position): f"xvd{chr(ord('a') + position)}" for position in
 
 
 def attached_disk(picture: Picture, vbd: Record, cluster: str) -> AttachedDisk:
-    """One disk VBD with a VDI."""
     vdi = picture.record("VDI", text(vbd, "VDI"))
     return AttachedDisk(
         disk=text(vdi, "uuid"),

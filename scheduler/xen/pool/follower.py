@@ -155,7 +155,7 @@ class Follower:
             self._following = False
 
     async def wait_for_task(self, task: str, seconds: float) -> None:
-        """Until the picture has news of a task, at most so long."""
+        """Wait until the picture has news of a task, at most so long."""
         with trio.move_on_after(seconds):
             known = self.picture.record("task", task)
             while self.picture.record("task", task) is known:
@@ -248,7 +248,6 @@ class Follower:
         return await self.answers_at(address)
 
     async def answers_at(self, address: Address) -> bool:
-        """The same for an address."""
         for _ in range(2):
             if not isinstance(await self._ask(address), Unreachable):
                 return True

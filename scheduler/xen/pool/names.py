@@ -36,7 +36,6 @@ _VMS: Final = (
 
 
 def disk_label(name: str) -> str:
-    """For a VDI."""
     return name + SUFFIX if any(each.fullmatch(name) for each in _DISKS) else name
 
 

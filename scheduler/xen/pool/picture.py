@@ -62,7 +62,6 @@ class Picture:
         return self.tables[name]
 
     def record(self, name: str, ref: str) -> Record | None:
-        """One object, if it exists."""
         return self.tables[name].get(ref)
 
     def keys(self, name: str, key: Key, cluster: str) -> Mapping[str, str]:
@@ -74,7 +73,6 @@ class Picture:
         return known[key, cluster]
 
     def where(self, name: str, key: Key, cluster: str, value: str) -> list[tuple[str, Record]]:
-        """The objects of a class whose `key` has this value."""
         return [(ref, self.tables[name][ref]) for ref, has in self.keys(name, key, cluster).items() if has == value]
 
     def put(self, name: str, ref: str, record: Record | None) -> None:

@@ -73,7 +73,6 @@ def _config(record: Record, cluster: str) -> Mapping[str, object]:
 
 
 def is_snapshot(record: Record) -> bool:
-    """Whether a VM or VDI is a snapshot."""
     return record.get("is_a_snapshot") is True
 
 
@@ -96,7 +95,6 @@ def server_of(vm: Record, cluster: str) -> str:
 
 
 def build_of(vm: Record, cluster: str) -> int:
-    """The build that made a VM."""
     born = _birth(vm, cluster)
     text = born[3] if born is not None else ours(vm, cluster).get(BUILD, "")
     return int(text) if re.fullmatch(r"[0-9]{1,19}", text) else 0
@@ -108,7 +106,6 @@ def snapshot_of_server(vm: Record, cluster: str) -> str:
 
 
 def is_unfinished(record: Record, cluster: str) -> bool:
-    """Whether a VM or VDI is not whole."""
     return _birth(record, cluster) is not None or UNFINISHED in _config(record, cluster)
 
 
@@ -176,7 +173,6 @@ def task_key(cluster: str, mark: str) -> str:
 
 
 def task_marks(pool: Record, cluster: str) -> tuple[str, ...]:
-    """This cluster's marks in a pool's record."""
     config, prefix = pool.get("other_config"), task_key(cluster, "")
     keys = map(str, config) if isinstance(config, Mapping) else ()
     return tuple(key.removeprefix(prefix) for key in keys if key.startswith(prefix))

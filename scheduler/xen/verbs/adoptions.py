@@ -19,13 +19,10 @@ from scheduler.xen.pool.tags import Record
 
 
 class Adoptions:
-    """Takes over VMs and disks of one pool."""
-
     def __init__(self, context: Context) -> None:
         self._context = context
 
     async def adopt_server(self, adoption: Adoption) -> VmFacts:
-        """See `Hypervisor.adopt_server`."""
         context, server_id = self._context, adoption.server_id
         picture = await context.now()
         ref, vm = context.by_uuid(picture, "VM", adoption.vm)
@@ -52,7 +49,6 @@ class Adoptions:
         return vm_facts(picture, context.by_uuid(picture, "VM", adoption.vm)[1], context.cluster)
 
     def _assert_free(self, picture: Owned, ref: str, vm: Record, server_id: str) -> None:
-        """Whether a VM can become the server's."""
         context, name = self._context, text(vm, "name_label")
         if not is_server(vm):
             raise Refused(f"pool {context.name}: {name!r} is a template, a snapshot or a control domain")
@@ -88,7 +84,6 @@ class Adoptions:
             raise Refused(f"pool {context.name}: disk {text(vdi, 'uuid')} is in another VM as well")
 
     async def adopt_disk(self, uuid: str, disk_id: str) -> None:
-        """See `Hypervisor.adopt_disk`."""
         context = self._context
         picture = await context.now()
         ref, vdi = context.by_uuid(picture, "VDI", uuid)

@@ -42,8 +42,6 @@ def joins(picture: Picture, vm: str, vdi: str) -> list[tuple[str, Record]]:
 
 
 class Attachments:
-    """VBDs of one pool."""
-
     def __init__(self, context: Context) -> None:
         self._context = context
 
@@ -73,7 +71,6 @@ class Attachments:
             return found[0][0]
 
     async def attach(self, server_id: str, disk_id: str, *, read_only: bool = False) -> AttachedDisk:
-        """See `Hypervisor.attach_disk`."""
         context = self._context
         picture = await context.now()
         vm, record = context.vm(picture, server_id)
@@ -139,7 +136,6 @@ class Attachments:
                 raise
 
     async def detach(self, server_id: str, disk_id: str) -> None:
-        """See `Hypervisor.detach_disk`."""
         context = self._context
         picture = await context.now()
         vm, record = context.vm(picture, server_id)

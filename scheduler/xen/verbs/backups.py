@@ -65,7 +65,6 @@ class Backups:
         self._volumes = volumes
 
     async def track_changes(self, disk_id: str) -> str:
-        """See `BackupVerbs.track_changes`."""
         context = self._context
         picture = await context.now()
         ref, vdi = context.disk(picture, disk_id)
@@ -93,7 +92,6 @@ class Backups:
         )
 
     async def changed_blocks(self, older: str, newer: str, block_bytes: int) -> list[int]:
-        """See `BackupVerbs.changed_blocks`."""
         assert block_bytes % _BITMAP_BYTE_BYTES == 0
         context = self._context
         picture = await context.now()
@@ -129,7 +127,6 @@ class Backups:
         raise Unreachable(f"pool {context.name}: no host answers on its network for NBD")
 
     async def drop_data(self, snapshot_id: str) -> None:
-        """See `BackupVerbs.drop_data`."""
         found = self._context.find_disk(await self._context.now(), snapshot_id)
         if found is None or text(found[1], "type") == "cbt_metadata":
             return
@@ -139,7 +136,6 @@ class Backups:
             await self._disks.destroy([found[0]])
 
     async def replace_disk(self, disk_id: str, scratch_id: str) -> None:
-        """See `BackupVerbs.replace_disk`."""
         context = self._context
         await self._disks.released(scratch_id)  # it has just been read back
         picture = await self._disks.released(disk_id)
@@ -170,7 +166,6 @@ class Backups:
         await context.call("VDI.set_other_config", ref, marks)
 
     async def discard(self, disk_id: str) -> None:
-        """See `BackupVerbs.discard`."""
         context = self._context
         picture = await context.now()
         found = context.find_disk(picture, disk_id)
@@ -181,14 +176,12 @@ class Backups:
             await self._volumes.delete(disk_id)
 
     async def boot_settings(self, server_id: str) -> dict[str, Any]:
-        """See `BackupVerbs.boot_settings`."""
         _, vm = self._context.vm(await self._context.now(), server_id)
         if "NVRAM" in vm:
             vm = {**vm, "NVRAM": own_nvram(mapping(vm, "NVRAM"))}
         return {name: vm[name] for name in _BOOT_FIELDS if vm.get(name, "unspecified") != "unspecified"}
 
     async def set_boot_settings(self, server_id: str, settings: Mapping[str, Any]) -> None:
-        """See `BackupVerbs.set_boot_settings`."""
         ref, vm = self._context.vm(await self._context.now(), server_id)
         platform = mapping(settings, "platform")
         if CORES in platform:

@@ -68,8 +68,6 @@ async def set_size(context: Context, vm: str, memory_bytes: int, vcpu_count: int
 
 
 class Building:
-    """Makes servers in one pool."""
-
     def __init__(self, context: Context, servers: Servers, disks: Disks, attachments: Attachments) -> None:
         self._context = context
         self._servers = servers
@@ -77,7 +75,6 @@ class Building:
         self._attachments = attachments
 
     async def create(self, spec: ServerSpec, host: str, progress: Progress = nothing) -> VmFacts:
-        """See `Hypervisor.create_server`."""
         context = self._context
         if min(spec.memory_bytes, spec.vcpu_count) < 1:  # `VM.create` would take it
             raise Refused(f"server {spec.server_id} needs memory and at least one vCPU")

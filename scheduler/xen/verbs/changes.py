@@ -32,8 +32,6 @@ from scheduler.xen.verbs.transfer import Transfers
 
 
 class Changes:
-    """Changes of the servers of one pool."""
-
     def __init__(self, context: Context, disks: Disks, attachments: Attachments, transfers: Transfers) -> None:
         self._context = context
         self._disks = disks
@@ -53,7 +51,6 @@ class Changes:
         return found
 
     async def resize(self, server_id: str, memory_bytes: int, vcpu_count: int) -> None:
-        """See `ChangeVerbs.resize`."""
         picture = await self._context.now()
         _, vm = self._context.vm(picture, server_id)
         has = [number(vm, name) for name in ("memory_static_max", "VCPUs_max", "VCPUs_at_startup")]
@@ -61,19 +58,16 @@ class Changes:
             await set_size(self._context, self._halted(picture, server_id)[0], memory_bytes, vcpu_count)
 
     async def check_hardware(self, hardware: Hardware, server_id: str = "") -> None:
-        """See `ChangeVerbs.check_hardware`."""
         await check_hardware(self._context, hardware)
         if server_id:
             check_tpm(self._context, self._context.vm(await self._context.now(), server_id)[1], hardware)
 
     async def set_hardware(self, server_id: str, hardware: Hardware) -> None:
-        """See `ChangeVerbs.set_hardware`."""
         ref, vm = self._halted(await self._context.now(), server_id)
         await set_hardware(self._context, ref, hardware)
         await fit_sockets(self._context, ref, number(vm, "VCPUs_max"))
 
     async def make_disk(self, server_id: str, spec: DiskSpec, progress: Progress = nothing) -> None:
-        """See `ChangeVerbs.make_disk`."""
         picture = await self._context.now()
         found = self._own_disk(picture, server_id, spec.disk_id)
         if found is not None:

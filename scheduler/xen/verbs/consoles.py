@@ -29,7 +29,6 @@ class Consoles:
         self._servers = servers
 
     async def connect(self, server_id: str) -> trio.abc.Stream:
-        """See `ConsoleVerbs.connect`."""
         location = urlsplit(await self._servers.console_url(server_id))
         master, session_id = await self._context.session.login()
         address = master.beside(location.netloc)

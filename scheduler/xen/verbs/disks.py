@@ -46,8 +46,6 @@ IMAGE_SIZES_MAX: Final = 1024
 
 
 class Disks:
-    """VDIs of one pool."""
-
     def __init__(self, context: Context, transfers: Transfers) -> None:
         self._context = context
         self._transfers = transfers
@@ -247,7 +245,6 @@ class Disks:
 
 
 async def head_of(image: ImageSource) -> bytes:
-    """The first bytes of an image."""
     return (await _start_of(image))[:HEAD_BYTES]
 
 

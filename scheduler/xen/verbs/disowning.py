@@ -23,7 +23,6 @@ class Disowning:
         self._context = context
 
     async def disown(self, server_id: str, vm_uuid: str, disk_ids: Collection[str]) -> None:
-        """See `DisownVerbs.disown`."""
         context = self._context
         picture = await context.now()
         await context.sign_moved(picture)

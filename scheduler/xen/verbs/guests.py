@@ -23,7 +23,6 @@ PLATFORM = {
 
 
 def vm_record(spec: ServerSpec, other_config: dict[str, str]) -> dict[str, Any]:
-    """The argument of `VM.create`."""
     memory = spec.memory_bytes
     return {
         "name_label": spec.name,

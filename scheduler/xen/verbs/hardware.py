@@ -72,7 +72,6 @@ def rescue_nvram(nvram: Mapping[str, str]) -> dict[str, str]:
 
 
 def is_uefi(vm: Record) -> bool:
-    """Whether a VM boots with UEFI."""
     return mapping(vm, "HVM_boot_params").get("firmware") == "uefi"
 
 

@@ -67,7 +67,6 @@ class Migrations:
         self._arrivals = arrivals
 
     async def prepare_receive(self, host: str, network: str = "") -> MigrationTicket:
-        """See `Hypervisor.prepare_receive`."""
         context = self._context
         picture = await context.now()
         host_ref, record = context.by_uuid(picture, "host", host)
@@ -92,7 +91,6 @@ class Migrations:
         raise NextHost(f"pool {self._context.name}: host {text(host, 'name_label')} has no management network")
 
     async def migrate(self, server_id: str, migration: Migration, progress: Progress = nothing) -> tuple[str, ...]:
-        """See `Hypervisor.migrate`."""
         context = self._context
         picture = await context.now()
         ref, vm = context.vm(picture, server_id)

@@ -33,8 +33,6 @@ UNWILLING = frozenset({"VM_SHUTDOWN_TIMEOUT", "VM_FAILED_SHUTDOWN_ACKNOWLEDGMENT
 
 
 class Servers:
-    """VMs of one pool."""
-
     def __init__(self, context: Context, disks: Disks, arrivals: Arrivals, traffic: Traffic | None = None) -> None:
         self._traffic = traffic or Traffic(context)
         self._context = context
@@ -52,12 +50,11 @@ class Servers:
         return vm_facts(picture, found[0][1], self._context.cluster) if found else None
 
     async def facts(self, server_id: str) -> VmFacts:
-        """Of its whole VM. Raises Gone."""
+        """Raises Gone."""
         picture = await self._context.now()
         return vm_facts(picture, self._context.vm(picture, server_id)[1], self._context.cluster)
 
     async def destroy(self, server_id: str) -> None:
-        """See `Hypervisor.destroy_server`."""
         await self.remove(server_id, snapshots=True, whole=True)
 
     async def remove(
@@ -139,7 +136,6 @@ class Servers:
             await self._to(ref, "VM.hard_shutdown", "Halted")
 
     async def power(self, server_id: str, action: PowerAction, host: str = "") -> VmFacts:
-        """See `Hypervisor.power`."""
         picture = await self._context.now()
         ref, vm = self._context.vm(picture, server_id)
         state = text(vm, "power_state")
@@ -261,7 +257,6 @@ class Servers:
             await act()
 
     async def console_url(self, server_id: str) -> str:
-        """See `Hypervisor.console_url`."""
         picture = await self._context.now()
         _, vm = self._context.vm(picture, server_id)
         if text(vm, "power_state") not in ("Running", "Paused"):

@@ -27,8 +27,6 @@ from scheduler.xen.verbs.servers import Servers
 
 
 class Snapshots:
-    """Snapshots of servers of one pool."""
-
     def __init__(self, context: Context, servers: Servers, disks: Disks, attachments: Attachments) -> None:
         self._context = context
         self._servers = servers
@@ -52,7 +50,6 @@ class Snapshots:
         return found
 
     async def create(self, server_id: str, snapshot_id: str, name: str) -> None:
-        """See `Hypervisor.snapshot_server`."""
         context = self._context
         picture = await context.now()
         pending = tags.snapshot_name(context.cluster, server_id, snapshot_id)
@@ -83,7 +80,6 @@ class Snapshots:
         await context.call("VM.set_name_label", made, vm_label(name, templates))
 
     async def revert(self, server_id: str, snapshot_id: str) -> None:
-        """See `Hypervisor.revert_server`."""
         context = self._context
         picture = await context.now()
         ref, vm = context.vm(picture, server_id)
@@ -125,7 +121,6 @@ class Snapshots:
                 await context.put_tags("VBD", vbd_ref, tags.for_vbd(context.cluster, disk_id, server_id))
 
     async def delete(self, snapshot_id: str) -> None:
-        """See `Hypervisor.delete_server_snapshot`."""
         picture = await self._context.now()
         found = self._find(picture, snapshot_id)
         if found is not None:

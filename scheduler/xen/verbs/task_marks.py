@@ -31,7 +31,6 @@ class TaskMarks:
         self.refusal = ""
 
     async def read(self) -> Sequence[str]:
-        """See `MarkVerbs.read`."""
         if self._pool_ref:
             with suppress(Gone):  # the pool was set up anew
                 config = await self._context.call("pool.get_other_config", self._pool_ref)
@@ -40,7 +39,6 @@ class TaskMarks:
         return tags.task_marks(pool, self._context.cluster)
 
     async def write(self, mark: str, replaced: Sequence[str]) -> None:
-        """See `MarkVerbs.write`."""
         context = self._context
         try:
             await context.call("pool.add_to_other_config", self._pool_ref, tags.task_key(context.cluster, mark), "")

@@ -58,14 +58,13 @@ def cookie_prefix(cluster: str) -> str:
 
 
 def encode_flows(flows: tuple[Flow, ...]) -> str:
-    """Flows as a VIF carries them."""
     rows = [(f.priority, f.allow, f.direction, f.mac, f.cidr, f.protocol, f.port) for f in flows]
     return json.dumps(rows, separators=(",", ":"))
 
 
 @lru_cache(maxsize=4096)
 def decode_flows(written: str) -> tuple[Flow, ...]:
-    """The reverse. Refused."""
+    """The reverse of `encode_flows`. Raises Refused."""
     try:
         return tuple(Flow(*row) for row in json.loads(written))
     except (ValueError, TypeError):
@@ -81,7 +80,7 @@ class Switch:
 
 
 def switches(picture: Picture, cluster: str) -> dict[tuple[str, str], Switch]:
-    """By host reference and bridge. A VM on its way to a host counts there already."""
+    """The switches by host reference and bridge. A VM on its way to a host counts there already."""
     found: dict[tuple[str, str], Switch] = {}
     for network in _filtered_networks(picture):
         bridge = text(network, "bridge")
@@ -196,8 +195,6 @@ def _turn(priority: int, allow: bool, *, add: bool) -> tuple[int, int]:
 
 
 class Traffic:
-    """The switches of one pool."""
-
     def __init__(self, context: Context) -> None:
         self._context = context
         self._prefix = cookie_prefix(context.cluster)
@@ -350,7 +347,6 @@ class Traffic:
 
 
 def rule_arguments(flow: Flow) -> dict[str, str]:
-    """A flow as arguments of `add-rule`."""
     arguments = {
         "priority": str(flow.priority),
         "allow": "true" if flow.allow else "false",

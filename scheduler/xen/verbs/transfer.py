@@ -91,14 +91,14 @@ class TransferConnection:
         """How much longer than STALL_S the first byte of the answer's body may take."""
 
     def abort(self) -> None:
-        """From any thread."""
+        """Any thread may call this."""
         self._connection.abort()
 
     def _time(self) -> None:
         self._connection.extend(time.monotonic() + STALL_S + self.patience_s)
 
     def begin(self, method: str, target: str, length: int | None) -> None:
-        """Send the head."""
+        """Send the request's head."""
         self._time()
         self._connection.putrequest(method, target, skip_accept_encoding=True)
         self._connection.putheader("User-Agent", "ringstead")
@@ -160,15 +160,12 @@ class TransferConnection:
         return b"".join(parts)
 
     def close(self) -> None:
-        """Close the connection."""
         if self._reader is not None:
             self._reader.close()
         self._connection.close()
 
 
 class Transfers:
-    """Imports and exports of VDIs of one pool."""
-
     def __init__(self, context: Context) -> None:
         self._context = context
         self._limit = trio.CapacityLimiter(8)

@@ -20,8 +20,6 @@ LOG = structlog.get_logger("scheduler.xen")
 
 
 class Undo:
-    """Steps to be taken back."""
-
     def __init__(self) -> None:
         self._steps: list[tuple[str, Callable[[], Awaitable[object]]]] = []
 

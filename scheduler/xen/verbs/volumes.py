@@ -24,8 +24,6 @@ from scheduler.xen.verbs.undo import undoing
 
 
 class Volumes:
-    """Volumes of one pool."""
-
     def __init__(self, context: Context, disks: Disks, transfers: Transfers) -> None:
         self._context = context
         self._disks = disks
@@ -36,7 +34,6 @@ class Volumes:
         return disk_facts(picture, self._context.disk(picture, disk_id)[1], self._context.cluster)
 
     async def create(self, spec: DiskSpec, progress: Progress = nothing) -> DiskFacts:
-        """See `Hypervisor.create_disk`."""
         context = self._context
         picture = await context.now()
         found = context.find_disk(picture, spec.disk_id)
@@ -63,7 +60,6 @@ class Volumes:
         )
 
     async def resize(self, disk_id: str, size_bytes: int) -> DiskFacts:
-        """See `Hypervisor.resize_disk`."""
         context = self._context
         picture = await self._disks.released(disk_id)
         ref, vdi = context.disk(picture, disk_id)
@@ -83,7 +79,6 @@ class Volumes:
         return await self._facts(disk_id)
 
     async def snapshot(self, disk_id: str, snapshot_id: str, name: str) -> DiskFacts:
-        """See `Hypervisor.snapshot_disk`."""
         context = self._context
         picture = await context.now()
         made = context.find_disk(picture, snapshot_id)
@@ -122,7 +117,6 @@ class Volumes:
             return found
 
     async def delete(self, disk_id: str) -> None:
-        """See `Hypervisor.delete_disk`."""
         context = self._context
         picture = await context.now()
         found = [
@@ -182,7 +176,6 @@ class Volumes:
 
     @asynccontextmanager
     async def export(self, disk_id: str, image_format: ImageFormat) -> AsyncIterator[AsyncIterator[bytes]]:
-        """See `Hypervisor.export_disk`."""
         context = self._context
         picture = await context.now()
         ref, vdi = context.disk(picture, disk_id)

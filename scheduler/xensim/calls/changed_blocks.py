@@ -99,5 +99,4 @@ def add_purpose(call: Call, network: Row, value: str) -> None:
 
 @message("network.remove_purpose(self: network ref, value: enum network_purpose) -> void")
 def remove_purpose(call: Call, network: Row, value: str) -> None:
-    """No longer."""
     call.database.set(network, purpose=tuple(each for each in network["purpose"] if each != value))

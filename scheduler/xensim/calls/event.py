@@ -32,21 +32,17 @@ class Pending:
 
 @dataclass(frozen=True, slots=True)
 class Subscription:
-    """What a client wants to hear of."""
-
     everything: bool
     classes: frozenset[str]
     """In lower case."""
     objects: frozenset[tuple[str, str]]
 
     def wants(self, cls: str, ref: str) -> bool:
-        """Whether changes of an object are to be told."""
         if cls in WITHOUT_EVENTS:
             return False
         return self.everything or cls.lower() in self.classes or (cls.lower(), ref) in self.objects
 
     def wants_class(self, cls: str) -> bool:
-        """Whether a class is of interest at all."""
         lower = cls.lower()
         return self.everything or lower in self.classes or any(lower == wanted for wanted, _ in self.objects)
 
@@ -129,7 +125,6 @@ def batching_s(classes: Any, delay_s: float) -> float:
 
 @message("event.from(classes: string set, token: string, timeout: float) -> an event batch", asynchronous=False)
 def from_(call: Call, classes: Sequence[str], token: str, timeout: float) -> Any:
-    """What changed since a token."""
     wanted = subscription(classes)
     generation = read_token(token)
     if generation > call.database.generation:
@@ -173,7 +168,6 @@ def register(call: Call, classes: Sequence[str]) -> None:
 
 @message("event.unregister(classes: string set) -> void")
 def unregister(call: Call, classes: Sequence[str]) -> None:
-    """Hear of classes no more."""
     heard = call.pool.listeners.get(call.session.ref)
     if heard is not None:
         rest = tuple(word for word in heard[0] if word not in classes)
@@ -182,7 +176,6 @@ def unregister(call: Call, classes: Sequence[str]) -> None:
 
 @message("event.next() -> event record set", asynchronous=False)
 def next_(call: Call) -> Any:
-    """What changed since the last time."""
     heard = call.pool.listeners.get(call.session.ref)
     if heard is None or not heard[0]:
         raise Failure("SESSION_NOT_REGISTERED", call.session.ref)

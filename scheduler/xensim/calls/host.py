@@ -40,7 +40,6 @@ def disable(call: Call, host: Row, auto_enable: bool) -> Steps:
 
 @message("host.enable(host: host ref) -> void")
 def enable(call: Call, host: Row) -> Steps:
-    """Let VMs start on a host again."""
     call.pool.reach(host)
     with call.doing(host, "enable"):
         yield from call.spend(call.pool.latencies.host_s, host)
@@ -166,7 +165,6 @@ def restart_agent(call: Call, host: Row) -> Steps:
 
 @message("host.power_on(host: host ref) -> void")
 def power_on(call: Call, host: Row) -> Steps:
-    """Switch a host on that was off."""
     if host.ref in call.pool.dead:
         yield from call.spend(call.pool.latencies.host_boot_s)
         call.site.revive(call.pool, host)
@@ -193,7 +191,6 @@ def destroy(call: Call, host: Row) -> None:
 
 @message("host.get_servertime(host: host ref) -> datetime", asynchronous=False)
 def get_servertime(call: Call, host: Row) -> Any:
-    """A host's clock."""
     call.pool.reach(host)
     return stamp(call.pool.clock())
 
@@ -207,7 +204,6 @@ def get_server_localtime(call: Call, host: Row) -> Any:
 
 @message("host.get_management_interface(host: host ref) -> PIF ref")
 def get_management_interface(call: Call, host: Row) -> Row:
-    """The PIF by which a host is managed."""
     for pif in call.database.all("PIF", host["PIFs"]):
         if pif["management"]:
             return pif
@@ -216,7 +212,6 @@ def get_management_interface(call: Call, host: Row) -> Row:
 
 @message("host.get_server_certificate(host: host ref) -> string")
 def get_server_certificate(call: Call, host: Row) -> str:
-    """The certificate that a host shows over TLS."""
     call.pool.reach(host)
     return call.pool.certificate_of(host)
 
@@ -239,7 +234,6 @@ def call_plugin(call: Call, host: Row, plugin: str, fn: str, args: Mapping[str, 
 
 @message("host.list_methods() -> string set", asynchronous=False)
 def list_methods(call: Call) -> list[str]:
-    """All messages that are served."""
     return all_methods()
 
 

@@ -71,7 +71,6 @@ def create_vlan(call: Call, trunk: Row, tag: int, network: Row) -> Row:
 
 @message("VLAN.destroy(self: VLAN ref) -> void")
 def destroy_vlan(call: Call, vlan: Row) -> None:
-    """Remove a VLAN with its interface."""
     pif = call.database.get("PIF", vlan["untagged_PIF"])
     call.pool.reach(call.database.get("host", pif["host"]))
     call.database.remove(vlan)
@@ -115,7 +114,6 @@ def destroy_vif(call: Call, vif: Row) -> None:
 
 @message("VIF.plug(self: VIF ref) -> void")
 def plug(call: Call, vif: Row) -> Steps:
-    """Attach a VIF to its running VM."""
     with call.doing(vif, "plug"):
         vm = call.database.get("VM", vif["VM"])
         host = guest.host_of(call.pool, vm)
@@ -129,7 +127,6 @@ def plug(call: Call, vif: Row) -> Steps:
 
 @message("VIF.unplug(self: VIF ref) -> void")
 def unplug(call: Call, vif: Row) -> Steps:
-    """Detach a VIF."""
     yield from _unplug(call, vif)
 
 
@@ -149,7 +146,6 @@ def _unplug(call: Call, vif: Row) -> Steps:
 
 @message("VIF.move(self: VIF ref, network: network ref) -> void")
 def move(call: Call, vif: Row, network: Row) -> None:
-    """Attach a VIF to another network."""
     call.database.set(vif, network=network.ref)
 
 

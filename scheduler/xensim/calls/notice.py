@@ -30,13 +30,11 @@ def create(call: Call, name: str, priority: int, cls: str, obj_uuid: str, body: 
 
 @message("message.destroy(self: message ref) -> void", asynchronous=False)
 def destroy(call: Call, self: Row) -> None:
-    """Remove one that was read."""
     call.database.remove(self)
 
 
 @message("message.destroy_many(messages: message ref set) -> void")
 def destroy_many(call: Call, messages: Sequence[Row]) -> None:
-    """Remove several."""
     for row in messages:
         call.database.remove(row)
 
@@ -52,7 +50,6 @@ def get(call: Call, cls: str, obj_uuid: str, since: str) -> dict[str, Any]:
 
 @message("message.get_since(since: datetime) -> (message ref -> message record) map", asynchronous=False)
 def get_since(call: Call, since: str) -> dict[str, Any]:
-    """What was said since a time."""
     return {row.ref: row.record() for row in _since(call, since)}
 
 

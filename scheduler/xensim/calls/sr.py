@@ -95,7 +95,6 @@ def scan(call: Call, sr: Row) -> Steps:
 
 @message("SR.update(sr: SR ref) -> void")
 def update(call: Call, sr: Row) -> None:
-    """Bring an SR's figures up to date."""
     storage.rescan(call.pool, sr)
 
 
@@ -107,7 +106,6 @@ def forget(call: Call, sr: Row) -> None:
 
 @message("SR.destroy(sr: SR ref) -> void")
 def destroy(call: Call, sr: Row) -> None:
-    """Remove an SR and all that it holds."""
     _remove(call, sr, "destroy")
 
 
@@ -122,25 +120,21 @@ def _remove(call: Call, sr: Row, operation: str) -> None:
 
 @message("SR.get_supported_types() -> string set", asynchronous=False)
 def get_supported_types(call: Call) -> list[str]:
-    """The types of SR that are served."""
     return list(KINDS)
 
 
 @message("SR.set_name_label(sr: SR ref, value: string) -> void")
 def set_name_label(call: Call, sr: Row, value: str) -> None:
-    """The name of an SR."""
     call.database.set(sr, name_label=value)
 
 
 @message("SR.set_name_description(sr: SR ref, value: string) -> void")
 def set_name_description(call: Call, sr: Row, value: str) -> None:
-    """What an SR is for."""
     call.database.set(sr, name_description=value)
 
 
 @message("SR.set_shared(sr: SR ref, value: bool) -> void")
 def set_shared(call: Call, sr: Row, value: bool) -> None:
-    """Whether an SR is meant for all hosts."""
     call.database.set(sr, shared=value)
 
 
@@ -158,7 +152,6 @@ def create_pbd(call: Call, args: Mapping[str, Any]) -> Row:
 
 @message("PBD.plug(self: PBD ref) -> void")
 def plug(call: Call, pbd: Row) -> Steps:
-    """Have a host reach an SR."""
     host = call.database.get("host", pbd["host"])
     call.pool.reach(host)
     yield from call.spend(call.pool.latencies.scan_s, host)
@@ -187,7 +180,6 @@ def _assert_idle(call: Call, pbd: Row, host: Row) -> None:
 
 @message("PBD.destroy(self: PBD ref) -> void")
 def destroy_pbd(call: Call, pbd: Row) -> None:
-    """Forget the way from a host to an SR."""
     if pbd["currently_attached"]:
         raise Failure("OPERATION_NOT_ALLOWED", "the PBD is plugged")
     call.database.remove(pbd)
@@ -195,5 +187,4 @@ def destroy_pbd(call: Call, pbd: Row) -> None:
 
 @message("PBD.set_device_config(self: PBD ref, value: (string -> string) map) -> void")
 def set_device_config(call: Call, pbd: Row, value: Mapping[str, str]) -> None:
-    """How a host reaches an SR."""
     call.database.set(pbd, device_config=dict(value))

@@ -49,37 +49,31 @@ def destroy(call: Call, task: Row) -> None:
 
 @message("task.set_status(self: task ref, value: enum task_status_type) -> void", asynchronous=False)
 def set_status(call: Call, task: Row, value: str) -> None:
-    """The state of a client's own task."""
     call.database.set(task, status=value)
 
 
 @message("task.set_progress(self: task ref, value: float) -> void", asynchronous=False)
 def set_progress(call: Call, task: Row, value: float) -> None:
-    """The progress of a client's own task."""
     call.database.set(task, progress=value)
 
 
 @message("task.set_result(self: task ref, value: string) -> void", asynchronous=False)
 def set_result(call: Call, task: Row, value: str) -> None:
-    """The result of a client's own task."""
     call.database.set(task, result=value)
 
 
 @message("task.set_error_info(self: task ref, value: string set) -> void", asynchronous=False)
 def set_error_info(call: Call, task: Row, value: Sequence[str]) -> None:
-    """The failure of a client's own task."""
     call.database.set(task, error_info=tuple(value))
 
 
 @message("task.set_other_config(self: task ref, value: (string -> string) map) -> void")
 def set_other_config(call: Call, task: Row, value: dict[str, str]) -> None:
-    """A client's notes on a task."""
     call.database.set(task, other_config=value)
 
 
 @message("task.add_to_other_config(self: task ref, key: string, value: string) -> void")
 def add_to_other_config(call: Call, task: Row, key: str, value: str) -> None:
-    """One more note on a task."""
     if key in task["other_config"]:
         raise Failure("MAP_DUPLICATE_KEY", "task", "other_config", task.ref, key)
     call.database.set(task, other_config={**task["other_config"], key: value})
@@ -87,5 +81,4 @@ def add_to_other_config(call: Call, task: Row, key: str, value: str) -> None:
 
 @message("task.remove_from_other_config(self: task ref, key: string) -> void")
 def remove_from_other_config(call: Call, task: Row, key: str) -> None:
-    """One note less on a task."""
     call.database.set(task, other_config={name: item for name, item in task["other_config"].items() if name != key})

@@ -66,7 +66,6 @@ def destroy(call: Call, vbd: Row) -> None:
 
 @message("VBD.plug(self: VBD ref) -> void")
 def plug(call: Call, vbd: Row) -> Steps:
-    """Attach a VBD to its running VM."""
     pool, database = call.pool, call.database
     with call.doing(vbd, "plug"):
         vm = database.get("VM", vbd["VM"])
@@ -111,7 +110,6 @@ def unplug_force(call: Call, vbd: Row) -> Steps:
 
 @message("VBD.insert(vbd: VBD ref, vdi: VDI ref) -> void")
 def insert(call: Call, vbd: Row, vdi: Row) -> None:
-    """Put a disc into an empty drive."""
     with call.doing(vbd, "insert"):
         vm = call.database.get("VM", vbd["VM"])
         host = call.database.find("host", vm["resident_on"])
@@ -123,7 +121,6 @@ def insert(call: Call, vbd: Row, vdi: Row) -> None:
 
 @message("VBD.eject(vbd: VBD ref) -> void")
 def eject(call: Call, vbd: Row) -> None:
-    """Take the disc out of a drive."""
     with call.doing(vbd, "eject"):
         call.database.set(vbd, VDI=call.database.null, empty=True, currently_attached=False)
 
@@ -138,7 +135,6 @@ def set_mode(call: Call, vbd: Row, value: str) -> None:
 
 @message("VBD.assert_attachable(self: VBD ref) -> void")
 def attachable(call: Call, vbd: Row) -> None:
-    """Whether a VBD's disk can be attached now."""
     if vbd["empty"]:
         raise Failure("VBD_IS_EMPTY", vbd.ref)
     assert_attachable(call, vbd, call.database.get("VDI", vbd["VDI"]))

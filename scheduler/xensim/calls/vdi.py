@@ -19,7 +19,6 @@ from scheduler.xensim.model.undo import Undo
 
 @message("VDI.create(args: VDI record) -> VDI ref")
 def create(call: Call, args: Mapping[str, Any]) -> RowSteps:
-    """An empty VDI from a record."""
     values = constructor_fields("VDI", args)
     sr = call.database.get("SR", values.pop("SR", call.database.null))
     if "virtual_size" not in values:
@@ -37,7 +36,6 @@ def create(call: Call, args: Mapping[str, Any]) -> RowSteps:
 
 @message("VDI.destroy(self: VDI ref) -> void")
 def destroy(call: Call, vdi: Row) -> Steps:
-    """Remove a VDI and its bytes."""
     with call.doing(vdi, "destroy"):
         worker = storage.worker_of(call.pool, call.database.get("SR", vdi["SR"]))
         yield from call.spend(call.pool.latencies.vdi_destroy_s, worker, cancellable=False)
@@ -73,7 +71,6 @@ def _resize(call: Call, vdi: Row, size: int, operation: str) -> Steps:
 
 @message("VDI.snapshot(vdi: VDI ref, driver_params: (string -> string) map = {}) -> VDI ref")
 def snapshot(call: Call, vdi: Row, driver_params: Mapping[str, str]) -> RowSteps:
-    """What a VDI holds now, kept."""
     with Undo() as undo:
         now = call.pool.now()
         return (

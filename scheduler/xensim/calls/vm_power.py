@@ -47,7 +47,6 @@ def start(call: Call, vm: Row, start_paused: bool, force: bool) -> Steps:
 
 @message("VM.start_on(vm: VM ref, host: host ref, start_paused: bool, force: bool) -> void")
 def start_on(call: Call, vm: Row, host: Row, start_paused: bool, force: bool) -> Steps:
-    """Start a VM on a given host."""
     with call.doing(vm, "start_on"):
         check_cores(vm)
         check_firmware(vm)
@@ -90,13 +89,11 @@ def assert_attachable(call: Call, vbd: Row, vdi: Row) -> None:
 
 @message("VM.pause(vm: VM ref) -> void")
 def pause(call: Call, vm: Row) -> Steps:
-    """Stop a VM's vCPUs."""
     yield from _switch(call, vm, "pause", "Paused")
 
 
 @message("VM.unpause(vm: VM ref) -> void")
 def unpause(call: Call, vm: Row) -> Steps:
-    """Let a VM's vCPUs run."""
     yield from _switch(call, vm, "unpause", "Running")
     if is_null(vm["guest_metrics"]):
         guest.boot(call.pool, vm)
@@ -242,7 +239,6 @@ def resume(call: Call, vm: Row, start_paused: bool, force: bool) -> Steps:
 
 @message("VM.resume_on(vm: VM ref, host: host ref, start_paused: bool, force: bool) -> void")
 def resume_on(call: Call, vm: Row, host: Row, start_paused: bool, force: bool) -> Steps:
-    """Go on where a VM was suspended, on a given host."""
     with call.doing(vm, "resume_on"):
         memory.assert_can_boot_here(call.pool, vm, host, memory=False)
         yield from _resume_on(call, vm, host, start_paused)

@@ -90,7 +90,6 @@ def set_groups(call: Call, vm: Row, value: Sequence[Row]) -> None:
 
 @message("VM.set_VCPUs_max(self: VM ref, value: int) -> void", asynchronous=False)
 def set_vcpus_max(call: Call, vm: Row, value: int) -> None:
-    """How many vCPUs a VM can have."""
     with call.doing(vm, "changing_VCPUs"):
         check_vcpus(min(vm["VCPUs_at_startup"], value), value)
         call.database.set(vm, VCPUs_max=value, VCPUs_at_startup=min(vm["VCPUs_at_startup"], value))
@@ -99,7 +98,6 @@ def set_vcpus_max(call: Call, vm: Row, value: int) -> None:
 
 @message("VM.set_VCPUs_at_startup(self: VM ref, value: int) -> void", asynchronous=False)
 def set_vcpus_at_startup(call: Call, vm: Row, value: int) -> None:
-    """How many vCPUs a VM starts with."""
     with call.doing(vm, "changing_VCPUs"):
         check_vcpus(value, vm["VCPUs_max"])
         call.database.set(vm, VCPUs_at_startup=value)
@@ -107,7 +105,6 @@ def set_vcpus_at_startup(call: Call, vm: Row, value: int) -> None:
 
 @message("VM.set_VCPUs_number_live(self: VM ref, nvcpu: int) -> void")
 def set_vcpus_number_live(call: Call, vm: Row, nvcpu: int) -> None:
-    """How many vCPUs a running VM has."""
     with call.doing(vm, "changing_VCPUs_live"):
         check_vcpus(nvcpu, vm["VCPUs_max"])
         metrics = call.database.get("VM_metrics", vm["metrics"])
@@ -121,7 +118,6 @@ def set_vcpus_number_live(call: Call, vm: Row, nvcpu: int) -> None:
 def set_memory_limits(
     call: Call, vm: Row, static_min: int, static_max: int, dynamic_min: int, dynamic_max: int
 ) -> None:
-    """All four limits of a VM's memory."""
     with call.doing(vm, "changing_memory_limits"):
         _set_memory(call, vm, static_min, dynamic_min, dynamic_max, static_max)
 
@@ -147,13 +143,11 @@ def set_memory(call: Call, vm: Row, value: int) -> None:
 
 @message("VM.set_memory_static_max(self: VM ref, value: int) -> void", asynchronous=False)
 def set_memory_static_max(call: Call, vm: Row, value: int) -> None:
-    """The most memory that a VM can ever have."""
     _set_one(call, vm, "changing_static_range", memory_static_max=value)
 
 
 @message("VM.set_memory_static_min(self: VM ref, value: int) -> void", asynchronous=False)
 def set_memory_static_min(call: Call, vm: Row, value: int) -> None:
-    """The least memory that a VM can ever have."""
     _set_one(call, vm, "changing_static_range", memory_static_min=value)
 
 
@@ -171,7 +165,6 @@ def set_memory_dynamic_min(call: Call, vm: Row, value: int) -> None:
 
 @message("VM.set_memory_static_range(self: VM ref, min: int, max: int) -> void")
 def set_memory_static_range(call: Call, vm: Row, low: int, high: int) -> None:
-    """Both static limits."""
     _set_one(call, vm, "changing_static_range", memory_static_min=low, memory_static_max=high)
 
 
@@ -200,7 +193,6 @@ _LIMITS = ("memory_static_min", "memory_dynamic_min", "memory_dynamic_max", "mem
 
 @message("VM.assert_operation_valid(self: VM ref, op: enum vm_operations) -> void")
 def assert_operation_valid(call: Call, vm: Row, op: str) -> None:
-    """Whether a VM allows an operation now."""
     refused = refusal(call.pool, vm, op)
     if refused is not None:
         raise refused
@@ -223,7 +215,6 @@ def update_allowed_operations(call: Call, vm: Row) -> None:
 
 @message("VM.assert_can_boot_here(self: VM ref, host: host ref) -> void")
 def assert_can_boot_here(call: Call, vm: Row, host: Row) -> None:
-    """Whether a VM could start on a host."""
     memory.assert_can_boot_here(call.pool, vm, host)
 
 
@@ -238,7 +229,6 @@ def assert_agile(call: Call, vm: Row) -> None:
 
 @message("VM.get_possible_hosts(vm: VM ref) -> host ref set")
 def get_possible_hosts(call: Call, vm: Row) -> list[Row]:
-    """The hosts on which a VM could start."""
     possible = []
     for host in call.database.rows("host"):
         try:
@@ -251,14 +241,12 @@ def get_possible_hosts(call: Call, vm: Row) -> list[Row]:
 
 @message("VM.get_allowed_VBD_devices(vm: VM ref) -> string set", asynchronous=False)
 def get_allowed_vbd_devices(call: Call, vm: Row) -> list[str]:
-    """The positions that a new disk can have."""
     taken = {vbd["userdevice"] for vbd in call.database.all("VBD", vm["VBDs"])}
     return [str(number) for number in range(DEVICES_MAX) if str(number) not in taken]
 
 
 @message("VM.get_allowed_VIF_devices(vm: VM ref) -> string set", asynchronous=False)
 def get_allowed_vif_devices(call: Call, vm: Row) -> list[str]:
-    """The positions that a new VIF can have."""
     taken = {vif["device"] for vif in call.database.all("VIF", vm["VIFs"])}
     return [str(number) for number in range(VIFS_MAX) if str(number) not in taken]
 

@@ -19,7 +19,6 @@ from scheduler.xensim.model.undo import Undo
 
 @message("VM.snapshot(vm: VM ref, new_name: string, ignore_vdis: VDI ref set = []) -> VM ref")
 def snapshot(call: Call, vm: Row, new_name: str, ignore_vdis: Sequence[Row]) -> RowSteps:
-    """A VM's settings and disks as they are now."""
     with call.doing(vm, "snapshot"), Undo() as undo:
         return (yield from _snapshot(call, vm, new_name, undo, ignore_vdis))
 

@@ -320,5 +320,4 @@ def refresh(pool: HasRows) -> None:
 
 
 def is_null(ref: str) -> bool:
-    """Whether a reference is to nothing."""
     return ref in ("", NULL)

@@ -45,12 +45,10 @@ class Row:
 
     @property
     def cls(self) -> str:
-        """The name of its class."""
         return self.schema.name
 
     @property
     def uuid(self) -> str:
-        """Its UUID."""
         uuid: str = self["uuid"]
         return uuid
 
@@ -78,8 +76,6 @@ class Changes:
 
 
 class Database:
-    """The rows of one pool."""
-
     def __init__(self, new_uuid: Callable[[], str]) -> None:
         self._new_uuid = new_uuid
         self._tables: dict[str, dict[str, Row]] = {name: {} for name in CLASSES}
@@ -182,11 +178,10 @@ class Database:
         self.forgotten = self.generation
 
     def find(self, cls: str, ref: str) -> Row | None:
-        """The row, if there is one."""
         return self._tables[cls].get(ref)
 
     def get(self, cls: str, ref: str) -> Row:
-        """The row. Raises Failure HANDLE_INVALID."""
+        """Raises Failure HANDLE_INVALID."""
         row = self._tables[cls].get(ref)
         if row is None:
             raise Failure("HANDLE_INVALID", cls, ref)
@@ -202,11 +197,10 @@ class Database:
         return list(self._tables[cls].values())
 
     def count(self, cls: str) -> int:
-        """How many rows a class has."""
         return len(self._tables[cls])
 
     def by_uuid(self, cls: str, uuid: str) -> Row:
-        """The row. Raises Failure UUID_INVALID."""
+        """Raises Failure UUID_INVALID."""
         ref = self._by_uuid[cls].get(uuid)
         if ref is None:
             raise Failure("UUID_INVALID", cls, uuid)
@@ -235,14 +229,11 @@ class Database:
 
     @property
     def null(self) -> str:
-        """The reference to nothing."""
         return NULL
 
 
 class HasRows(Protocol):
-    """A pool, for what is decided by its rows alone."""
-
     @property
     def database(self) -> Database:
-        """Its rows."""
+        """The database that holds the rows."""
         ...

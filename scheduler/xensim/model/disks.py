@@ -33,7 +33,7 @@ class Disks:
         return self._folder / f"{key}.raw"
 
     def create(self, key: str, size_bytes: int) -> None:
-        """An empty disk."""
+        """Create an empty disk."""
         with self._path(key).open("xb") as file:
             file.truncate(size_bytes)
 
@@ -42,7 +42,6 @@ class Disks:
         self._path(key).unlink(missing_ok=True)
 
     def resize(self, key: str, size_bytes: int) -> None:
-        """Make a disk larger or smaller."""
         os.truncate(self._path(key), size_bytes)
 
     def size_bytes(self, key: str) -> int:
@@ -50,14 +49,13 @@ class Disks:
         return self._path(key).stat().st_size
 
     def used_bytes(self, key: str) -> int:
-        """What a disk occupies."""
         try:
             return self._path(key).stat().st_blocks * 512
         except FileNotFoundError:
             return 0
 
     def stored(self) -> list[str]:
-        """All disks."""
+        """The keys of all disks."""
         return sorted(path.stem for path in self._folder.glob("*.raw"))
 
     def copying(self, source: str, target: str) -> Iterator[int]:
@@ -73,7 +71,6 @@ class Disks:
 
     @contextlib.contextmanager
     def open(self, key: str, *, write: bool = False) -> Iterator[OpenDisk]:
-        """A disk to read, or to write."""
         descriptor = os.open(self._path(key), os.O_RDWR if write else os.O_RDONLY)
         try:
             yield OpenDisk(descriptor)
@@ -87,15 +84,12 @@ class Disks:
 
 
 class OpenDisk:
-    """A disk's bytes."""
-
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
         self.size_bytes = os.fstat(descriptor).st_size
 
     @property
     def used_bytes(self) -> int:
-        """What it occupies now."""
         return os.fstat(self._descriptor).st_blocks * 512
 
     def read(self, start: int, length: int) -> bytes:

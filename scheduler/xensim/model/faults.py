@@ -21,7 +21,7 @@ class BadFault(ValueError):
 
 @dataclass(slots=True)
 class Rule:
-    """One fault."""
+    """A rule that injects one fault."""
 
     id: int
     method: str
@@ -40,7 +40,6 @@ class Rule:
     """A text that one of the arguments has to contain."""
 
     def as_dict(self) -> dict[str, Any]:
-        """For the control interface."""
         return {
             "id": self.id,
             "method": self.method,
@@ -54,8 +53,6 @@ class Rule:
 
 
 class Faults:
-    """The faults ordered for one pool."""
-
     def __init__(self) -> None:
         self._ids = itertools.count(1)
         self.rules: list[Rule] = []

@@ -22,7 +22,6 @@ _VARIABLES: Final = "EFI-variables"
 
 
 def is_uefi(vm: Row) -> bool:
-    """Whether a VM boots with UEFI."""
     return bool(vm["HVM_boot_params"].get("firmware") == "uefi")
 
 
@@ -41,7 +40,6 @@ def copy_tpms(source: Pool, vm: Row, target: Pool, twin: Row) -> None:
 
 
 def choose_boot_disk(pool: Pool, vm: Row, metrics: Row) -> None:
-    """Note which of its disks a VM boots."""
     disks = sorted(
         (int(vbd["userdevice"]), vdi.uuid) for vbd, vdi in memory.disks_of(pool, vm) if vbd["type"] == "Disk"
     )

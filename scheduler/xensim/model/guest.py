@@ -31,7 +31,6 @@ def device_name(position: str) -> str:
 
 
 def host_of(pool: Pool, vm: Row) -> Row:
-    """The host on which a VM runs."""
     return pool.database.get("host", vm["resident_on"])
 
 
@@ -169,7 +168,6 @@ def _leave(pool: Pool, vm: Row, host: Row | None) -> None:
 
 
 def drop_suspend_image(pool: Pool, vm: Row) -> None:
-    """Forget the memory of a suspended VM."""
     image = pool.database.find("VDI", vm["suspend_VDI"])
     pool.database.set(vm, suspend_VDI=pool.database.null)
     if image is not None:

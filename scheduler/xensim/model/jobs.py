@@ -38,8 +38,6 @@ Finish = Callable[[Any, Failure | None], None]
 
 
 class Job:
-    """An operation on its way."""
-
     def __init__(self, name: str, steps: Steps, finish: Finish) -> None:
         self.name = name
         self.work: Work | None = None
@@ -50,8 +48,6 @@ class Job:
 
 
 class Jobs:
-    """The operations of one pool that are on their way."""
-
     def __init__(self) -> None:
         self._heap: list[tuple[float, int, Job, Work]] = []
         self._order = itertools.count()

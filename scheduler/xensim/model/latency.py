@@ -50,15 +50,12 @@ class Latencies:
         return 0.05 if self.factor else 0.0
 
     def scaled(self, factor: float) -> Latencies:
-        """The same with another factor."""
         return replace(self, factor=factor)
 
     def copy_s(self, size_bytes: int) -> float:
-        """Copying a disk that holds so many bytes."""
         return size_bytes / self.copy_bytes_per_s
 
     def memory_s(self, size_bytes: int) -> float:
-        """Moving so much memory."""
         return size_bytes / self.memory_bytes_per_s
 
 

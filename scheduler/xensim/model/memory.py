@@ -88,7 +88,6 @@ def balance(pool: Pool, host: Row) -> None:
 
 
 def sees_sr(pool: Pool, host: Row, sr: Row) -> bool:
-    """Whether a host reaches an SR."""
     return any(pbd["currently_attached"] and pbd["host"] == host.ref for pbd in pool.database.all("PBD", sr["PBDs"]))
 
 

@@ -25,8 +25,6 @@ REQUIRED: Final = object()
 
 @dataclass(frozen=True, slots=True)
 class Parameter:
-    """A parameter of a message."""
-
     name: str
     words: str
     type: Type
@@ -36,8 +34,6 @@ class Parameter:
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """A message that is served."""
-
     name: str
     """`Class.message`."""
     parameters: tuple[Parameter, ...]

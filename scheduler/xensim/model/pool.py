@@ -42,8 +42,6 @@ def stamp(seconds: float) -> Stamp:
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """Who may log in."""
-
     user: str = "root"
     password: str = field(default="root", repr=False)
     role: str | None = None
@@ -51,8 +49,6 @@ class Account:
 
 
 class Pool:
-    """One pool of hosts."""
-
     def __init__(
         self,
         name: str,
@@ -102,7 +98,6 @@ class Pool:
         self.jobs.run_due(clock())
 
     def new_uuid(self) -> str:
-        """A fresh UUID from the pool's random source."""
         return str(uuid.UUID(int=self.random.getrandbits(128), version=4))
 
     def now(self) -> Stamp:
@@ -111,12 +106,10 @@ class Pool:
 
     @property
     def row(self) -> Row:
-        """The pool's own record."""
         return self.database.one("pool")
 
     @property
     def master(self) -> Row:
-        """The host that answers for the pool."""
         return self.database.get("host", self.row["master"])
 
     def promote(self, host: Row) -> None:
@@ -177,8 +170,6 @@ class Pool:
 
 @dataclass(slots=True)
 class Call:
-    """One message on its way through a pool."""
-
     pool: Pool
     session: Row
     method: str
@@ -192,7 +183,6 @@ class Call:
 
     @property
     def database(self) -> Database:
-        """The pool's rows."""
         return self.pool.database
 
     @contextlib.contextmanager
@@ -234,12 +224,10 @@ class Call:
                 self.progress(begin + (to - begin) * (index + 1) / slices)
 
     def progress(self, fraction: float) -> None:
-        """Report how far this is."""
         self.reached = fraction
         if self.task is not None and self.database.find("task", self.task.ref) is self.task:
             self.database.set(self.task, progress=round(fraction, 3))
 
 
 def null_or(row: Row | None) -> str:
-    """A row's reference, or the reference to nothing."""
     return NULL if row is None else row.ref

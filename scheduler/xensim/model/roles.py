@@ -70,7 +70,6 @@ def weakest_role(name: str) -> str:
 
 
 def roles_for(name: str) -> tuple[str, ...]:
-    """All roles that may send a message."""
     return ROLES[ROLES.index(weakest_role(name)) :]
 
 

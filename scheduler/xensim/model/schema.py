@@ -77,7 +77,6 @@ _MAP = re.compile(r"\((.+?) -> (.+)\) map")
 
 @cache
 def parse_type(words: str) -> Type:
-    """The type that the datamodel words so."""
     if match := _MAP.fullmatch(words):
         return Type("map", key=parse_type(match[1]), of=parse_type(match[2]))
     if words.endswith(" set"):
@@ -104,8 +103,6 @@ class Field:
 
 @dataclass(frozen=True, slots=True)
 class ClassSchema:
-    """A class: its fields by name."""
-
     name: str
     fields: Mapping[str, Field]
 

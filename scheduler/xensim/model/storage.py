@@ -181,7 +181,6 @@ def rescan(pool: Pool, sr: Row) -> None:
 
 
 def hosts_of(pool: Pool, sr: Row) -> list[Row]:
-    """The hosts that reach an SR."""
     plugged = [pbd for pbd in pool.database.all("PBD", sr["PBDs"]) if pbd["currently_attached"]]
     return pool.database.all("host", [pbd["host"] for pbd in plugged])
 

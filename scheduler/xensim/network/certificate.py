@@ -28,14 +28,12 @@ _DAYS: Final = 3650
 
 @dataclass(frozen=True, slots=True)
 class HostCertificate:
-    """What a host shows over TLS."""
-
     pem: str
     context: ssl.SSLContext
 
     @property
     def fingerprint(self) -> str:
-        """SHA-256, in hexadecimal."""
+        """The certificate's SHA-256, in hexadecimal."""
         return hashlib.sha256(ssl.PEM_cert_to_DER_cert(self.pem)).hexdigest()
 
 
@@ -56,7 +54,6 @@ class HostCertificates:
         return self._made[key]
 
     def pem(self, host: Row) -> str:
-        """The same as PEM."""
         return self.of(host).pem
 
 

@@ -53,7 +53,6 @@ async def serve(pool: Pool, host: Row, exchange: Exchange) -> None:
 
 
 def screen_of(pool: Pool, vm: Row) -> Screen:
-    """What a running VM shows."""
     return pool.screens.setdefault(vm.ref, Screen(str(vm["name_label"])))
 
 

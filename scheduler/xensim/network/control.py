@@ -76,7 +76,6 @@ def _route(site: Site, method: str, parts: list[str], wish: dict[str, Any]) -> A
 
 
 def describe(site: Site) -> dict[str, Any]:
-    """The pools and hosts that there are."""
     return {
         "pools": [
             {

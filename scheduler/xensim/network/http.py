@@ -41,8 +41,6 @@ class Refused(Exception):
 
 @dataclass(slots=True)
 class Exchange:
-    """One request, and the way to answer it."""
-
     method: str
     path: str
     query: dict[str, str]
@@ -60,7 +58,6 @@ class Exchange:
     """Whether the answer ends with the connection."""
 
     async def body(self) -> AsyncIterator[bytes]:
-        """The request's body as it comes."""
         async for part in self._link.body():
             yield part
             if self.cut_body:
@@ -109,7 +106,6 @@ class Exchange:
         await self._link.stream.send_all("\r\n".join(lines).encode())
 
     async def write(self, data: bytes) -> None:
-        """A part of the body."""
         framed = data if self.unframed else self._link.part(data)
         if self.cut_body:
             await self._link.stream.send_all(framed[: len(data) // 2])
@@ -117,7 +113,6 @@ class Exchange:
         await self._link.stream.send_all(framed)
 
     async def finish(self) -> None:
-        """The end of the body."""
         if self.cut_after:
             raise Cut
         data = self._link.end()
@@ -134,7 +129,7 @@ class Exchange:
         return self._link.stream, self._link.connection.trailing_data[0]
 
     async def wait_closed(self) -> None:
-        """Until the client has gone; forever if it says something instead."""
+        """Wait until the client has gone; forever if it says something instead."""
         await self._link.wait_closed()
 
 

@@ -48,7 +48,6 @@ class NbdServer:
         self._settle = settle
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve until cancelled."""
         listeners = await trio.open_tcp_listeners(0, host=self._address)
         port = listeners[0].socket.getsockname()[1]
 
@@ -96,7 +95,7 @@ class NbdServer:
 
 
 async def _answer_reads(stream: trio.abc.Stream, disk: OpenDisk) -> None:
-    """Until any other request comes."""
+    """Runs until any other request comes."""
     while True:
         magic, _, command, cookie, offset, length = struct.unpack(">IHHQQI", await _receive(stream, 28))
         if magic != 0x25609513 or command != 0:

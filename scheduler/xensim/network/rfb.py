@@ -26,8 +26,6 @@ class BadClient(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Pixels:
-    """A format of pixels, as the protocol describes it."""
-
     bits: int = 32
     depth: int = 24
     big_endian: int = 0
@@ -42,7 +40,6 @@ class Pixels:
     LAYOUT = struct.Struct(">BBBBHHHBBB3x")
 
     def packed(self) -> bytes:
-        """As it goes over the wire."""
         maxima = (self.red_max, self.green_max, self.blue_max)
         shifts = (self.red_shift, self.green_shift, self.blue_shift)
         return self.LAYOUT.pack(self.bits, self.depth, self.big_endian, self.true_colour, *maxima, *shifts)

@@ -53,7 +53,7 @@ class _Wakeups:
         self._generation = -1
 
     async def wait(self) -> None:
-        """Until the next change."""
+        """Wait until the next change."""
         await self._changed.wait()
 
     def tell(self, generation: int) -> None:
@@ -65,8 +65,6 @@ class _Wakeups:
 
 
 class Server:
-    """Serves a site's pools until cancelled."""
-
     def __init__(
         self,
         site: Site,

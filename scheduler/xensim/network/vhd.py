@@ -215,7 +215,6 @@ class Plan:
 
     @property
     def length_bytes(self) -> int:
-        """Length of the image."""
         head = SECTOR + _HEADER.size + self._table_bytes
         return head + len(self._blocks) * (self._bitmap_bytes + BLOCK_BYTES) + SECTOR
 

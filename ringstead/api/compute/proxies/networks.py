@@ -139,13 +139,11 @@ async def _addressed(call: Call, server: ServerRecord, body: Fields) -> Floating
 
 
 async def add_floating_ip(call: Call, server: ServerRecord, body: Fields) -> None:
-    """The action addFloatingIp."""
     key = (await _addressed(call, server, body.only("address", "fixed_address"))).record.id
     await in_turn(call, routers.AttachFloatingIp(key, server.project, server.id, body.text("fixed_address", "")))
 
 
 async def remove_floating_ip(call: Call, server: ServerRecord, body: Fields) -> None:
-    """The action removeFloatingIp."""
     details = await _addressed(call, server, body.only("address"))
     if details.server_id != server.id:
         raise ApiError(409, f"floating IP {details.record.name} is not attached to this server")

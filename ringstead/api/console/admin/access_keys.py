@@ -40,8 +40,6 @@ async def access_keys(visit: Visit) -> Page:
 
 
 def key_table(visit: Visit, record: UserRecord) -> Table[AccessKey]:
-    """A user's keys, with their actions."""
-
     def state(key: AccessKey) -> Badge:
         if key.works(visit.backend.clock() * 1e6):
             return Badge("active", "good")
@@ -73,7 +71,6 @@ def _limits_text(limits: KeyLimits | None) -> str:
 
 
 def new_key_blocks(visit: Visit, access_key: str, secret: str) -> list[Block]:
-    """A new key with its secret and the endpoint."""
     values = {"Access key": access_key, "Secret key": secret, "Endpoint": visit.backend.store_url(visit.request)}
     facts = Facts("", {name: Code(value, copy=True) for name, value in values.items()})
     return [Notice("Copy the secret key now. It is not shown again.", "warn"), facts]

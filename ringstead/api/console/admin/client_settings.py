@@ -24,7 +24,7 @@ class ClientSettings:
     private_ca: bool
 
     def scripts(self) -> dict[str, str]:
-        """By client. Each ends with a first command to run."""
+        """The scripts by client. Each ends with a first command to run."""
         by_client = {"aws": self._aws(), "rclone": self._rclone(), "restic": self._restic()}
         return {client: "\n".join(lines) for client, lines in by_client.items()}
 

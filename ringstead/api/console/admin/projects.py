@@ -56,11 +56,9 @@ class Limit:
     """What holds without `most`."""
 
     def text(self, value: int | None) -> str:
-        """As it is shown and typed."""
         return "" if value is None else size_text(value * self.unit_bytes) if self.unit_bytes else str(value)
 
     def cell(self) -> Cell:
-        """How much of it is used."""
         if self.most is None:
             return f"{self.text(self.used)}, {self.unset}"
         return Meter(self.used / self.most if self.most else 1, f"{self.text(self.used)} of {self.text(self.most)}")

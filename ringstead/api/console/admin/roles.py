@@ -32,18 +32,15 @@ ROLE: Final = Field(
 
 
 def role_of(visit: Visit) -> ProjectRole:
-    """That of the form."""
     return ProjectRole(visit.choice("role", ROLE.choices))
 
 
 async def project_field(visit: Visit) -> Field:
-    """A choice of all projects."""
     names = {project.name: project.name for project in await Projects(visit.backend.identity).all()}
     return Field("project", "Project", "select", value="default", choices=names, required=True)
 
 
 async def user_field(visit: Visit) -> Field:
-    """A user's ID, with suggestions."""
     users = {one.user.full_name: one.user.email for one in (await visit.backend.identity.users.all())[:SUGGESTIONS_MAX]}
     return Field("user", "User", choices=users, required=True, help="As PROJECT:NAME.")
 

@@ -60,7 +60,7 @@ class _Dialects:
 
 
 def client_of(visit: Visit, name: str = "") -> BucketClient:
-    """For the bucket that the visit names, or another."""
+    """The client for the bucket that the visit names, or another."""
     backend = visit.backend
 
     def credentials(life_s: int, page_origin: str) -> TemporaryCredentials:
@@ -95,12 +95,10 @@ class Bucket:
 
     @property
     def query(self) -> dict[str, str]:
-        """The query that names the bucket in links."""
         return {"bucket": self.name}
 
     @property
     def project(self) -> str:
-        """The project that owns it."""
         return project_of(self.settings.account)
 
     @property
@@ -117,7 +115,6 @@ class Bucket:
         return self.button(Action.PUT_BUCKET_POLICY, "/buckets/user") if self.is_own else []
 
     def may(self, action: Action, key: str = "") -> bool:
-        """Whether the visitor may do this here."""
         return may(self.visit.who, action, Resource(self.settings, key.encode()), self.visit.backend.clock()).allowed
 
     def require(self, *actions: Action) -> Bucket:
@@ -132,7 +129,6 @@ class Bucket:
         return [Button(path, self.query, label, primary)] if self.may(action) else []
 
     def tabs(self) -> list[Link]:
-        """Its pages."""
         allowed = [Link(text, path, self.query) for text, path, action in _TABS if self.may(action)]
         return [Link("Objects", "/buckets/browse", self.query), *allowed]
 
@@ -145,7 +141,6 @@ class Bucket:
         return links
 
     def page(self, blocks: Sequence[Block], buttons: Sequence[Button] = ()) -> Page:
-        """One of its tabs."""
         return Page(
             self.name,
             blocks,

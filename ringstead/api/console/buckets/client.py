@@ -43,7 +43,7 @@ _NOT_XML: Final = re.compile(rb"&#x(?:[0-8BCEF]|1[0-9A-F]|FFF[EF]);")
 
 @dataclass(frozen=True)
 class Answer:
-    """Of a request that succeeded."""
+    """The answer to a request that succeeded."""
 
     headers: Mapping[str, str]
     body: bytes
@@ -74,7 +74,6 @@ class BucketClient:
     def url(
         self, method: str, key: str, parameters: Mapping[str, str], *, life_s: int = URL_S, origin: str = ""
     ) -> str:
-        """For the browser, or for whoever is given it."""
         if key in (".", ".."):
             raise S3Error("InvalidRequest", f"Browsers cannot address an object called {key!r}; use an S3 client.")
         credentials, host, path = self.credentials(life_s, origin), host_of(self.endpoint), path_of(self.name, key)

@@ -36,7 +36,6 @@ def of_version(version: str) -> dict[str, str]:
 
 
 def tags_in(answer: Answer | None) -> dict[str, str]:
-    """Of a Tagging document."""
     return {tag.findtext("Key", ""): tag.findtext("Value", "") for tag in answer.xml.iter("Tag")} if answer else {}
 
 

@@ -28,13 +28,11 @@ def condition(replace: bool) -> dict[str, str]:
 
 
 async def begin(bucket: BucketClient, key: str, headers: Mapping[str, str]) -> str:
-    """The id of a new upload."""
     answer = await bucket.ask("POST", key, {"uploads": "", "x-amz-checksum-algorithm": "CRC32", **headers})
     return answer.xml.findtext("UploadId", "")
 
 
 async def stored_parts(bucket: BucketClient, key: str, upload: str) -> dict[int, Part]:
-    """The uploaded parts, by number."""
     parts: dict[int, Part] = {}
     while True:
         root = (

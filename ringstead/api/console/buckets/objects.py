@@ -79,12 +79,10 @@ def offers(bucket: Bucket, entry: Entry, path: str) -> bool:
 
 
 def query_of(bucket: Bucket, entry: Entry) -> dict[str, str]:
-    """The query that names an entry in its actions."""
     return {**bucket.query, "key": entry.key, "version": entry.version, "folder": "1" * (entry.kind == "folder")}
 
 
 def version_badge(entry: Entry) -> Cell:
-    """Whether a version is current, older or a delete marker."""
     if entry.kind == "delete marker":
         return Badge("deleted", "warn") if entry.latest else Badge("delete marker")
     return entry.version and (Badge("current", "good") if entry.latest else Badge("older"))

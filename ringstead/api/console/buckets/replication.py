@@ -173,7 +173,6 @@ async def stop(visit: Visit) -> Done:
 
 
 async def _named_link(visit: Visit) -> tuple[Bucket, Link]:
-    """The bucket and the link of a visitor who may change it."""
     bucket = await admitted_bucket(visit, _PUT)
     for link in bucket.settings.links:
         if link.target == visit.exact("target"):

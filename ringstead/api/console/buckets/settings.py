@@ -37,7 +37,6 @@ _ENCRYPTIONS: Final = {"": "None", "AES256": "SSE-S3: the cluster's key", "aws:k
 
 
 def tagging(tags: Mapping[str, str]) -> bytes:
-    """The document of a bucket's or an object's tags."""
     content = "".join(f"<Tag>{element('Key', key)}{element('Value', value)}</Tag>" for key, value in tags.items())
     return document("Tagging", f"<TagSet>{content}</TagSet>")
 
@@ -49,7 +48,6 @@ async def set_versioning(s3: BucketClient, on: bool) -> None:
 
 
 def policy_text(visit: Visit, policy: StoragePolicy | None) -> str:
-    """A storage policy with its layout."""
     layout = policy.layout if policy else ring_layout(visit.backend.cluster.ring)
     warning = ", lost with a zone" * bool(policy and not policy.zone_safe)
     return f"{name_of(policy)}: {'erasure coding ' * (layout.data_count > 1)}{layout}{warning}"

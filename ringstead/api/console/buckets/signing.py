@@ -43,7 +43,6 @@ def presign(
     now_s: int,
     life_s: int,
 ) -> str:
-    """The path with its signed query."""
     stamp = strftime("%Y%m%dT%H%M%SZ", gmtime(now_s))
     claim = sigv4.Claim(
         credentials.access_key, stamp[:8], _REGION, (b"host",), b"", stamp, now_s, sigv4.UNSIGNED, life_s

@@ -38,7 +38,6 @@ def _address(bucket: Bucket) -> Cell:
 
 
 async def website_facts(bucket: Bucket) -> dict[str, Cell]:
-    """The website's card on the Settings tab."""
     visit, site = bucket.visit, await _site(bucket.visit)
     if not len(site):
         return {"State": Badge("off")}

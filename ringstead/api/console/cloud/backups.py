@@ -104,7 +104,7 @@ async def _table(visit: Visit, project: str, source: str = "") -> Table[BackupRe
 
 
 async def backups_of(visit: Visit, source: things.Owned, path: str) -> Block:
-    """For the page of a server or volume; `path` is the action that backs it up."""
+    """The backups for the page of a server or volume; `path` is the action that backs it up."""
     table = await _table(visit, source.project, source.id)
     return replace(table, title="Backups", name="backup-", buttons=[Button(path, key_of(source))])
 

@@ -84,7 +84,7 @@ def members_text(balancer: BalancerDetails, members: Sequence[MemberRecord]) -> 
 
 
 def pool_names(configuration: Configuration) -> dict[str, str]:
-    """By id. A pool without a name is called after its listeners."""
+    """The names by id. A pool without a name is called after its listeners."""
     return {
         pool.id: pool.name or ", ".join(map(_listener_text, configuration.listeners_of(pool.id))) or pool.id[:8]
         for pool in configuration.pools

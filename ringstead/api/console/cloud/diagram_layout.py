@@ -99,7 +99,6 @@ class Picture:
 
     @property
     def height(self) -> int:
-        """Its width is WIDTH."""
         return _bottom([*self.frames, *self.boxes])
 
 

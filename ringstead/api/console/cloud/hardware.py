@@ -35,7 +35,6 @@ def chosen_hardware(visit: Visit) -> VirtualHardware:
 
 
 async def iso_field(visit: Visit, name: str, label: str, *, advanced: bool = False) -> Field:
-    """One of the project's ISOs, or none."""
     images = await visit.ask(ListImages(project_of(visit)))
     isos = {one.id: one.name for one in images if one.is_iso and one.state is ImageState.READY and not one.hidden}
     return select(name, label, {"": "None"} | isos, advanced=advanced)

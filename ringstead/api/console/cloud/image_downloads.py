@@ -31,7 +31,7 @@ Expected: TypeAlias = Checksum | Callable[[Path], Checksum]
 
 @dataclass
 class ImageDownload:
-    """One that runs, or has failed with `error`. `source` is the URL without its query."""
+    """A download that runs, or has failed with `error`. `source` is the URL without its query."""
 
     name: str
     source: str

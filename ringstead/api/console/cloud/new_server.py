@@ -47,19 +47,17 @@ async def first_boot_fields(visit: Visit, *, preselect: bool = False) -> list[Fi
 
 
 def first_boot(visit: Visit) -> FirstBoot:
-    """What the guest is told."""
     text = visit.text("user_data", "")
     return FirstBoot(key_pairs=tuple(visit.all("keys")), user_data=f"{text}\n".encode() if text else b"")
 
 
 def leave_zone_field(*, value: bool = False, advanced: bool = False) -> Field:
-    """What `leave_zone` reads."""
+    """The field that `leave_zone` reads."""
     label, note = "May leave its zone", "During a failure or maintenance, if its zone has no room. It returns later."
     return Field("leave_zone", label, "checkbox", value=value, help=note, advanced=advanced)
 
 
 def leave_zone(visit: Visit) -> dict[str, str]:
-    """The option as metadata."""
     return {LEAVE_ZONE: "true"} if visit.flag("leave_zone") else {}
 
 

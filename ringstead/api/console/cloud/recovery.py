@@ -7,7 +7,7 @@ from scheduler.lifecycle.recovery import Recovery
 
 
 def recovery_notice(title: str, project: str, recovery: Recovery) -> Notice:
-    """For the pages of the server and of the hosts."""
+    """The notice for the pages of the server and of the hosts."""
     if not recovery.backup_id:
         return Notice(
             title, "bad", ["The server has a disk on the dead host, and it has no backup. It returns with that host."]

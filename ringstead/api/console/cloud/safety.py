@@ -26,7 +26,7 @@ _ALARMS: Final = {Safety.STALLED: "Its disk waits for a majority of its copies",
 
 
 def safety_cell(safety: DiskSafety | None) -> Cell:
-    """For lists: the answer, and the hosts or zones of the current copies."""
+    """The cell for lists: the answer, and the hosts or zones of the current copies."""
     if safety is None:
         return ""
     answer, state = ANSWERS[safety.survives_host], safety.state
@@ -37,7 +37,6 @@ def safety_cell(safety: DiskSafety | None) -> Cell:
 
 
 def safety_fact(safety: DiskSafety | None, *, named: bool = False) -> Cell:
-    """The answer with its reason."""
     if safety is None:
         return ""
     return Badge(ANSWERS[safety.survives_host], _TONES[safety.state]), f"{safety.name}: " * named + safety.text

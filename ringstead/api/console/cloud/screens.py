@@ -134,7 +134,7 @@ async def _serve(service: CloudService | None, screens: trio.CapacityLimiter, we
 
 
 async def _relay(websocket: WebSocket, stream: trio.abc.Stream) -> None:
-    """Until either side ends, or a text message comes. A slow reader slows the other side down."""
+    """Run until either side ends, or a text message comes. A slow reader slows the other side down."""
 
     async def to_host() -> None:
         while (data := (await websocket.receive()).get("bytes")) is not None:

@@ -73,7 +73,6 @@ RESTARTS: Final = {"after-failure": "After a failure", "always": "Whenever it is
 
 
 def offers(server: ServerRecord, path: str, *, busy: bool, admin: bool) -> bool:
-    """Whether one of ACTIONS applies to a server."""
     verb = path.rpartition("/")[2]
     if verb == "console":
         return server.state in (ServerState.ACTIVE, ServerState.PAUSED)
@@ -275,7 +274,6 @@ async def lock(visit: Visit) -> Done:
 
 
 async def snapshot_form(visit: Visit) -> Form:
-    """Named by the time."""
     name = f"{datetime.fromtimestamp(visit.backend.clock(), UTC):%Y-%m-%d-%H%M%S}"
     return Form(
         [things.name_field(name)], "A snapshot is on the same storage as its disk, so it does not replace a backup."

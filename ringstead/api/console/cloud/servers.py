@@ -100,7 +100,6 @@ def _awaits_file(record: ServerRecord) -> bool:
 
 
 def list_page(table: Block, buttons: Sequence[Button]) -> Page:
-    """One of the tabs under "Servers"."""
     return Page("Servers", [table], buttons=buttons, tabs=_LIST_TABS)
 
 
@@ -157,7 +156,6 @@ async def servers(visit: Visit) -> Page:
 
 
 def server_page(visit: Visit, server: ServerDetails, blocks: Sequence[Block]) -> Page:
-    """One of a server's tabs."""
     record, key, admin = server.record, key_of(server.record), visit.admin
     paths = [path for path in ACTIONS if offers(record, path, busy=server.task is not None, admin=admin)]
     return Page(

@@ -52,8 +52,6 @@ _TONES: Final[Mapping[Tone, tuple[str, ...]]] = {
 
 
 class Owned(Protocol):
-    """A record of a project."""
-
     @property
     def id(self) -> str: ...
     @property
@@ -63,12 +61,10 @@ class Owned(Protocol):
 
 
 def key_of(record: Owned) -> dict[str, str]:
-    """The query that names it."""
     return {"name": record.id, "project": record.project}
 
 
 def link(record: Owned, path: str) -> Link:
-    """To its page."""
     return Link(getattr(record, "display_name", None) or record.name, path, key_of(record))
 
 
@@ -107,7 +103,7 @@ def scope(visit: Visit) -> str:
 
 
 def pools_of(visit: Visit) -> Pools:
-    """Those of the cloud, which a route with a `cloud` rule has."""
+    """The pools of the cloud, which a route with a `cloud` rule has."""
     assert visit.backend.cloud is not None
     return visit.backend.cloud.tools.pools
 
@@ -126,12 +122,11 @@ def list_buttons(visit: Visit, first: str, *others: str) -> list[Button]:
 
 
 def project_column(visit: Visit) -> dict[str, Callable[[Any], Cell]]:
-    """For a list of all projects' records, or of values with a `record`."""
+    """The column for a list of all projects' records, or of values with a `record`."""
     return {} if scope(visit) else {"Project": lambda one: getattr(one, "record", one).project}
 
 
 def state_badge(state: Enum) -> Badge:
-    """Of any kind of record."""
     return Badge(state.value, next((tone for tone, states in _TONES.items() if state.value in states), "plain"))
 
 
@@ -171,7 +166,7 @@ def select(name: str, label: str, choices: Choices, value: str = "", *, advanced
 
 
 def name_field(value: str = "") -> Field:
-    """For a new name. `name` is taken by the thing that an action is about."""
+    """The field for a new name. `name` is taken by the thing that an action is about."""
     return Field("new_name", "Name", value=value, required=True)
 
 
@@ -198,7 +193,7 @@ def hardware(vcpus: int, memory_mib: int) -> str:
 
 
 async def flavor_choices(visit: Visit) -> Choices:
-    """By name, the smallest first."""
+    """The flavors by name, the smallest first."""
     flavors = sorted(await visit.ask(ListFlavors()), key=lambda one: (one.memory_mib, one.vcpus))
     return {
         one.name: f"{one.name}: {hardware(one.vcpus, one.memory_mib)}, {size_text(one.disk_bytes)} disk"
@@ -220,19 +215,19 @@ async def zone_choices(visit: Visit) -> Choices:
 
 
 async def server_choices(visit: Visit) -> Choices:
-    """The newest first."""
+    """The servers, newest first."""
     return {one.record.id: displayed(one.record) for one in await visit.ask(SummarizeServers(project_of(visit)))}
 
 
 async def volume_choices(visit: Visit, *, detached: bool = True) -> Choices:
-    """Those that no server has, or all."""
+    """The volumes that no server has, or all."""
     volumes = [one.record for one in await visit.ask(ListVolumes(project_of(visit)))]
     offered = [one for one in volumes if one.state is VolumeState.AVAILABLE or not detached]
     return {one.id: f"{displayed(one)} ({size_text(one.size_bytes)})" for one in offered}
 
 
 async def network_choices(visit: Visit, *, external: bool = False) -> Choices:
-    """Those for servers, the project's own first; or the external ones."""
+    """The networks for servers, the project's own first; or the external ones."""
     project = project_of(visit)
     networks = [one.record for one in await visit.ask(ListNetworks(project))]
     offered = [one for one in networks if (one.external if external else one.shared or one.project == project)]

@@ -52,7 +52,7 @@ def backup_tile(count: int, ages_s: Sequence[float]) -> Tile:
 
 
 class BackupSummaries:
-    """By project."""
+    """The summaries of backups, by project."""
 
     def __init__(self, backend: Backend) -> None:
         self._nursery = backend.cluster.background

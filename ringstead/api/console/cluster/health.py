@@ -85,7 +85,6 @@ class HealthWatch:
 
 
 def finding_cell(finding: Finding) -> Cell:
-    """What is wrong, as a link to its page, and the remedy."""
     path = next((path for path, kinds in _PAGES.items() if finding.kind in kinds), "")
     return Link(sentence(finding.text), path, {"all": "1"}), sentence(finding.remedy)
 
@@ -94,7 +93,7 @@ def health_facts(health: Health, objects: HealthVerdict) -> Facts:
     """One line for each part of a cluster with servers."""
 
     def state(*kinds: str) -> Badge:
-        """Of the part with these findings. It is unknown if the first kind is."""
+        """The state of the part with these findings. It is unknown if the first kind is."""
         found = [one for one in health.findings if one.kind in kinds]
         is_unknown = any(key.partition(":")[0] == kinds[0] for key in health.unknown)
         return _badge(found) if found else _UNKNOWN if is_unknown else _FINE

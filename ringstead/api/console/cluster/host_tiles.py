@@ -10,7 +10,7 @@ from scheduler.requests.answers.hosts import HostStats, StorageUsage
 
 
 def host_tiles(stats: Sequence[HostStats], storage: Sequence[StorageUsage]) -> list[Tile]:
-    """Nothing without hosts."""
+    """There are no tiles without hosts."""
     if not stats:
         return []
     up = [one for one in stats if not one.host.is_down]

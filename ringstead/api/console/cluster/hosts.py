@@ -38,7 +38,6 @@ routes = Routes()
 
 
 def offers(host: HostDetails, path: str) -> bool:
-    """Whether one of ACTIONS applies to a host."""
     if path == "/hosts/fence":
         return host.state in FENCEABLE
     return path != ("/hosts/enable" if host.state == "up" else "/hosts/disable")

@@ -168,7 +168,7 @@ async def invite(visit: Visit) -> Done:
 
 
 async def _plan(visit: Visit) -> tuple[Plan | None, list[str]]:
-    """For the action's node or disk; and the disks that it gives up as lost."""
+    """The plan for the action's node or disk; and the disks that it gives up as lost."""
     found = await survey_of_nodes(visit, removing=visit.path == "/nodes/remove")
     member, disk = found.record.member(visit.exact("node")), visit.exact("disk", "") or None
     chosen = member.disks_named(disk)

@@ -85,8 +85,6 @@ HEADLINES: Final = {
 
 @dataclass
 class _Parts:
-    """The page while it is put together."""
-
     survey: Survey
     project: str
     """Empty: all."""
@@ -324,7 +322,7 @@ async def _health(visit: Visit, parts: _Parts) -> None:
 
 
 async def _server_health(visit: Visit, parts: _Parts) -> None:
-    """For members, and for administrators while the survey says nothing of the servers."""
+    """The servers' health for members, and for administrators while the survey says nothing of the servers."""
     if parts.health is None or parts.health.cloud is None:
         servers = await visit.ask(SummarizeServers(parts.project))
         parts.findings += project_findings((one.record for one in servers), pools_of(visit).links)

@@ -131,7 +131,6 @@ def _plan_blocks(plan: Plan, orders: MoveOrders) -> Iterator[Block]:
 
 
 def plan_table(plan: Plan) -> Table[Device]:
-    """What a plan means for each device."""
     old, new = ({disk.id: disk for disk in ring.disks} for ring in (plan.before, plan.after))
     before, after = (
         dict(enumerate(device_counts(ring.table, len(ring.devices)))) for ring in (plan.before, plan.after)
@@ -179,7 +178,6 @@ def _rate_field(visit: Visit) -> Field:
 
 
 def approval_form(visit: Visit, plan: Plan | None) -> Form:
-    """Shows a plan, for `approve`."""
     if plan is None:
         raise Refused("There is nothing to change.", 409)
     fields = [_rate_field(visit), Field("plan", "", "hidden", value=plan.digest)]

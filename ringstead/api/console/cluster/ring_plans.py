@@ -86,7 +86,6 @@ async def with_topology(visit: Visit, work: Callable[[DeviceChanges], T]) -> T:
 
 
 async def conditions_of(visit: Visit) -> Conditions:
-    """What the rules of ring changes depend on."""
     found = await survey(visit)
     return Conditions(found.states, layouts_in_use(await known_policies(visit.backend.store), found.census))
 

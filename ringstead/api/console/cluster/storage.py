@@ -39,7 +39,6 @@ routes = Routes()
 
 
 def usage_columns() -> dict[str, Callable[[StorageUsage], Cell]]:
-    """The columns that every table of SRs has."""
     return {
         "Storage": lambda one: Link(one.storage.name, "/storage/show", {"name": one.storage.id}),
         "Kind": _kind,

@@ -53,12 +53,12 @@ class Disk:
 
     @property
     def zone(self) -> str:
-        """Such as `r1z2`."""
+        """A name such as `r1z2`."""
         return tier_name(self.device.tiers[1])
 
     @property
     def used_bytes(self) -> int:
-        """By Ringstead's data."""
+        """The bytes that Ringstead's data takes."""
         return self.figures.log_bytes + self.figures.blob_bytes if self.figures else 0
 
     @property
@@ -72,7 +72,7 @@ class Disk:
 
     @property
     def usage(self) -> Cell:
-        """Of its file system."""
+        """The usage of the disk's file system."""
         if self.figures is None or not self.figures.total_bytes:
             return ""
         return Meter(
@@ -101,14 +101,14 @@ class Survey:
         return {disk.device.id for disk in self.disks if disk.figures is None or disk.figures.filling}
 
     def process_state(self, process: Mapping[str, Any]) -> str:
-        """Of one of `processes`. The supervisor calls a process ready as long as it exists."""
+        """The state of one of `processes`. The supervisor calls a process ready as long as it exists."""
         if process.get("suspended"):
             return "paused"
         return "not answering" if any(one.name == process["name"] for one in self.silent) else str(process["state"])
 
 
 async def survey(visit: Visit) -> Survey:
-    """At most FRESH_S old."""
+    """A survey that is at most FRESH_S old."""
     return await visit.shared(_cache).get("", lambda _: _take(visit.backend, visit.shared(_taker)))
 
 

@@ -74,12 +74,11 @@ class Zone:
 
     @property
     def place(self) -> tuple[int, int]:
-        """The numbers of region and zone."""
         region, _, zone = self.name[1:].partition("z")
         return int(region), int(zone)
 
     def units(self) -> list[Unit]:
-        """Those that are drawn."""
+        """The units that are drawn."""
         disks = sorted(self.disks, key=lambda one: one.state.tone == "good")[:UNITS_SHOWN]
         hosts = sorted(self.hosts, key=lambda one: one.state == "up")[:UNITS_SHOWN]
         return [
@@ -89,7 +88,6 @@ class Zone:
 
 
 def zones_of(ring: Ring, disks: Sequence[Disk], hosts: Sequence[HostDetails]) -> list[Zone]:
-    """By region and number."""
     zones: dict[str, Zone] = {}
     for disk in disks:
         zones.setdefault(disk.zone, Zone(disk.zone)).disks.append(disk)

@@ -34,7 +34,6 @@ def _compressed(name: str) -> bytes:
 
 
 def asset_url(name: str) -> str:
-    """Where a file of static/ is served."""
     return f"{PREFIX}{_version()}/{name}"
 
 

@@ -46,7 +46,6 @@ class Inputs:
             self._values.setdefault(name, []).append(value)
 
     def all(self, name: str) -> list[str]:
-        """Every value of a field that can have several."""
         return self._values.get(name, [])
 
     def exact(self, name: str, default: str | None = None) -> str:
@@ -58,18 +57,15 @@ class Inputs:
         return _or_default(name, self.exact(name, "").lstrip("\ufeff").replace("\r\n", "\n").strip(), default)
 
     def flag(self, name: str) -> bool:
-        """Whether a box is checked."""
         return self.text(name, "").lower() not in ("", "0", "false", "off", "no")
 
     def choice(self, name: str, choices: Collection[str], default: str | None = None) -> str:
-        """One of these."""
         value = self.text(name, default)
         if value not in choices:
             raise Refused(f"Choose one of: {', '.join(choices)}.", field=name)
         return value
 
     def integer(self, name: str, default: int | None = None, *, least: int = 0, most: int = 2**31 - 1) -> int:
-        """A whole number within limits."""
         text = self.text(name, "")
         if not text and default is not None:
             return default

@@ -78,7 +78,7 @@ def environment() -> Environment:
 
 
 class Renderer:
-    """For one answer. `page` is None for the content of a dialog."""
+    """Renders one answer. `page` is None for the content of a dialog."""
 
     def __init__(self, routes: Mapping[str, Route], visit: Visit, page: Page | None = None) -> None:
         self._routes = routes
@@ -86,7 +86,6 @@ class Renderer:
         self._page = page
 
     def render(self, template: str, /, **values: object) -> str:
-        """A template's HTML."""
         context = {
             "visit": self._visit,
             "page": self._page,

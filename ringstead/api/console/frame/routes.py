@@ -56,7 +56,7 @@ NOT_IAM: Final = Rule("not an IAM user", lambda visit: visit.user.iam is None)
 
 
 def cloud(action: str, *, in_project: bool = True) -> Rule:
-    """Those whom the cloud allows this action. A cluster without a cloud does not have the route."""
+    """The users whom the cloud allows this action. A cluster without a cloud does not have the route."""
     return Rule(action, lambda visit: visit.may(action, in_project=in_project), needs_cloud=True)
 
 
@@ -86,13 +86,10 @@ class Route:
     """The body is the form's file, which the handler streams. The other fields are in the query."""
 
     def allows(self, visit: Visit) -> bool:
-        """Whether the visitor may use it."""
         return self.rule is PUBLIC or (visit.signed_in and self.rule.allows(visit))
 
 
 class Routes(list[Route]):
-    """The routes of one module."""
-
     def page(self, path: str, title: str, rule: Rule, *, menu: Menu | None = None) -> Callable[[P], P]:
         """GET: a page, or any response, such as a download. It changes nothing."""
 

@@ -47,7 +47,7 @@ class Session:
 
 
 class Sessions:
-    """Begins, checks and ends them."""
+    """Begins, checks and ends sessions."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
@@ -58,7 +58,7 @@ class Sessions:
         """Browsers share cookies between the ports of a host, so each cluster has its own name."""
 
     def begin(self, user: User, profile: ConsoleProfile) -> Session:
-        """For a user who has proved who they are."""
+        """Begin a session for a user who has proved who they are."""
         now_s = self._backend.clock()
         token, _ = self._backend.identity.issue_token(user)
         return Session(secrets.token_urlsafe(16), token, profile.generation, now_s, now_s)

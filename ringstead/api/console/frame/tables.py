@@ -45,7 +45,6 @@ def window(table: Table[Any], inputs: Inputs) -> Window:
 
 
 def text_of(cell: Cell) -> str:
-    """The words of a cell."""
     if isinstance(cell, str | int | float):
         return str(cell)
     if isinstance(cell, tuple):

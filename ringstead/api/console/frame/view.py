@@ -54,7 +54,7 @@ class Link:
 
 @dataclass(frozen=True, slots=True)
 class Badge:
-    """A state."""
+    """A label that shows a state."""
 
     text: str
     tone: Tone = "plain"
@@ -136,8 +136,6 @@ class Table(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """Properties of one thing."""
-
     title: str
     facts: Mapping[str, Cell]
     buttons: Sequence[Button] = ()
@@ -145,8 +143,6 @@ class Facts:
 
 @dataclass(frozen=True, slots=True)
 class Notice:
-    """A statement that stands out."""
-
     text: str
     tone: Tone = "plain"
     details: Sequence[Cell] = ()
@@ -155,7 +151,7 @@ class Notice:
 
 @dataclass(frozen=True, slots=True)
 class Tile:
-    """One large figure."""
+    """A box with one large figure."""
 
     title: str
     value: Cell

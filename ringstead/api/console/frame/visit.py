@@ -50,12 +50,10 @@ class Visit(Inputs):
 
     @property
     def sessions(self) -> Sessions:
-        """Those of the cluster."""
         return self.shared(Sessions)
 
     @property
     def signed_in(self) -> bool:
-        """Whether there is a `user`."""
         return self.authenticated is not None
 
     @property
@@ -67,17 +65,16 @@ class Visit(Inputs):
 
     @property
     def project(self) -> str:
-        """The project that they work in."""
         return self.user.project
 
     @property
     def client(self) -> str:
-        """Their IP address."""
+        """The visitor's IP address."""
         return self.request.client.host if self.request.client else ""
 
     @property
     def tls_version(self) -> str:
-        """Of their connection, such as "1.3"; empty if it is not known."""
+        """The TLS version of the visitor's connection, such as "1.3"; empty if it is not known."""
         return str(self.request.scope.get("tls_version", ""))
 
     @property
@@ -93,7 +90,6 @@ class Visit(Inputs):
 
     @property
     def admin(self) -> bool:
-        """Whether they run the cluster."""
         return rights.is_admin(self.user)
 
     @property

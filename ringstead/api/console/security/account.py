@@ -77,7 +77,7 @@ async def account(visit: Visit) -> Page:
 
 
 def new_password(visit: Visit, default: str | None = None) -> str:
-    """That of the form. Raises Refused."""
+    """The new password in the form. Raises Refused."""
     password = visit.exact("new_password", default)
     if len(password) < PASSWORD_CHARS_MIN:
         raise Refused(f"Choose at least {PASSWORD_CHARS_MIN} characters.", field="new_password")

@@ -41,7 +41,7 @@ def site_of(origin: str) -> str:
 
 
 class Passkeys:
-    """Those of one user, at the address of one request. Methods raise Refused."""
+    """The passkeys of one user, at the address of one request. Methods raise Refused."""
 
     def __init__(self, visit: Visit, user: User) -> None:
         self._visit = visit

@@ -11,7 +11,6 @@ from scheduler.requests import backups
 
 
 def backup_readers() -> dict[str, Reader]:
-    """By name."""
     return {
         "backup.create": _new_backup,
         "backup.list": lambda m: backups.ListBackups(text(m, "project"), text(m, "source")),

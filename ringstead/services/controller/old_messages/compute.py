@@ -21,7 +21,6 @@ QUOTA_FIELDS: Final = ("servers", "vcpus", "memory_mib", "volumes", "disk_bytes"
 
 
 def compute_readers() -> dict[str, Reader]:
-    """By name."""
     return {
         **_servers_and_groups(),
         **_changes(),
@@ -225,12 +224,10 @@ def new_server(message: Message) -> NewServer:
 
 
 def firmware(message: Message) -> Firmware:
-    """How a message wants servers to boot."""
     return Firmware(text(message, "firmware"))
 
 
 def labels(message: Message) -> Labels:
-    """What a message changes of tags and metadata."""
     metadata = message.get("metadata") or {}
     return Labels(words(message, "tags"), metadata, words(message, "remove_tags"), words(message, "remove_keys"))
 

@@ -11,12 +11,10 @@ from scheduler.requests import networks, routers, security_groups
 
 
 def network_readers() -> dict[str, Reader]:
-    """All of them, by name."""
     return {**_networks(), **_security_groups(), **_routers()}
 
 
 def new_card(message: Message) -> NewCard:
-    """A network card."""
     return NewCard(text(message, "network"), words(message, "addresses"))
 
 

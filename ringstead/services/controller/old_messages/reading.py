@@ -22,15 +22,12 @@ class Serve(Protocol):
 
 
 def project(message: Message) -> str:
-    """The project that a message is about."""
     return text(message, "project") or DEFAULT_PROJECT
 
 
 def text(message: Message, field: str) -> str:
-    """A word that may be left out."""
     return str(message.get(field) or "")
 
 
 def words(message: Message, field: str) -> tuple[str, ...]:
-    """Words that may be left out."""
     return tuple(message.get(field) or ())

@@ -8,7 +8,6 @@ from scheduler.requests.volumes import MoveVolume
 
 
 def storage_readers() -> dict[str, Reader]:
-    """By name."""
     return {
         "volume.move": _move,
         "volume-type.set": lambda m: SetVolumeType(

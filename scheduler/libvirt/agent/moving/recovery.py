@@ -18,7 +18,6 @@ log = structlog.get_logger("scheduler.agent")
 
 
 async def end_moves(host: Host) -> None:
-    """Runs until cancelled."""
     logged: dict[str, str] = {}
     while True:
         change = host.next_change

@@ -64,7 +64,6 @@ def as_arrived(vm: Vm, move: Move) -> Vm:
 
 
 async def move_vm(host: Host, call: MoveVm, channel: Channel) -> None:
-    """See `MoveVm`."""
     async with host.locked_vm(call.server_id) as vm:
         power, domain = await state_of(host, vm)
         copied = {disk_id for disk_id, _, _ in call.move.copied}
@@ -169,7 +168,6 @@ async def _keep_running(host: Host, move: Move, domain: Domain) -> None:
 
 
 async def is_moving(host: Host, call: IsMoving, channel: Channel) -> bool:
-    """See `IsMoving`."""
     host.require_self(call.asked)
     vm = host.vms.find(call.server_id)
     return vm is not None and vm.move is not None and vm.move.move_id == call.move_id

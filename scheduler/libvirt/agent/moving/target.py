@@ -59,7 +59,6 @@ async def _decide(host: Host, move_id: str, committed: bool) -> None:
 
 
 async def check_target(host: Host, call: CheckTarget, channel: Channel) -> None:
-    """See `CheckTarget`."""
     vm = call.vm
     assert vm.move is not None
     if vm.move.target != host.uuid:
@@ -105,7 +104,6 @@ async def _require_compatible(host: Host, vm: Vm, xml: str) -> None:
 
 
 async def prepare_target(host: Host, call: PrepareTarget, channel: Channel) -> Prepared:
-    """See `PrepareTarget`."""
     vm, move = call.vm, call.vm.move
     assert move is not None
     async with host.locks[vm.server_id]:
@@ -143,7 +141,6 @@ async def _receive_memory(path: Path, channel: Channel) -> None:
 
 
 async def end_move(host: Host, call: EndMove, channel: Channel) -> bool:
-    """See `EndMove`."""
     host.require_self(call.asked)
     async with host.locks[call.server_id]:
         if (vm := host.vms.find(call.server_id)) is not None and vm.is_arriving_at(host.uuid):

@@ -116,7 +116,6 @@ async def _watch(host: Host, domain: Domain, target: Agent, progress: Progress) 
 
 
 async def open_tunnel(host: Host, call: OpenTunnel, channel: Channel) -> None:
-    """See `OpenTunnel`."""
     vm = host.vms.find(call.server_id)
     if vm is None or vm.move is None or vm.move.move_id != call.move_id or not vm.is_arriving_at(host.uuid):
         raise MigrationFailed(f"host {host.name} does not expect this move")

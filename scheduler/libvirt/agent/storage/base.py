@@ -55,8 +55,6 @@ class QemuImage:
 
 
 class Storage(Protocol):
-    """One storage, on one host."""
-
     uuid: str
     """The same on all hosts that share it."""
     name: str

@@ -32,8 +32,6 @@ _CONTEXT: Final = f"qemu:dirty-bitmap:{NAME}"
 
 
 class State(Enum):
-    """Of one layer's bitmap."""
-
     MISSING = "missing"
     GOOD = "good"
     BROKEN = "broken"
@@ -77,7 +75,7 @@ async def copy(source: Path, target: Path) -> None:
 
 
 async def remove(path: Path) -> None:
-    """From a layer that has one."""
+    """Remove the bitmap from a layer that has one."""
     await qemu.img("bitmap", "--remove", "-f", "qcow2", path, NAME)
 
 

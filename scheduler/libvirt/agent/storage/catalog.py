@@ -31,8 +31,6 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A disk or a snapshot."""
-
     disk: Disk
     place: Place
     serial: int = 0
@@ -64,7 +62,6 @@ class Catalog:
     spares: tuple[Spare, ...] = ()
 
     def find(self, disk_id: str) -> Entry | None:
-        """That disk's entry."""
         return next((each for each in self.entries if each.disk.disk_id == disk_id), None)
 
     def get(self, disk_id: str) -> Entry:
@@ -74,16 +71,14 @@ class Catalog:
         return entry
 
     def spare(self, spare_id: str) -> Spare | None:
-        """The spare with that id."""
         return next((each for each in self.spares if each.id == spare_id), None)
 
     @property
     def places(self) -> list[Place]:
-        """All that are taken."""
+        """All places that are taken."""
         return [*(each.place for each in self.entries), *(each.place for each in self.spares)]
 
     def with_entry(self, entry: Entry) -> Catalog:
-        """In the place of the one with its id."""
         if (old := self.find(entry.disk.disk_id)) is not None:
             entry = replace(entry, serial=old.serial + 1)
         return replace(self, entries=(*self.without_entry(entry.disk.disk_id).entries, entry))
@@ -93,7 +88,6 @@ class Catalog:
         return replace(self, entries=tuple(each for each in self.entries if each.disk.disk_id != disk_id))
 
     def with_spare(self, spare: Spare) -> Catalog:
-        """In the place of the one with its id."""
         return replace(self, spares=(*self.without_spare(spare.id).spares, spare))
 
     def without_spare(self, spare_id: str) -> Catalog:

@@ -98,7 +98,7 @@ async def _unpacked(file: AsyncGenerator[bytes, None]) -> Extents:
 
 
 async def copied(source: NbdClient) -> Content:
-    """Of another disk."""
+    """The content of another disk."""
     indexes = await allocated_blocks(source)
 
     async def extents() -> Extents:

@@ -91,7 +91,6 @@ class Directory:
     # --------------------------------------------------------------------------------------------------------- reading
 
     async def report(self) -> SrReport:
-        """See `Storage.report`."""
         problem = f"{self.folder.path} did not answer in {REPORT_S_MAX:.0f} s"
         with trio.move_on_after(REPORT_S_MAX):
             try:
@@ -139,7 +138,7 @@ class Directory:
         return SrReport(facts, disks, foreign, caches_images=True, broken_layers=broken)
 
     def file_uuid(self, name: str) -> str:
-        """Of a file without a record, by its name in the directory or its absolute path."""
+        """The uuid of a file without a record, by its name in the directory or its absolute path."""
         return str(uuid.uuid5(uuid.NAMESPACE_URL, f"{self.uuid}/{os.fsencode(name).decode(errors='replace')}"))
 
     def _other(self, name: str, found: os.stat_result, is_layer: bool) -> DiskFacts:
@@ -152,7 +151,6 @@ class Directory:
         )
 
     async def find(self, disk_id: str) -> Disk | None:
-        """See `Storage.find`."""
         entry = await self.transact(lambda: self.folder.find(disk_id))
         return None if entry is None else entry.disk
 
@@ -178,7 +176,6 @@ class Directory:
         return element
 
     async def image(self, disk: Disk) -> QemuImage:
-        """See `Storage.image`."""
         return qemu.qcow2(self.folder.layers / (await self._chain_to_open(disk))[0].name)
 
     async def _chain_to_open(self, disk: Disk) -> list[Layer]:
@@ -246,7 +243,6 @@ class Directory:
             raise TryAgain(f"storage {self.name} has a disk {disk_id} already")
 
     async def create(self, disk: Disk) -> None:
-        """See `Storage.create`."""
         await self._add(replace(disk, unfinished=True), "")
 
     async def clone(self, copy: Disk, disk: Disk) -> Disk:
@@ -409,7 +405,6 @@ class Directory:
         await self.change(disk.disk_id, lambda found: replace(found, size_bytes=size_bytes))
 
     async def snapshot(self, disk: Disk, snapshot: Disk, running: Running | None) -> None:
-        """See `Storage.snapshot`."""
         if (found := await self.find(snapshot.disk_id)) is not None:
             if not found.unfinished:
                 return
@@ -426,7 +421,6 @@ class Directory:
         return await self.push(entry, snapshot=replace(snapshot, unfinished=True), is_live=True)
 
     async def revert(self, disk: Disk, snapshot: Disk) -> None:
-        """See `Storage.revert`."""
         entry = _same_holder(await self.settle(disk.disk_id, None), disk)
         kept = await self.transact(lambda: self.folder.get(snapshot.disk_id))
 
@@ -441,8 +435,6 @@ class Directory:
             await self.transact(lambda: work(top))
 
     async def replace(self, disk_id: str, by_disk_id: str, seen: Disk | None = None) -> None:
-        """See `Storage.replace`."""
-
         def work() -> None:
             old, new = self.folder.find(disk_id), self.folder.find(by_disk_id)
             if new is None:

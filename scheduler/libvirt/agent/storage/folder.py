@@ -136,7 +136,7 @@ class Folder:
 
     @contextmanager
     def locked(self) -> Iterator[None]:
-        """For one thread at a time. Raises Locked, and NextSr if the directory is not mounted."""
+        """The lock is for one thread at a time. Raises Locked, and NextSr if the directory is not mounted."""
         self._require_label()
         with open(self.path / JOURNAL, "r+b", buffering=0) as journal:
             if not try_lock(journal.fileno()):
@@ -182,7 +182,7 @@ class Folder:
         return entry
 
     def entries(self) -> dict[str, Entry]:
-        """By disk id."""
+        """The entries by disk id."""
         entries = {}
         for name in sorted(filter(_RECORD.fullmatch, os.listdir(self._records))):
             if (entry := self.find(name[:-5])) is not None and entry.disk.disk_id == name[:-5]:
@@ -219,7 +219,6 @@ class Folder:
         return found
 
     def hidden(self) -> set[str]:
-        """The layers that are marked as hidden."""
         return set(filter(NAME.fullmatch, os.listdir(self._hidden)))
 
     def mergeable(self, layers: Layers) -> dict[str, Layer]:

@@ -10,6 +10,6 @@ LABEL: Final = "ringstead-storage.json"
 
 @dataclass(frozen=True)
 class Label:
-    """Names the storage."""
+    """The label that names the storage."""
 
     uuid: str

@@ -66,8 +66,6 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class Layer:
-    """What a layer's header says."""
-
     name: str
     backing: str
     size_bytes: int
@@ -79,17 +77,16 @@ Layers: TypeAlias = Mapping[str, Layer]
 
 
 def new_name() -> str:
-    """For a disk's layer."""
     return f"{uuid.uuid4().hex}.qcow2"
 
 
 def image_name(owner: str, image_id: str) -> str:
-    """For a cached image. It is the same on every storage, so an overlay can be copied as it is."""
+    """The name for a cached image. It is the same on every storage, so an overlay can be copied as it is."""
     return f"image-{hashlib.sha256(f'{owner}/{image_id}'.encode()).hexdigest()[:32]}.qcow2"
 
 
 def linked_name(real_path: str | os.PathLike[str]) -> str:
-    """For the link to an adopted file: see `scheduler.libvirt.agent.storage.links`."""
+    """The name for the link to an adopted file: see `scheduler.libvirt.agent.storage.links`."""
     return f"{hashlib.sha256(os.fsencode(real_path)).hexdigest()[:32]}.qcow2"
 
 

@@ -29,7 +29,7 @@ _SWITCH: Final = (
 
 
 async def _disks(running: Running) -> dict[str, Element]:
-    """By device."""
+    """The disks' elements by device."""
     domain = fromstring(await running.libvirt.call(running.domain.XMLDesc, 0))
     return {target.attrib["dev"]: disk for disk in domain.iterfind("devices/disk") for target in disk.iter("target")}
 

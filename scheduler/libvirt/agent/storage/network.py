@@ -39,9 +39,7 @@ class StorageHost(Protocol):
     locks: Locks
     libvirt: Libvirt
 
-    async def machine(self) -> Machine:
-        """See `Host.machine`."""
-        ...
+    async def machine(self) -> Machine: ...
 
 
 class NetworkStorage(ABC):
@@ -52,7 +50,7 @@ class NetworkStorage(ABC):
     """What libvirt calls the kind of secret."""
 
     def __init__(self, host: StorageHost, definition: Definition, secret_file: Path) -> None:
-        """Does no I/O."""
+        """The constructor does no I/O."""
         self.uuid, self.name = definition.sr, definition.spec.name
         self._host, self._spec, self._secret_file = host, definition.spec, secret_file
         self._login_uuid = definition.id
@@ -118,14 +116,12 @@ class NetworkStorage(ABC):
     # ---------------------------------------------------------------------------------------------------------- Storage
 
     async def report(self) -> SrReport:
-        """See `Storage.report`."""
         try:
             return await self._describe(await self._catalog())
         except (HypervisorError, OSError) as error:
             return SrReport(self._facts(Catalog(self.uuid), 0, 0), problem=str(error))
 
     async def find(self, disk_id: str) -> Disk | None:
-        """See `Storage.find`."""
         entry = (await self._catalog()).find(disk_id)
         return None if entry is None else entry.disk
 
@@ -140,20 +136,17 @@ class NetworkStorage(ABC):
         return (await self._update(changed)).get(disk_id).disk
 
     async def create(self, disk: Disk) -> None:
-        """See `Storage.create`."""
         async with self._spare(lambda catalog: self._new_place(catalog, disk.size_bytes)) as spare:
             await self._make_blank(spare.place, disk.size_bytes)
             await self._commit(spare, replace(disk, unfinished=True), None)
 
     async def element(self, disk: Disk) -> Element:
-        """See `Storage.element`."""
         if (await self._host.machine()).is_xen:  # libxl would ignore a slice, and hand out the whole LUN
             raise NextSr(f"host {self._host.name} runs Xen, which cannot use storage {self.name}")
         await self._define_login()
         return self._element((await self._entry(disk)).place)
 
     async def image(self, disk: Disk) -> QemuImage:
-        """See `Storage.image`."""
         return self._image((await self._entry(disk)).place)
 
     async def revert(self, disk: Disk, snapshot: Disk) -> None:
@@ -186,14 +179,12 @@ class NetworkStorage(ABC):
         return found is None or found.unfinished
 
     async def replace(self, disk_id: str, by_disk_id: str, seen: Disk | None = None) -> None:
-        """See `Storage.replace`."""
         async with self._spare_id() as spare_id:
             await self._update(
                 lambda catalog: _as_seen(catalog, seen).replaced(disk_id, by_disk_id, spare_id, self._host.uuid)
             )
 
     async def delete(self, disk_id: str, seen: Disk | None = None) -> None:
-        """See `Storage.delete`."""
         async with self._spare_id() as spare_id:
             await self._update(lambda catalog: _as_seen(catalog, seen).deleted(disk_id, spare_id, self._host.uuid))
 

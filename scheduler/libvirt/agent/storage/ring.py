@@ -54,14 +54,14 @@ RESIZE_RETRY_S: Final = 0.02
 
 
 class RingStorage:
-    """A `Storage`."""
+    """The `Storage` of disks on the ring."""
 
     uuid = RING_SR
     name = RING
     shared = True
 
     def __init__(self, service: Agent, libvirt: Libvirt, config: RingConfig) -> None:
-        """Does no I/O."""
+        """The constructor does no I/O."""
         self.config = config
         self._service, self._libvirt = service, libvirt
 
@@ -88,7 +88,6 @@ class RingStorage:
         return SrReport(facts, disks, problem=problem)
 
     async def find(self, disk_id: str) -> Disk | None:
-        """See `Storage.find`."""
         return await self.call(FindRingDisk(disk_id))
 
     async def _get(self, disk_id: str) -> Disk:
@@ -110,7 +109,6 @@ class RingStorage:
         return disk
 
     async def create(self, disk: Disk) -> None:
-        """See `Storage.create`."""
         await self.call(CreateRingDisk(replace(disk, unfinished=True, replication=None)))
 
     async def element(self, disk: Disk) -> Element:
@@ -134,7 +132,6 @@ class RingStorage:
         return QemuImage("driver=raw" + "".join(f",file.{k}={v.replace(',', ',,')}" for k, v in options.items()))
 
     async def grow(self, disk: Disk, size_bytes: int, running: Running | None) -> None:
-        """See `Storage.grow`."""
         await self.call(GrowRingDisk(disk, size_bytes))
         if running is not None:
             await self.show_size(await self._get(disk.disk_id), running)
@@ -157,7 +154,6 @@ class RingStorage:
             await trio.sleep(RESIZE_RETRY_S)
 
     async def snapshot(self, disk: Disk, snapshot: Disk, running: Running | None) -> None:
-        """See `Storage.snapshot`."""
         if (found := await self.find(snapshot.disk_id)) is not None:
             if not found.unfinished:
                 return
@@ -165,15 +161,12 @@ class RingStorage:
         await self.call(SnapshotRingDisk(disk, snapshot))
 
     async def revert(self, disk: Disk, snapshot: Disk) -> None:
-        """See `Storage.revert`."""
         await self.call(RevertRingDisk(disk, snapshot))
 
     async def replace(self, disk_id: str, by_disk_id: str, seen: Disk | None = None) -> None:
-        """See `Storage.replace`."""
         await self.call(ReplaceRingDisk(disk_id, by_disk_id, seen))
 
     async def delete(self, disk_id: str, seen: Disk | None = None) -> None:
-        """See `Storage.delete`."""
         await self.call(DeleteRingDisk(disk_id, seen))
 
 
@@ -199,7 +192,6 @@ async def _resize(running: Running, size_bytes: int) -> str:
 
 
 async def _qemu_device(running: Running) -> str:
-    """QEMU's name for the device that has the disk."""
     domain = fromstring(await running.libvirt.call(running.domain.XMLDesc, 0))
     disk = f"devices/disk/target[@dev='{running.device}']"
     target, alias = domain.find(disk), domain.find(f"{disk}/../alias")

@@ -56,7 +56,6 @@ class Tracking:
     unread: Unread | None = None
 
     def mark(self, snapshot_id: str) -> Mark | None:
-        """Of that snapshot."""
         return next((mark for mark in self.marks if mark.snapshot_id == snapshot_id), None)
 
     def without_bitmap(self) -> Tracking:

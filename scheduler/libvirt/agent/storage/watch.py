@@ -50,7 +50,7 @@ class _Reader:
 
 
 class Watch:
-    """Of all storage of one host."""
+    """Watches all storage of one host."""
 
     def __init__(self, changed: Callable[[], None]) -> None:
         """`changed` is called when a storage fails or recovers."""

@@ -70,7 +70,6 @@ class LoadBalancer:
         return BalancerStatus(members, listeners, reasons)
 
     async def apply(self, wanted: Balancer) -> None:
-        """See `Part`."""
         async with self._changing:
             self._wanted, self._loaded_for = wanted, None
             version = version_of(haproxy.address_of(wanted))

@@ -53,7 +53,6 @@ _CONNECTION_ERRORS: Final = ("connection refused", "connection reset", "no route
 
 
 def address_of(balancer: Balancer) -> str:
-    """Where it listens."""
     return balancer.interface.addresses[0].partition("/")[0]
 
 

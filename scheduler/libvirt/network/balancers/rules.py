@@ -19,13 +19,12 @@ TABLE: Final = "inet balancer"
 
 
 def usable_members(pool: Pool, down: Collection[str], version: int) -> list[Member]:
-    """Those that get new flows. Backups count only when no other is left."""
+    """The members that get new flows. Backups count only when no other is left."""
     up = [each for each in pool.members if each.id not in down and each.weight and version_of(each.address) == version]
     return [each for each in up if not each.backup] or up
 
 
 def udp_pools(balancer: Balancer) -> list[tuple[Listener, Pool]]:
-    """Each UDP listener that has a pool."""
     pools = {pool.id: pool for pool in balancer.pools}
     return [(k, pools[k.pool_id]) for k in balancer.listeners if k.protocol == "UDP" and k.pool_id in pools]
 

@@ -38,7 +38,7 @@ _ENTRY: Final = re.compile(
 
 
 async def export_connections(namespace: Namespace, port: Port) -> list[Connection]:
-    """Those from or to the port's addresses. Raises ProgramFailed and OSError."""
+    """The connections from or to the port's addresses. Raises ProgramFailed and OSError."""
     networks = [ip_network(each, strict=False) for each in (*port.addresses, *(pair.cidr for pair in port.pairs))]
     is_own = cache(lambda address: any(ip_address(address) in network for network in networks))
     return [
@@ -86,7 +86,6 @@ class DepartedAddresses:
         self._path = place.folder / "filtered-addresses"
 
     async def apply(self, wanted: LocalNetwork) -> None:
-        """See `Part`."""
         now = {f"{port.mac},{address}" for port in wanted.ports if port.filtered for address in port.addresses}
         before = set(self._path.read_text().split()) if self._path.exists() else set()
         if now != before:

@@ -52,7 +52,7 @@ _NEIGHBOURS: Final = (
 
 
 def policy_of(port: Port) -> Policy:
-    """Of a filtered port."""
+    """The policy of a filtered port."""
     return tuple(sorted(set(port.group_ids)))
 
 

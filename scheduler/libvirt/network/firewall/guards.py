@@ -22,14 +22,13 @@ _CONNTRACK: Final = {
 
 
 class NetworkFirewall:
-    """In a network's namespace."""
+    """The firewall in a network's namespace."""
 
     def __init__(self, place: Place) -> None:
         self._namespace = place.namespace
         self._loader = Loader(place.namespace)
 
     async def apply(self, wanted: LocalNetwork) -> None:
-        """See `Part`."""
         numbers = number_policies(wanted)
         frames = await trio.to_thread.run_sync(frames_table, wanted, numbers)
         groups = await trio.to_thread.run_sync(groups_table, wanted, numbers)
@@ -39,13 +38,12 @@ class NetworkFirewall:
 
 
 class HostFirewall:
-    """In the host's namespace."""
+    """The firewall in the host's namespace."""
 
     def __init__(self, place: Place) -> None:
         self._loader = Loader(place.namespace)
 
     async def apply(self, wanted: Plan) -> None:
-        """See `Part`."""
         await self._loader.load(
             {"inet ringstead-tunnels": tunnels_table(wanted), "bridge ringstead-tunnels": plain_bridges_table(wanted)}
         )

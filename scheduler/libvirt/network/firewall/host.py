@@ -27,13 +27,13 @@ _BEFORE_CONNTRACK: Final = -300
 
 
 def host_sets(cluster: Cluster) -> list[str]:
-    """The hosts' addresses."""
+    """The sets of the hosts' addresses."""
     addresses = [host.address for host in cluster.hosts if host.address]
     return [named_set(f"hosts{v}", f"type ipv{v}_addr", (a for a in addresses if version_of(a) == v)) for v in IP]
 
 
 def guest_sets(cluster: Cluster) -> list[str]:
-    """For `guest_rules`."""
+    """The sets that `guest_rules` uses."""
     sets = host_sets(cluster)
     for v in IP:
         hosts = (host for host in cluster.hosts if host.ring_address and version_of(host.ring_address) == v)
@@ -43,7 +43,7 @@ def guest_sets(cluster: Cluster) -> list[str]:
 
 
 def guest_rules(cluster: Cluster) -> list[str]:
-    """For guests' frames in the `bridge` family. They ignore the VNI, which a later fragment may hold."""
+    """The rules for guests' frames in the `bridge` family. They ignore the VNI, which a later fragment may hold."""
     return [
         # `meta protocol` looks behind one VLAN tag. A host also strips any further tags of VLAN 0.
         *(f"meta protocol {ip} udp dport {cluster.vxlan_port} {ip} saddr @hosts{v} drop" for v, ip in IP.items()),
@@ -60,7 +60,7 @@ def refused_macs(plan: Plan, host: Peer) -> list[str]:
 
 
 def tunnels_table(plan: Plan) -> Table | None:
-    """Of the `inet` family. None without an overlay."""
+    """A table of the `inet` family. None without an overlay."""
     vnis = sorted(network.vni for network in plan.networks.values() if network.vni)
     if not vnis:
         return None
@@ -93,7 +93,7 @@ def tunnels_table(plan: Plan) -> Table | None:
 
 
 def plain_bridges_table(plan: Plan) -> Table | None:
-    """Of the `bridge` family, for the taps that libvirt puts on the host's own bridges. None if nothing needs it."""
+    """A table of the `bridge` family, for the taps that libvirt puts on the host's own bridges. None if nothing needs it."""
     has_overlay = any(network.vni for network in plan.networks.values())
     if not has_overlay and not any(host.ring_address for host in plan.cluster.hosts):
         return None

@@ -55,5 +55,4 @@ class NodeGuard:
         """Set it before `apply`."""
 
     async def apply(self, wanted: Router | Balancer) -> None:
-        """See `Part`."""
         await self._loader.load({TABLE: nodes_table(self.nodes, wanted.interfaces)})

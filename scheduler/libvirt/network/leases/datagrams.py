@@ -46,7 +46,7 @@ class Datagrams:
             self._socket, self._address = made, address
 
     def send(self, datagram: bytes, address: Any) -> None:
-        """Or lose it."""
+        """A datagram that can't be sent is dropped."""
         if self._socket is not None:
             with suppress(OSError):
                 self._socket.sendto(datagram, address)

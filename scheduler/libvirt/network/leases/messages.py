@@ -83,7 +83,6 @@ def digest(data: bytes) -> int:
 
 
 def seal(message: Ask | Vote, key: bytes) -> bytes:
-    """As a datagram."""
     body = zlib.compress((b"A" if isinstance(message, Ask) else b"V") + pack(message), 1)
     return _head(body, key) + body
 

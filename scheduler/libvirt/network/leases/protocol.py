@@ -111,7 +111,6 @@ class Leases:
 
     @property
     def memory(self) -> Memory:
-        """As it is now."""
         return Memory(self._promises.promised, dict(self.held), self._votes_from_s)
 
     @property
@@ -230,7 +229,6 @@ class Leases:
                 trying[key] = now_s + ATTEMPT_S
 
     def count(self, vote: Vote, now_s: float) -> None:
-        """Take in a vote."""
         self._expire(now_s)
         asked = self._rounds.get(vote.round)
         if asked is None or vote.session != self._session or vote.host not in self.voters.members:
@@ -264,7 +262,6 @@ class Leases:
     # ---------------------------------------------------------------------------------------------------------- voting
 
     def answer(self, ask: Ask, now_s: float) -> Vote:
-        """Vote on a request."""
         self._promises.expire(now_s)
         situation, is_member = self._situation, ask.host in self.voters.members
         outdated: frozenset[str] = frozenset()

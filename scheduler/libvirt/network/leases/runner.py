@@ -170,7 +170,6 @@ class LeaseRunner:
         self._gates.leases, self._switch.leased = memory.held, frozenset(memory.held)
 
     async def run(self) -> None:
-        """Until cancelled."""
         try:
             async with trio.open_nursery() as nursery:
                 for work in (self._gates.follow, self._gates.announce, self._converge):

@@ -20,7 +20,6 @@ class Candidate:
     failing: Set[str]
 
     def fitness_for(self, key: str) -> Fitness:
-        """For one lease."""
         return max(self.fitness, Fitness.FAILING) if key in self.failing else self.fitness
 
 

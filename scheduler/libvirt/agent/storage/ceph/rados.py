@@ -194,7 +194,6 @@ class Pool:
                 rbd.rbd_close(handle)
 
     def images(self) -> list[str]:
-        """The names of all images."""
         size = c_size_t(4096)
         with self._context() as context:
             while True:

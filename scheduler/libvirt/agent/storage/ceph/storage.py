@@ -40,8 +40,6 @@ FOREIGN_READS_MAX: Final = 8
 
 
 class CephStorage(NetworkStorage):
-    """See `NetworkStorage`."""
-
     login_kind = "ceph"
 
     def __init__(self, host: StorageHost, definition: Definition, secret_file: Path) -> None:
@@ -57,7 +55,6 @@ class CephStorage(NetworkStorage):
         return await trio.to_thread.run_sync(function, *arguments, limiter=self._threads)
 
     async def probe(self, *, prepare: bool, repair: bool) -> str:
-        """See `NetworkStorage.probe`."""
         if repair:
             raise Refused(f"storage {self.name} has no label to repair; Ceph keeps its own copies")
         if prepare:
@@ -66,12 +63,10 @@ class CephStorage(NetworkStorage):
         return (await self._load())[0].uuid
 
     async def close(self) -> None:
-        """See `NetworkStorage.close`."""
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(self.pool.close)
 
     async def grow(self, disk: Disk, size_bytes: int, running: Running | None) -> None:
-        """See `Storage.grow`."""
         image = (await self._held_entry(disk)).place.image
         # An earlier attempt may have asked for more.
         size_bytes = max(size_bytes, await self._call(self.pool.size_of, image))
@@ -82,7 +77,6 @@ class CephStorage(NetworkStorage):
         await self.change(disk.disk_id, lambda found: replace(found, size_bytes=size_bytes))
 
     async def snapshot(self, disk: Disk, snapshot: Disk, running: Running | None) -> None:
-        """See `Storage.snapshot`."""
         if await self._needs_snapshot(snapshot):
             place = replace((await self._held_entry(disk)).place, snapshot=uuid.uuid4().hex)
             async with self._spare(lambda catalog: place) as spare:

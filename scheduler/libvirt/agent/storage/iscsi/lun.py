@@ -121,7 +121,7 @@ class Lun:
         self.size_bytes, self.block_bytes = (last_block + 1) * block_bytes, block_bytes
 
     async def read(self, offset: int, length: int) -> bytes:
-        """READ (16)."""
+        """Send the SCSI command READ (16)."""
         pieces = []
         for start in range(offset, offset + length, TRANSFER_BYTES_MAX):
             count = min(TRANSFER_BYTES_MAX, offset + length - start)

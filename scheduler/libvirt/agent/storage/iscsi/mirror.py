@@ -76,5 +76,4 @@ async def end(running: Running, *, pivot: bool) -> None:
 
 
 async def is_paused(connection: Libvirt, domain: Domain) -> bool:
-    """For whatever reason."""
     return bool((await connection.call(domain.state))[0] == libvirt.VIR_DOMAIN_PAUSED)

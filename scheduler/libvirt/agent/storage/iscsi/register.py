@@ -74,8 +74,6 @@ class Version:
 
 @dataclass(frozen=True)
 class Vote:
-    """A ballot and its value."""
-
     ballot: int = 0
     version: Version = Version()
 
@@ -91,7 +89,7 @@ class Seat:
     decided: Vote = Vote()
 
     def pack(self) -> bytes:
-        """With a checksum."""
+        """The packed seat includes a checksum."""
         votes = (self.accepted, self.decided)
         numbers = [n for v in votes for n in (v.ballot, v.version.slot, v.version.length, v.version.checksum)]
         fields = _SEAT.pack(self.host, self.serial, self.promised, *numbers)
@@ -99,14 +97,13 @@ class Seat:
 
     @classmethod
     def of(cls, block: bytes) -> Seat | None:
-        """None for anything but a whole seat."""
         host, serial, promised, *n = _SEAT.unpack_from(block)
         seat = cls(host, serial, promised, Vote(n[0], Version(*n[1:4])), Vote(n[4], Version(*n[5:])))
         return seat if block.startswith(seat.pack()) else None
 
 
 def last_decided(seats: Mapping[int, Seat]) -> Vote:
-    """What readers take."""
+    """The vote that readers take."""
     return max((seat.decided for seat in seats.values()), key=lambda vote: vote.ballot, default=Vote())
 
 
@@ -127,7 +124,6 @@ class Register:
         self._last = Version(), bytes(_CHANGES.size)
 
     async def load(self) -> tuple[bytes, Version]:
-        """The current value."""
         body, version = await self._current()
         return body[_CHANGES.size :], version
 
@@ -179,7 +175,7 @@ class Register:
     # ----------------------------------------------------------------------------------------------------------- seats
 
     async def _seats(self) -> dict[int, Seat]:
-        """Those that are taken. A seat with one empty copy and no whole one was never finished."""
+        """The seats that are taken. A seat with one empty copy and no whole one was never finished."""
         size = self._lun.block_bytes
         areas, empty, found = [await self._read(start, SEAT_COUNT * size) for start in SEATS], bytes(size), {}
         for index in range(SEAT_COUNT):

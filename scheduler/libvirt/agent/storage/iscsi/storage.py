@@ -48,8 +48,6 @@ _QCOW2_SIZE: Final = struct.Struct(">24xQ")
 
 
 class IscsiStorage(NetworkStorage):
-    """See `NetworkStorage`."""
-
     login_kind = "iscsi"
 
     def __init__(self, host: StorageHost, definition: Definition, secret_file: Path) -> None:
@@ -73,7 +71,6 @@ class IscsiStorage(NetworkStorage):
             await lun.close()
 
     async def tend(self) -> None:
-        """See `NetworkStorage.tend`."""
         async with self._updating:
             await self._catalog()
             await self._register.settle()
@@ -87,7 +84,6 @@ class IscsiStorage(NetworkStorage):
                     await self._release(spare.id)
 
     async def close(self) -> None:
-        """See `NetworkStorage.close`."""
         await self.lun.close()
 
     @asynccontextmanager
