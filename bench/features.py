@@ -20,7 +20,7 @@ from bench.dialects import dialect_of
 from bench.endings import unwind_on_signals
 from bench.load import WrongAnswerError, run_plan, send_each
 from bench.measure import say
-from bench.plan import Plan
+from bench.plan import LoadPlan
 from bench.systems.ringstead import Ringstead
 
 SIZE_BYTES = 4096
@@ -73,7 +73,7 @@ class Case:
             heads = [head("GET", self.bucket, query="format=json")]
         else:
             heads = [head("GET", self.bucket, name) for name in self.names]
-        plan, before_s = Plan(heads, [writes] * len(heads), SIZE_BYTES, once=writes), self.system.cpu_s()
+        plan, before_s = LoadPlan(heads, [writes] * len(heads), SIZE_BYTES, once=writes), self.system.cpu_s()
         result = run_plan(self.system.base_url, plan, connections=CONNECTIONS, seconds=seconds, head=False)
         if result.errors:
             raise WrongAnswerError(f"{self.method} in {self.bucket}: {result.errors} errors")

@@ -29,7 +29,7 @@ from bench.dialects import dialect_of
 from bench.endings import unwind_on_signals
 from bench.load import WrongAnswerError, run_plan
 from bench.measure import say
-from bench.plan import Plan, make_plan, object_name
+from bench.plan import LoadPlan, make_plan, object_name
 from bench.systems.base import wait_s
 from bench.systems.offline import write_objects
 from bench.systems.ringstead import Ringstead
@@ -104,7 +104,7 @@ def _rates(system: Ringstead, count: int, seconds: float) -> dict[str, Any]:
     rng = random.Random(7)
     dialect = dialect_of(system, "swift")
     heads = [dialect.head("GET", CONTAINER, object_name(rng.randrange(count))) for _ in range(min(DRAWN, 20 * count))]
-    gets = Plan(heads, [False] * len(heads), 0, once=False)
+    gets = LoadPlan(heads, [False] * len(heads), 0, once=False)
     found: dict[str, Any] = {"get_per_s": [], "put_per_s": [], "get_cpu_us": [], "put_cpu_us": []}
     for number in range(RUNS):
         puts = make_plan(

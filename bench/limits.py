@@ -91,7 +91,7 @@ def bare_http_per_s(connections: int = 32, seconds: float = 3.0) -> float:
     One process, one epoll loop, in Python: whatever a store of ours answers is less than this for each of its processes.
     """
     from bench.load import run_plan
-    from bench.plan import Plan
+    from bench.plan import LoadPlan
 
     context = multiprocessing.get_context("spawn")
     ready, ours = context.Pipe(duplex=False)
@@ -100,7 +100,7 @@ def bare_http_per_s(connections: int = 32, seconds: float = 3.0) -> float:
     try:
         port = ready.recv()
         head = b"GET /v1/AUTH_bench/read/o00000000 HTTP/1.1\r\nHost: bench\r\nX-Auth-Token: 0123456789abcdef\r\n\r\n"
-        plan = Plan([head], [False], 0, once=False)
+        plan = LoadPlan([head], [False], 0, once=False)
         return run_plan(f"http://127.0.0.1:{port}", plan, connections=connections, seconds=seconds).rate
     finally:
         process.kill()

@@ -27,7 +27,7 @@ from typing import Final
 import trio
 
 from bench.bodies import BLOCK_BYTES, draw_bodies
-from bench.plan import Plan
+from bench.plan import LoadPlan
 from bench.systems.base import program
 
 TIMEOUT_S: Final = 60
@@ -121,7 +121,7 @@ class Result:
         return self.requests / self.seconds
 
 
-def run_plan(base_url: str, plan: Plan, *, connections: int, seconds: float, head: bool = False) -> Result:
+def run_plan(base_url: str, plan: LoadPlan, *, connections: int, seconds: float, head: bool = False) -> Result:
     """One run. With `head`, answers announce a length and have no body: our own generator reads them, wrk can't."""
     if head:
         port = int(base_url.rpartition(":")[2])
@@ -132,7 +132,7 @@ def run_plan(base_url: str, plan: Plan, *, connections: int, seconds: float, hea
     return _run_wrk(base_url, plan, connections=connections, seconds=seconds)
 
 
-def _run_wrk(base_url: str, plan: Plan, *, connections: int, seconds: float) -> Result:
+def _run_wrk(base_url: str, plan: LoadPlan, *, connections: int, seconds: float) -> Result:
     with tempfile.TemporaryDirectory(prefix="ringstead-wrk-") as folder:
         requests = Path(folder) / "requests"
         with requests.open("wb") as file:
@@ -164,7 +164,7 @@ def _children_cpu_s() -> float:
     return usage.ru_utime + usage.ru_stime
 
 
-def _run_heads(port: int, plan: Plan, *, connections: int, seconds: float) -> Result:
+def _run_heads(port: int, plan: LoadPlan, *, connections: int, seconds: float) -> Result:
     """One epoll loop that looks at nothing but the status and the end of each head: about 8 us a request."""
     poll = select.epoll()
     sockets: dict[int, socket.socket] = {}

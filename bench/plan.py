@@ -17,7 +17,7 @@ HOT_COUNT: Final = 100
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class LoadPlan:
     """What the generator sends."""
 
     heads: list[bytes]
@@ -37,7 +37,9 @@ def listed_name(number: int) -> str:
     return f"n{number:08d}"
 
 
-def make_plan(workload: Workload, dialect: Dialect, *, container: str, first: int, count: int, seed: int = 7) -> Plan:
+def make_plan(
+    workload: Workload, dialect: Dialect, *, container: str, first: int, count: int, seed: int = 7
+) -> LoadPlan:
     """The requests of one run: `count` names from number `first` on where each may be used but once."""
     rng = random.Random(seed)
     method, size = workload.method, workload.size_bytes
@@ -45,18 +47,18 @@ def make_plan(workload: Workload, dialect: Dialect, *, container: str, first: in
         last_page = max(workload.listed - PAGE, 0)
         markers = [listed_name(rng.randint(0, last_page)) for _ in range(2_000)]
         heads = [dialect.head("GET", container, query=dialect.page_query(marker, PAGE)) for marker in markers]
-        return Plan(heads, [False] * len(heads), 0, once=False)
+        return LoadPlan(heads, [False] * len(heads), 0, once=False)
     if method in ("PUT", "DELETE"):
         body = size if method == "PUT" else 0
         names = [object_name(number) for number in range(first, first + count)]
         heads = [dialect.head(method, container, name, body_bytes=body) for name in names]
-        return Plan(heads, [method == "PUT"] * count, body, once=True)
+        return LoadPlan(heads, [method == "PUT"] * count, body, once=True)
     assert workload.names is not None
     drawn = _draw(workload, rng)
     if method == "MIX":
         return _mix(dialect, workload, drawn, container, rng)
     heads = [dialect.head(method, workload.names.container, object_name(number)) for number in drawn]
-    return Plan(heads, [False] * len(heads), 0, once=False)
+    return LoadPlan(heads, [False] * len(heads), 0, once=False)
 
 
 def _draw(workload: Workload, rng: random.Random) -> list[int]:
@@ -68,7 +70,7 @@ def _draw(workload: Workload, rng: random.Random) -> list[int]:
     return [rng.randrange(there) for _ in range(min(HEADS_MAX, 20 * there))]
 
 
-def _mix(dialect: Dialect, workload: Workload, drawn: list[int], container: str, rng: random.Random) -> Plan:
+def _mix(dialect: Dialect, workload: Workload, drawn: list[int], container: str, rng: random.Random) -> LoadPlan:
     """70 % GET of what is there, 20 % PUT of names of its own, 10 % DELETE of those, each after its PUT."""
     assert workload.names is not None
     heads, with_body = [], []
@@ -87,4 +89,4 @@ def _mix(dialect: Dialect, workload: Workload, drawn: list[int], container: str,
             gone = made.pop(rng.randrange(len(made) - 500))
             heads.append(dialect.head("DELETE", container, object_name(gone)))
             with_body.append(False)
-    return Plan(heads, with_body, workload.size_bytes, once=False)
+    return LoadPlan(heads, with_body, workload.size_bytes, once=False)

@@ -27,7 +27,7 @@ from typing import Any
 HERE = Path(__file__).resolve().parent
 
 Result = dict[str, Any]
-Verdict = tuple[str, bool]
+TargetVerdict = tuple[str, bool]
 
 
 @dataclass(frozen=True)
@@ -40,21 +40,21 @@ class Case:
     name: str
     title: str
     task: dict[str, Any]
-    judge: Callable[[Result, Result], list[Verdict]]
+    judge: Callable[[Result, Result], list[TargetVerdict]]
     slow: bool = False
 
 
-def faster(times: float) -> Callable[[Result, Result], list[Verdict]]:
+def faster(times: float) -> Callable[[Result, Result], list[TargetVerdict]]:
     """The aim of being so many times as fast, balanced as well, and dispersed."""
 
-    def judge(swift: Result, ours: Result) -> list[Verdict]:
+    def judge(swift: Result, ours: Result) -> list[TargetVerdict]:
         ratio = swift["cpu_s"] / ours["cpu_s"]
         return [(f"{times:g} times faster: {ratio:.0f}", ratio >= times), *as_good(swift, ours)]
 
     return judge
 
 
-def as_good(swift: Result, ours: Result) -> list[Verdict]:
+def as_good(swift: Result, ours: Result) -> list[TargetVerdict]:
     """Balance and dispersion no worse."""
     return [
         (f"balance {ours['balance']:.3f} <= {swift['balance']:.3f}", ours["balance"] <= swift["balance"] + 1e-9),
@@ -65,7 +65,7 @@ def as_good(swift: Result, ours: Result) -> list[Verdict]:
     ]
 
 
-def judge_largest(swift: Result, ours: Result) -> list[Verdict]:
+def judge_largest(swift: Result, ours: Result) -> list[TargetVerdict]:
     """2**20 partitions on 10,000 devices."""
     return [
         (f"under 5 s: {ours['cpu_s']:.2f}", ours["cpu_s"] < 5),
@@ -74,7 +74,7 @@ def judge_largest(swift: Result, ours: Result) -> list[Verdict]:
     ]
 
 
-def judge_node(swift: Result, ours: Result) -> list[Verdict]:
+def judge_node(swift: Result, ours: Result) -> list[TargetVerdict]:
     """A node more in one zone."""
     over = ours["moves"] / ours["ideal"]
     return [
@@ -85,18 +85,18 @@ def judge_node(swift: Result, ours: Result) -> list[Verdict]:
     ]
 
 
-def judge_removal(swift: Result, ours: Result) -> list[Verdict]:
+def judge_removal(swift: Result, ours: Result) -> list[TargetVerdict]:
     """A device less."""
     over = ours["moves"] / ours["ideal"]
     return [(f"1.05 times what it held: {over:.3f}", over <= 1.05), *as_good(swift, ours)]
 
 
-def judge_uneven(swift: Result, ours: Result) -> list[Verdict]:
+def judge_uneven(swift: Result, ours: Result) -> list[TargetVerdict]:
     """Weights from 1 to 16, uneven zones."""
     return [(f"fewer moves: {ours['moves']} < {swift['moves']}", ours["moves"] < swift["moves"]), *as_good(swift, ours)]
 
 
-def judge_file(swift: Result, ours: Result) -> list[Verdict]:
+def judge_file(swift: Result, ours: Result) -> list[TargetVerdict]:
     """The ring file: compact, and loaded in a few milliseconds."""
     return [
         (f"loads in 10 ms: {ours['load_ms']:.1f}", ours["load_ms"] < 10),
@@ -104,7 +104,7 @@ def judge_file(swift: Result, ours: Result) -> list[Verdict]:
     ]
 
 
-def judge_lookups(_: Result, ours: Result) -> list[Verdict]:
+def judge_lookups(_: Result, ours: Result) -> list[TargetVerdict]:
     """Primaries of a partition."""
     return [(f"over 1,000,000/s: {ours['primaries_s']:,.0f}", ours["primaries_s"] > 1e6)]
 
@@ -183,7 +183,7 @@ def main() -> int:
     return 1 if missed else 0
 
 
-def show(case: Case, swift: Result, ours: Result, verdicts: list[Verdict]) -> None:
+def show(case: Case, swift: Result, ours: Result, verdicts: list[TargetVerdict]) -> None:
     """Print the lines of a case."""
     print_row(case.title, "", "", "", "")
     lines: list[tuple[str, str, str, str]] = []

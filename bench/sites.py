@@ -29,7 +29,7 @@ from bench.endings import unwind_on_signals
 from bench.features import VERSIONING
 from bench.load import WrongAnswerError, run_plan, send_each
 from bench.measure import say
-from bench.plan import Plan
+from bench.plan import LoadPlan
 from bench.systems.base import wait_s
 from bench.systems.ringstead import Ringstead
 from proxy.sites.service import Sites
@@ -101,7 +101,7 @@ class Case:
 
     def _full_speed(self, source: Ringstead, bucket: str, seconds: int) -> float:
         heads = self._heads(source, bucket, PUTS_PER_S_MAX * seconds)
-        plan = Plan(heads, [True] * len(heads), self.size_bytes, once=True)
+        plan = LoadPlan(heads, [True] * len(heads), self.size_bytes, once=True)
         result = run_plan(source.base_url, plan, connections=self.connections, seconds=seconds)
         if result.errors:
             raise WrongAnswerError(f"PUT in {bucket}: {result.errors} errors")

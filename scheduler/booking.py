@@ -58,8 +58,8 @@ class Booked:
 
 
 class Booking:
-    """One scheduler's picture over claims that others may share. Thread-safe with a `lock`, a reentrant one, under which
-    whoever else uses the picture does so; without, as little as the picture is."""
+    """One scheduler's cache over claims that others may share. Thread-safe with a `lock`, a reentrant one, under which
+    whoever else uses the cache does so; without, as little as the cache is."""
 
     def __init__(
         self,

@@ -42,7 +42,7 @@ T = TypeVar("T")
 
 LOCK_TIMEOUT_S = 30.0
 """How long a transaction waits for SQLite's write lock before it gives up."""
-LOCK_LOOK_S = 0.01
+LOCK_POLL_S = 0.01
 """Between two attempts where SQLite does not wait by itself."""
 
 
@@ -121,7 +121,7 @@ def _use_write_ahead_log(connection: SqliteConnection) -> None:
         except OperationalError as error:
             if error.sqlite_errorcode != SQLITE_BUSY or time.monotonic() > deadline_s:
                 raise
-        threading.Event().wait(LOCK_LOOK_S)
+        threading.Event().wait(LOCK_POLL_S)
 
 
 class Database:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from old_imports.members import extension
 from scheduler.xen.pool.facts import text, vbds_of
-from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import DISK, Record
 from scheduler.xen.verbs.arrivals import Arrivals, DiskTags
 
 
 @extension
 class _Arrivals(Arrivals):
-    async def give_passport(self, picture: Picture, ref: str, vm: Record) -> None:
+    async def give_passport(self, picture: PoolCache, ref: str, vm: Record) -> None:
         """Before a VM leaves this pool."""
         await self.write_migration_state(picture, ref, vm)
 
@@ -19,11 +19,11 @@ class _Arrivals(Arrivals):
         """Once the move is complete, or has failed."""
         await self.remove_migration_state(ref)
 
-    async def welcome(self, picture: Picture) -> bool:
+    async def welcome(self, picture: PoolCache) -> bool:
         """Take over the VMs that have arrived; whether there were any."""
         return await self.complete(picture)
 
-    async def put_back(self, picture: Picture, vm: str, written: DiskTags) -> None:
+    async def put_back(self, picture: PoolCache, vm: str, written: DiskTags) -> None:
         """Write the tags on the disks of the VM with this reference."""
         record = picture.record("VM", vm)
         if record is None:

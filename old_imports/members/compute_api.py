@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from ringstead.api.compute.creation import new_card
+from ringstead.api.compute.creation import new_nic
 from ringstead.api.core.call import Call
 from ringstead.api.core.errors import ApiError
 from scheduler.errors import ServiceError
-from scheduler.networks.ports import NewCard
+from scheduler.networks.ports import NewNic
 from scheduler.requests.networks import ListNetworks
 from scheduler.service.defaults import usual_networks
 
 
-async def usual_cards(call: Call) -> list[NewCard]:
+async def usual_cards(call: Call) -> list[NewNic]:
     """If none is named: on the project's only network, else on the only shared one, else none that is managed."""
     known = [each.record for each in await call.ask(ListNetworks(call.project))]
     try:
-        return [new_card(each.id) for each in usual_networks(known, call.project)]
+        return [new_nic(each.id) for each in usual_networks(known, call.project)]
     except ServiceError as error:
         raise ApiError(409, str(error)) from None

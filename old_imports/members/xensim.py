@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from old_imports.members import extension
 from scheduler.xensim.model import memory
 from scheduler.xensim.model.database import Row
-from scheduler.xensim.model.migration import Plan
+from scheduler.xensim.model.migration import MigrationPlan
 
 
 @extension
-class _Plan(Plan):
+class _Plan(MigrationPlan):
     @property
     def stays(self) -> Sequence[Row]:
         """The VBDs whose VDI is not copied. A VM that leaves its pool has none."""

@@ -13,7 +13,7 @@ from proxy.store.model import StoreError
 from proxy.store.store import ObjectStore
 from ringstead.errors import ClusterDown
 from ringstead.health.controllers import Controller
-from ringstead.node.controllers.choice import Controllers, Entry
+from ringstead.node.controllers.choice import ControllerEntry, Controllers
 from ringstead.node.controllers.stored import StoredControllers
 from ringstead.node.hosts import HostPorts
 from ringstead.node.protocol import Report, ask_reports
@@ -72,7 +72,7 @@ class Machines:
     @property
     def absent_controllers(self) -> list[str]:
         """The nodes that do not answer and have a controller. One of an earlier release may have."""
-        entries, old = self.assigned.entries, Entry(runs=True)
+        entries, old = self.assigned.entries, ControllerEntry(runs=True)
         return [one.name for one, said in self.others if not said and entries.get(one.number, old).runs]
 
     @property

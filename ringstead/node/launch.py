@@ -28,7 +28,7 @@ from ringstead.settings.config import NETWORK_SOCKET
 UNIT: Final = "ringstead.service"
 NETWORK_UNIT: Final = "ringstead-network.service"
 _RESTART_S_MAX: Final = 120.0
-_LOOK_S: Final = 0.2
+_POLL_S: Final = 0.2
 
 
 def hand_over(node: Node, paths: Iterable[Path]) -> None:
@@ -113,7 +113,7 @@ def start(node: Node) -> None:
         )
     while not _supervisor(node).get("ready"):
         with suppress(subprocess.TimeoutExpired):
-            process.wait(_LOOK_S)
+            process.wait(_POLL_S)
             why = output.read_text(errors="replace").strip().rpartition("\n")[2].removeprefix("ringstead: ")
             raise ServiceFailed(f"the node does not start: {why}")
 

@@ -27,7 +27,7 @@ from ring.ring import Ring
 if TYPE_CHECKING:
     from scheduler.lifecycle.safety.ring import RingHealth
 
-LOOK_S: Final = 2.0
+POLL_S: Final = 2.0
 CONFIRM_S: Final = 4.0
 """Longer than a ring takes to reach another node (2 s) and to be followed by its proxies (1 s)."""
 
@@ -112,7 +112,7 @@ def wait_for_permission(
             return answer
         if answer.reason != said:
             on_waiting(said := answer.reason)
-        pause(LOOK_S)
+        pause(POLL_S)
 
 
 def _behind(figures: Mapping[str, Any], running: Mapping[int, str]) -> str:

@@ -40,10 +40,10 @@ from ringstead.settings.cluster_key import write_private
 from ringstead.settings.config import RING_DISKS, split_port
 from storage_node.polling import next_poll
 
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 RENEW_S: Final = RENEW_AFTER.total_seconds()
 CONTROLLER_START_S: Final = 45.0
-CERTIFICATE_LOOK_S: Final = 5.0
+CERTIFICATE_POLL_S: Final = 5.0
 
 log = structlog.get_logger("ringstead.node")
 
@@ -253,7 +253,7 @@ class _Running:
         seen: list[bytes] = []
         files = (self._node.directory.member_file, self._node.directory.path / assignment.FILE_NAME)
         while not left_file.exists():
-            await next_poll(LOOK_S)
+            await next_poll(POLL_S)
             try:
                 await self._follow_cluster_address()
                 if (content := [file.read_bytes() for file in files if file.exists()]) == seen:
@@ -299,7 +299,7 @@ class _Running:
         agent, logged = control_path(self._node.directory.run_dir, AGENT), ""
         while True:
             try:
-                answer = await trio.to_thread.run_sync(ask, agent, "time", CERTIFICATE_LOOK_S, abandon_on_cancel=True)
+                answer = await trio.to_thread.run_sync(ask, agent, "time", CERTIFICATE_POLL_S, abandon_on_cancel=True)
                 if renew_certificates(self._node, answer.get("agreed_us")):
                     self._reload()
             except ClusterDown:
@@ -308,7 +308,7 @@ class _Running:
                 if str(error) != logged:
                     logged = str(error)
                     log.error("the certificate can't be renewed", reason=logged)
-            await next_poll(CERTIFICATE_LOOK_S)
+            await next_poll(CERTIFICATE_POLL_S)
 
     def _reload(self) -> None:
         for kind in ("proxy", "api"):

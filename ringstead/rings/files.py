@@ -53,7 +53,7 @@ class RingFiles:
         older = self._older()
         settled_epoch = self.state().settled_epoch if older else 0
         for path in (self._path, *older):
-            ring = self._look(path)
+            ring = self._read_ring(path)
             if ring is not None and ring.epoch not in held and (path is self._path or ring.epoch >= settled_epoch):
                 held[ring.epoch] = path
                 rings.append(ring)
@@ -81,7 +81,7 @@ class RingFiles:
             return []
         return [self._moving_dir / name for name in sorted(names, reverse=True) if name.endswith(".ring")]
 
-    def _look(self, path: Path) -> HeldRing | None:
+    def _read_ring(self, path: Path) -> HeldRing | None:
         """A file as peers are told of it; None if it cannot be read or is no ring."""
         try:
             stat = path.stat()

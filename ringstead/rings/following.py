@@ -29,7 +29,7 @@ from storage_node.polling import ChangeSignal, next_poll
 
 Sources = Callable[[], Iterable[Source]]
 
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 """How often file and folder are looked at."""
 
 log = structlog.get_logger("ringstead.ring_following")
@@ -90,26 +90,26 @@ class RingFollower:
         This node may have been away while data moved, and what it knows of may be out of force.
         """
         await self._spread.ask_all(sources())
-        self._look(followers)
+        self._poll(followers)
 
     async def run(
         self,
         followers: Sequence[FollowsRings],
         sources: Sources,
-        look_s: float = LOOK_S,
+        look_s: float = POLL_S,
         connectivity: ChangeSignal | None = None,
     ) -> None:
         """Let all of `followers` have the rings in force until cancelled; `sources` are devices to ask for rings."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._spread.run, sources, connectivity)
             while True:
-                self._look(followers)
+                self._poll(followers)
                 await next_poll(look_s)
 
     def _file_problem(self) -> str:
         return self.generations.problem or unwritable(self._folder)
 
-    def _look(self, followers: Sequence[FollowsRings]) -> None:
+    def _poll(self, followers: Sequence[FollowsRings]) -> None:
         changed = self.generations.poll()
         local = self.local_devices()
         if changed or local != self._local:

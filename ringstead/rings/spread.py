@@ -40,7 +40,7 @@ ASK_S: Final = 2.0
 """How often each other node is asked."""
 BACKUP_ASK_S: Final = 10.0
 """The same for a service that shares its ring file with the daemons, in case those are down."""
-LOOK_S: Final = 0.25
+POLL_S: Final = 0.25
 """How soon nodes are asked after a connection has come or gone."""
 AGAIN_S: Final = 0.5
 """How soon again where a handshake has told of a newer ring."""
@@ -117,7 +117,7 @@ class RingSpread:
             change, due_s = connectivity.upcoming, next_poll_s(self._ask_s())
             await self.ask_all(sources())
             late = trio.current_time() >= due_s or self._told_of_newer(self._choose(sources()))
-            await next_change(change, LOOK_S, AGAIN_S if late else self._ask_s())
+            await next_change(change, POLL_S, AGAIN_S if late else self._ask_s())
 
     async def ask_all(self, sources: Iterable[Source]) -> None:
         """Ask each other node once."""

@@ -46,7 +46,7 @@ _GROUPS = Lookup(select(GROUPS), GROUPS.c.group_id)
 
 
 @dataclass(slots=True)
-class Picture:
+class ClaimsSnapshot:
     """What was read in one transaction: the `View` that `check` decides by, with generations to compare when writing.
 
     default_quota   of projects that have none of their own

@@ -50,7 +50,7 @@ from scheduler.claims.history import record_change
 from scheduler.claims.rows import (
     SELECT_CLAIMS,
     USAGE_FIELDS,
-    Picture,
+    ClaimsSnapshot,
     asked_digest,
     claims_of,
     host_of,
@@ -143,9 +143,9 @@ class SqlClaims:
         wanted = tuple(dict.fromkeys(owners))
 
         def work(connection: Connection) -> Change:
-            picture = self._picture(connection, wanted)
-            gone = [claim for owner in wanted for claim in picture.of(owner)]
-            return self._write(connection, picture, change(gone, (), picture), gone)
+            snapshot = self._snapshot(connection, wanted)
+            gone = [claim for owner in wanted for claim in snapshot.of(owner)]
+            return self._write(connection, snapshot, change(gone, (), snapshot), gone)
 
         return self._transact("release", work, guard)
 
@@ -154,17 +154,17 @@ class SqlClaims:
         wanted = tuple(dict.fromkeys(owners))
 
         def work(connection: Connection) -> Change:
-            picture = self._picture(connection, wanted)
+            snapshot = self._snapshot(connection, wanted)
             for owner in wanted:
-                if not picture.of(owner):
+                if not snapshot.of(owner):
                     raise ClaimStateError(f"{owner} holds nothing")
-            moving = [picture.of(owner) for owner in wanted if len(picture.of(owner)) == 2]
+            moving = [snapshot.of(owner) for owner in wanted if len(snapshot.of(owner)) == 2]
             gone = [claim for pair in moving for claim in pair]
             come = [moved(*pair) for pair in moving]
-            keys = [picture.keys[target.owner, Role.TARGET] for _, target in moving]
-            done = self._write(connection, picture, change(gone, come, picture), gone, come, keys)
+            keys = [snapshot.keys[target.owner, Role.TARGET] for _, target in moving]
+            done = self._write(connection, snapshot, change(gone, come, snapshot), gone, come, keys)
             now = {claim.owner: claim for claim in come}
-            claims = tuple(now.get(owner) or picture.of(owner)[0] for owner in wanted)
+            claims = tuple(now.get(owner) or snapshot.of(owner)[0] for owner in wanted)
             return Change(claims, done.gone, done.hosts, done.srs)
 
         return self._transact("finish_move", work, guard)
@@ -173,10 +173,10 @@ class SqlClaims:
         wanted = tuple(dict.fromkeys(owners))
 
         def work(connection: Connection) -> Change:
-            picture = self._picture(connection, wanted)
-            gone = [claim for owner in wanted for claim in picture.of(owner) if claim.role is Role.TARGET]
-            done = self._write(connection, picture, change(gone, (), picture), gone)
-            held = tuple(picture.of(owner)[0] for owner in wanted if picture.of(owner))
+            snapshot = self._snapshot(connection, wanted)
+            gone = [claim for owner in wanted for claim in snapshot.of(owner) if claim.role is Role.TARGET]
+            done = self._write(connection, snapshot, change(gone, (), snapshot), gone)
+            held = tuple(snapshot.of(owner)[0] for owner in wanted if snapshot.of(owner))
             return Change(held, done.gone, done.hosts, done.srs)
 
         return self._transact("abort_move", work, guard)
@@ -196,17 +196,17 @@ class SqlClaims:
     ) -> Change:
 
         def work(connection: Connection) -> Change:
-            picture = self._picture(connection, (owner,))
-            claims = picture.of(owner)
+            snapshot = self._snapshot(connection, (owner,))
+            claims = snapshot.of(owner)
             if len(claims) != 1:
                 raise ClaimStateError(f"{owner} " + ("is moving; wait for the move" if claims else "holds nothing"))
             new = alter(claims[0])
-            picture.read_usage(connection, (), _srs_of([new]) - picture.srs.keys())
-            outcome = check_growth(claims[0], new, picture)
+            snapshot.read_usage(connection, (), _srs_of([new]) - snapshot.srs.keys())
+            outcome = check_growth(claims[0], new, snapshot)
             if domains:
-                _keep_room(connection, picture, outcome, domains, claims, (new,))
-            key = picture.keys[owner, Role.HELD]
-            return self._write(connection, picture, outcome, claims, (new,), (key,))
+                _keep_room(connection, snapshot, outcome, domains, claims, (new,))
+            key = snapshot.keys[owner, Role.HELD]
+            return self._write(connection, snapshot, outcome, claims, (new,), (key,))
 
         return self._transact(owner, work, guard)
 
@@ -215,7 +215,7 @@ class SqlClaims:
         host_limits, sr_limits = tuple(hosts), tuple(srs)
 
         def work(connection: Connection) -> None:
-            known = Picture(self._default_quota)
+            known = ClaimsSnapshot(self._default_quota)
             known.read_usage(connection, [limit.host_id for limit in host_limits], [limit.sr_id for limit in sr_limits])
             _set_host_limits(connection, known, host_limits)
             _set_sr_limits(connection, known, sr_limits)
@@ -288,10 +288,10 @@ class SqlClaims:
 
     def members(self, group_id: str) -> tuple[Claim, ...]:
         """The claims of a server group, both roles, in the order of owners."""
-        picture = Picture(self._default_quota)
+        snapshot = ClaimsSnapshot(self._default_quota)
         with self._engine.connect() as connection:
-            picture.read_groups(connection, [group_id])
-        return tuple(sorted(picture.members(group_id), key=lambda claim: (claim.owner, claim.role.value)))
+            snapshot.read_groups(connection, [group_id])
+        return tuple(sorted(snapshot.members(group_id), key=lambda claim: (claim.owner, claim.role.value)))
 
     def usage(self) -> tuple[tuple[HostUsage, ...], tuple[SrUsage, ...]]:
         """What is claimed of every host and SR that has a limit, in the order of ids."""
@@ -304,19 +304,19 @@ class SqlClaims:
 
     def usage_of(self, resource_ids: Iterable[str]) -> tuple[tuple[HostUsage, ...], tuple[SrUsage, ...]]:
         ids = sorted(set(resource_ids))
-        picture = Picture(self._default_quota)
+        snapshot = ClaimsSnapshot(self._default_quota)
         with self._engine.connect() as connection:
-            picture.read_usage(connection, ids, ids)
+            snapshot.read_usage(connection, ids, ids)
         return (
-            tuple(picture.hosts[name] for name in ids if name in picture.hosts),
-            tuple(picture.srs[name] for name in ids if name in picture.srs),
+            tuple(snapshot.hosts[name] for name in ids if name in snapshot.hosts),
+            tuple(snapshot.srs[name] for name in ids if name in snapshot.srs),
         )
 
     def quota(self, project: str) -> tuple[Quota, ProjectUsage]:
-        picture = Picture(self._default_quota)
+        snapshot = ClaimsSnapshot(self._default_quota)
         with self._engine.connect() as connection:
-            picture.read_projects(connection, [project])
-        return picture.quota(project)
+            snapshot.read_projects(connection, [project])
+        return snapshot.quota(project)
 
     # ------------------------------------------------------------------------------------------------------ inner works
 
@@ -342,13 +342,13 @@ class SqlClaims:
     def _write(
         self,
         connection: Connection,
-        picture: Picture,
+        snapshot: ClaimsSnapshot,
         outcome: Outcome,
         gone: Sequence[Claim],
         come: Sequence[Claim] = (),
         keys: Sequence[str] = (),
     ) -> Change:
-        done = write(connection, picture, outcome, gone, come, keys)
+        done = write(connection, snapshot, outcome, gone, come, keys)
         record_change(connection, gone, come, self._now_s())
         return done
 
@@ -388,40 +388,40 @@ class SqlClaims:
             if bytes(known.asked) != asked_digest(batch):
                 raise KeyReused(f"idempotency key {batch.key} was used for another claim; take a new key")
             return self._made(connection, batch.key, json.loads(known.owners))
-        picture = Picture(self._default_quota)
-        picture.read_projects(connection, {claim.project for claim in batch.claims})
-        picture.read_groups(connection, _groups_of(batch.claims))
-        picture.read_usage(connection, _hosts_of(batch.claims), _srs_of(batch.claims))
+        snapshot = ClaimsSnapshot(self._default_quota)
+        snapshot.read_projects(connection, {claim.project for claim in batch.claims})
+        snapshot.read_groups(connection, _groups_of(batch.claims))
+        snapshot.read_usage(connection, _hosts_of(batch.claims), _srs_of(batch.claims))
         owners = [claim.owner for claim in batch.claims]
-        picture.read_owners(connection, [*owners, *batch.same_host_as, *batch.different_host_from])
-        outcome = check_batch(batch, picture)
+        snapshot.read_owners(connection, [*owners, *batch.same_host_as, *batch.different_host_from])
+        outcome = check_batch(batch, snapshot)
         if batch.domains:
-            _keep_room(connection, picture, outcome, batch.domains, (), batch.claims)
+            _keep_room(connection, snapshot, outcome, batch.domains, (), batch.claims)
         row = {"key": batch.key, "asked": asked_digest(batch), "owners": json.dumps(owners), "used_at_s": self._now_s()}
         statements.write(connection, _INSERT_KEY, row)
-        return self._write(connection, picture, outcome, (), batch.claims, [batch.key] * len(batch.claims))
+        return self._write(connection, snapshot, outcome, (), batch.claims, [batch.key] * len(batch.claims))
 
     def _made(self, connection: Connection, key: str, owners: Sequence[str]) -> Change:
-        picture = Picture(self._default_quota)
-        picture.read_owners(connection, owners)
+        snapshot = ClaimsSnapshot(self._default_quota)
+        snapshot.read_owners(connection, owners)
         claims: list[Claim] = []
         for owner in owners:
-            made = [claim for claim in picture.of(owner) if picture.keys[owner, claim.role] == key]
+            made = [claim for claim in snapshot.of(owner) if snapshot.keys[owner, claim.role] == key]
             if not made:
                 raise KeySpent(f"the claim of idempotency key {key} for {owner} has been released")
             claims.append(made[0])
-        picture.read_usage(connection, _hosts_of(claims), _srs_of(claims))
-        return Change(tuple(claims), (), tuple(picture.hosts.values()), tuple(picture.srs.values()))
+        snapshot.read_usage(connection, _hosts_of(claims), _srs_of(claims))
+        return Change(tuple(claims), (), tuple(snapshot.hosts.values()), tuple(snapshot.srs.values()))
 
-    def _picture(self, connection: Connection, owners: Sequence[str]) -> Picture:
+    def _snapshot(self, connection: Connection, owners: Sequence[str]) -> ClaimsSnapshot:
         """All that a change of what these owners hold touches."""
-        picture = Picture(self._default_quota)
-        picture.read_owners(connection, owners)
-        claims = [claim for owner in owners for claim in picture.of(owner)]
-        picture.read_projects(connection, {claim.project for claim in claims})
-        picture.read_groups(connection, _groups_of(claims))
-        picture.read_usage(connection, _hosts_of(claims), _srs_of(claims))
-        return picture
+        snapshot = ClaimsSnapshot(self._default_quota)
+        snapshot.read_owners(connection, owners)
+        claims = [claim for owner in owners for claim in snapshot.of(owner)]
+        snapshot.read_projects(connection, {claim.project for claim in claims})
+        snapshot.read_groups(connection, _groups_of(claims))
+        snapshot.read_usage(connection, _hosts_of(claims), _srs_of(claims))
+        return snapshot
 
 
 def _hosts_of(claims: Iterable[Claim]) -> set[str]:
@@ -436,7 +436,7 @@ def _groups_of(claims: Iterable[Claim]) -> set[str]:
     return {claim.membership.group_id for claim in claims if claim.membership is not None}
 
 
-def _set_host_limits(connection: Connection, known: Picture, limits: Iterable[HostLimit]) -> None:
+def _set_host_limits(connection: Connection, known: ClaimsSnapshot, limits: Iterable[HostLimit]) -> None:
     changed, new = [], []
     for limit in limits:
         usage = known.host(limit.host_id)
@@ -456,7 +456,7 @@ def _set_host_limits(connection: Connection, known: Picture, limits: Iterable[Ho
         connection.execute(insert(HOSTS), new)
 
 
-def _set_sr_limits(connection: Connection, known: Picture, limits: Iterable[SrLimit]) -> None:
+def _set_sr_limits(connection: Connection, known: ClaimsSnapshot, limits: Iterable[SrLimit]) -> None:
     changed, new = [], []
     for limit in limits:
         usage = known.sr(limit.sr_id)
@@ -474,13 +474,13 @@ def _set_sr_limits(connection: Connection, known: Picture, limits: Iterable[SrLi
 
 def _keep_room(
     connection: Connection,
-    picture: Picture,
+    snapshot: ClaimsSnapshot,
     outcome: Outcome,
     domains: Domains,
     gone: Sequence[Claim],
     come: Sequence[Claim],
 ) -> None:
-    picture.read_groups(connection, [_RESERVE_ROW])
-    picture.read_usage(connection, domains.keys() - picture.hosts.keys(), ())
+    snapshot.read_groups(connection, [_RESERVE_ROW])
+    snapshot.read_usage(connection, domains.keys() - snapshot.hosts.keys(), ())
     held = Counter({HostShare(*share): count for *share, count in connection.execute(_COUNT_HELD)})
-    check_reserve(domains, (picture.hosts | outcome.hosts).values(), held, gone, come)
+    check_reserve(domains, (snapshot.hosts | outcome.hosts).values(), held, gone, come)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from sqlalchemy import Engine, select
 
 from scheduler.claims.check import change
-from scheduler.claims.rows import SELECT_CLAIMS, Picture, claims_of, host_of, project_of, sr_of
+from scheduler.claims.rows import SELECT_CLAIMS, ClaimsSnapshot, claims_of, host_of, project_of, sr_of
 from scheduler.claims.tables import CLAIMS, DISKS, HOSTS, PROJECTS, SRS
 from scheduler.database import with_snapshots
 from scheduler.placement.claim import ProjectUsage, Quota
@@ -27,7 +27,7 @@ def wrong_sums(engine: Engine) -> list[str]:
             .outerjoin(CLAIMS, (CLAIMS.c.owner == DISKS.c.owner) & (CLAIMS.c.role == DISKS.c.role))
             .where(CLAIMS.c.owner.is_(None))
         ).all()
-    blank = Picture(Quota(), projects={claim.project: (Quota(), ProjectUsage(), None) for claim in claims})
+    blank = ClaimsSnapshot(Quota(), projects={claim.project: (Quota(), ProjectUsage(), None) for claim in claims})
     right = change((), claims, blank)
     wrong = [f"disk {disk_id} of {owner} is in no claim" for disk_id, owner in orphans]
     for host_id in sorted(hosts.keys() | right.hosts.keys()):

@@ -13,7 +13,7 @@ from sqlalchemy import Connection, Insert, Update, bindparam, delete, insert, up
 
 from scheduler import statements
 from scheduler.claims.check import Outcome
-from scheduler.claims.rows import USAGE_FIELDS, Picture, claim_row, disk_rows
+from scheduler.claims.rows import USAGE_FIELDS, ClaimsSnapshot, claim_row, disk_rows
 from scheduler.claims.tables import CLAIMS, DISKS, GROUPS, HOSTS, PROJECTS, SRS
 from scheduler.placement.claim import Change, Claim
 
@@ -49,15 +49,15 @@ class Raced(Exception):
 
 def write(
     connection: Connection,
-    picture: Picture,
+    snapshot: ClaimsSnapshot,
     outcome: Outcome,
     gone: Sequence[Claim],
     come: Sequence[Claim] = (),
     keys: Sequence[str] = (),
 ) -> Change:
     """Delete `gone`, insert `come` with their idempotency keys, write the sums. Raced if a row is another than was read."""
-    _write_groups(connection, picture)
-    _write_projects(connection, picture, outcome)
+    _write_groups(connection, snapshot)
+    _write_projects(connection, snapshot, outcome)
     for host_id, host in sorted(outcome.hosts.items()):
         known = {"id": host_id, "known": host.generation - 1}
         _swap(connection, _UPDATE_HOST, {**known, "new_memory": host.memory_mib, "new_vcpus": host.vcpus})
@@ -75,17 +75,17 @@ def write(
     return Change(tuple(come), tuple(gone), tuple(outcome.hosts.values()), tuple(outcome.srs.values()))
 
 
-def _write_groups(connection: Connection, picture: Picture) -> None:
-    for group_id, generation in sorted(picture.groups.items()):
+def _write_groups(connection: Connection, snapshot: ClaimsSnapshot) -> None:
+    for group_id, generation in sorted(snapshot.groups.items()):
         if generation is None:
             connection.execute(insert(GROUPS), [{"group_id": group_id, "generation": 1}])
         else:
             _swap(connection, _UPDATE_GROUP, {"id": group_id, "known": generation})
 
 
-def _write_projects(connection: Connection, picture: Picture, outcome: Outcome) -> None:
+def _write_projects(connection: Connection, snapshot: ClaimsSnapshot, outcome: Outcome) -> None:
     """Every project that was read counts up, also where the sums stay: it stands for the state of its owners."""
-    for project, (_, before, generation) in sorted(picture.projects.items()):
+    for project, (_, before, generation) in sorted(snapshot.projects.items()):
         usage = outcome.projects.get(project, before)
         sums = {name: getattr(usage, name) for name in USAGE_FIELDS}
         if generation is None:

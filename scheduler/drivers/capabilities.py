@@ -123,7 +123,7 @@ class SerialVerbs(Protocol):
 
 class DisownVerbs(Protocol):
     async def disown(self, server_id: str, vm_uuid: str, disk_ids: Collection[str]) -> None:
-        """Take this cluster's marks off a server's VM, its cards, disks and snapshots, and off these other disks."""
+        """Take this cluster's marks off a server's VM, its NICs, disks and snapshots, and off these other disks."""
         ...
 
 

@@ -1,4 +1,5 @@
-"""What a pool offers whose hosts carry out a `Plan`: overlays, firewalls, DHCP, routers and load balancers. Optional."""
+"""What a pool offers whose hosts carry out a `NetworkPlan`: overlays, firewalls, DHCP, routers and load balancers.
+Optional."""
 
 from __future__ import annotations
 
@@ -7,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from scheduler.drivers.hypervisor import Hypervisor, NetworkFacts
-from scheduler.drivers.network_plan import Group, Peer, Plan
+from scheduler.drivers.network_plan import Group, NetworkPlan, Peer
 
 Repeat = Callable[[Callable[[], Awaitable[float]], float], Awaitable[None]]
 """Runs a periodic job of the controller, given one round and the interval. A round returns the pause after it."""
@@ -45,7 +46,7 @@ class FabricStatus:
 class BuiltPlan:
     """A plan, and why records were left out of it, by the id of the part that lacks them."""
 
-    plan: Plan
+    plan: NetworkPlan
     problems: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     projects: Mapping[tuple[str, str], str] = field(default_factory=dict)
     """Whose each part is, by its kind and id. Metadata is missing: it has a limit of its own."""

@@ -478,13 +478,13 @@ class Hypervisor(Protocol):
     def name(self) -> str: ...
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Keep the picture of the pool current until cancelled; started as soon as the first attempt to reach it is over,
+        """Keep the cache of the pool current until cancelled; started as soon as the first attempt to reach it is over,
         well or not. A pool that comes back is picked up again. Never raises HypervisorError."""
         ...
 
     async def inventory(self, *, fresh: bool = False) -> PoolInventory:
-        """All that the pool holds: from the picture that events keep current, or read anew. Raises Unreachable rather than
-        answer with a picture that events no longer keep."""
+        """All that the pool holds: from the cache that events keep current, or read anew. Raises Unreachable rather than
+        answer with a cache that events no longer keep."""
         ...
 
     async def find_server(self, server_id: str) -> VmFacts | None:

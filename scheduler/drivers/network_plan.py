@@ -502,7 +502,7 @@ class Metadata:
 
 
 @dataclass(frozen=True)
-class Plan:
+class NetworkPlan:
     """Its parts are keyed by their ids. Nobody modifies them."""
 
     cluster: Cluster = Cluster()
@@ -522,17 +522,17 @@ class Plan:
         return found
 
 
-KINDS: Final = tuple(each.name for each in fields(Plan) if each.name != "cluster")
+KINDS: Final = tuple(each.name for each in fields(NetworkPlan) if each.name != "cluster")
 
 
 @dataclass(frozen=True)
 class Change:
     """From one plan to another: the new and changed parts, and the kinds and ids of those that are gone."""
 
-    changed: Plan
+    changed: NetworkPlan
     removed: tuple[tuple[str, str], ...] = ()
 
-    def applied_to(self, plan: Plan) -> Plan:
+    def applied_to(self, plan: NetworkPlan) -> NetworkPlan:
         """A kind without changes stays the same object."""
         kinds = {kind: plan.parts(kind) for kind in KINDS}
         for kind in KINDS:
@@ -540,17 +540,17 @@ class Change:
             if gone or self.changed.parts(kind):
                 merged = {**kinds[kind], **self.changed.parts(kind)}
                 kinds[kind] = {key: part for key, part in merged.items() if key not in gone}
-        return Plan(self.changed.cluster, **kinds)
+        return NetworkPlan(self.changed.cluster, **kinds)
 
 
-def difference(old: Plan, new: Plan) -> Change:
+def difference(old: NetworkPlan, new: NetworkPlan) -> Change:
     changed: dict[str, Any] = {}
     removed: list[tuple[str, str]] = []
     for kind in KINDS:
         if (before := old.parts(kind)) is not (after := new.parts(kind)):
             changed[kind] = {key: p for key, p in after.items() if p is not before.get(key) and p != before.get(key)}
             removed += [(kind, key) for key in before if key not in after]
-    return Change(Plan(new.cluster, **changed), tuple(removed))
+    return Change(NetworkPlan(new.cluster, **changed), tuple(removed))
 
 
 def group_members(networks: Iterable[Network]) -> dict[str, list[tuple[str, str]]]:

@@ -30,10 +30,10 @@ class Flow:
 
 
 @dataclass(frozen=True, slots=True)
-class Card:
-    """A network card as it should be. It may only send from the addresses in `locked_to`, if there are any.
+class WantedNic:
+    """A NIC as it should be. It may only send from the addresses in `locked_to`, if there are any.
 
-    `address` is the IPv4 address of a card with flows.
+    `address` is the IPv4 address of a NIC with flows.
     """
 
     mac: str
@@ -43,8 +43,8 @@ class Card:
 
 
 @dataclass(frozen=True, slots=True)
-class CardFacts:
-    """A card as the pool has it. `addresses` are what the guest reports, and may be lies."""
+class NicFacts:
+    """A NIC as the pool has it. `addresses` are what the guest reports, and may be lies."""
 
     mac: str
     network: str
@@ -74,7 +74,7 @@ class GuestFacts:
     filter_problem   why its flows could not be applied at the last attempt
     """
 
-    cards: tuple[CardFacts, ...] = ()
+    cards: tuple[NicFacts, ...] = ()
     disks: tuple[GuestDisk, ...] = ()
     tools: str = ""
     system: str = ""
@@ -95,17 +95,17 @@ class Networking(Protocol):
         """The hosts that cannot enforce it on the network of that uuid, or on a new VLAN of that device: uuid -> reason."""
         ...
 
-    async def set_cards(self, server_id: str, cards: Sequence[tuple[str, Card]], remove: str = "") -> None:
-        """Give a server these cards, each on the network of that uuid, and plug them in if it runs. Other cards that this
+    async def set_cards(self, server_id: str, nics: Sequence[tuple[str, WantedNic]], remove: str = "") -> None:
+        """Give a server these NICs, each on the network of that uuid, and plug them in if it runs. Other NICs that this
         verb made are removed, and so is the one with the MAC `remove`."""
         ...
 
-    async def update_cards(self, server_cards: Mapping[str, Sequence[Card]]) -> None:
-        """Update the locks and flows of those of these cards that exist. Adds and removes no card."""
+    async def update_cards(self, server_nics: Mapping[str, Sequence[WantedNic]]) -> None:
+        """Update the locks and flows of those of these NICs that exist. Adds and removes no NIC."""
         ...
 
     async def enforce(self) -> None:
-        """Give each live host the flows of the cards on it."""
+        """Give each live host the flows of the NICs on it."""
         ...
 
     async def set_guest_data(self, server_id: str, data: Mapping[str, str]) -> None:

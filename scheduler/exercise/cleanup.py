@@ -44,12 +44,12 @@ async def remove_scratch(
         except HypervisorError as error:
             errors.append(error)
 
-    async def look() -> PoolInventory:
+    async def read_inventory() -> PoolInventory:
         inventory = await pool.inventory(fresh=True)
         await confirm()
         return inventory
 
-    before = await look()
+    before = await read_inventory()
     for each in disowned:
         if any(disk.uuid == each.disk and not disk.disk_id for disk in before.disks):
             await attempt(partial(pool.adopt_disk, each.disk, each.disk_id))
@@ -59,7 +59,7 @@ async def remove_scratch(
     for server_id in sorted(servers - {""}):
         await attempt(partial(pool.destroy_server, server_id))
     # Snapshots first: only its volume proves whose a half-made snapshot is.
-    for disk in sorted((await look()).disks, key=lambda each: not each.snapshot_of):
+    for disk in sorted((await read_inventory()).disks, key=lambda each: not each.snapshot_of):
         if disk.disk_id or disk.server_id or disk.snapshot_of:
             await attempt(partial(pool.remove_disk, disk.uuid))
     if (networking := networking_of(pool)) is not None:

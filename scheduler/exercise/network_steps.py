@@ -1,6 +1,6 @@
 """The steps on networks.
 
-Invariant: cards join only the run's private network, which has no interface. The VLAN gets no card: its tag is unused in
+Invariant: NICs join only the run's private network, which has no interface. The VLAN gets no NIC: its tag is unused in
 the pool, but may be in use behind the switch.
 """
 
@@ -13,7 +13,7 @@ from typing import Final
 
 from scheduler.drivers.checks import check_verbs
 from scheduler.drivers.hypervisor import HypervisorError, NetworkFacts
-from scheduler.drivers.networking import Card
+from scheduler.drivers.networking import WantedNic
 from scheduler.exercise.scratch import Mismatch, Scratch, Skip, expect
 from scheduler.networks.flows import Member, compile_flows
 from scheduler.records.networks import Protection
@@ -38,10 +38,10 @@ def _mac(scratch: Scratch) -> str:
 
 
 @asynccontextmanager
-async def _with_card(scratch: Scratch, network: str, card: Card) -> AsyncIterator[None]:
-    """A card that stayed after a failure would fail later steps too: a private network ties its server to the host."""
+async def _with_nic(scratch: Scratch, network: str, nic: WantedNic) -> AsyncIterator[None]:
+    """A NIC that stayed after a failure would fail later steps too: a private network ties its server to the host."""
     try:
-        await scratch.networking.set_cards(scratch.server, [(network, card)])
+        await scratch.networking.set_cards(scratch.server, [(network, nic)])
         yield
         await scratch.networking.set_cards(scratch.server, [])
     except (HypervisorError, Mismatch):
@@ -73,12 +73,12 @@ async def create_network(scratch: Scratch) -> None:
     await _private_network(scratch)
 
 
-async def lock_card(scratch: Scratch) -> None:
-    """Add a card that is locked to its address."""
+async def lock_nic(scratch: Scratch) -> None:
+    """Add a NIC that is locked to its address."""
     network = await _private_network(scratch)
     await _require(scratch, Protection.ANTI_SPOOFING, network)
     await scratch.halt()
-    async with _with_card(scratch, network, Card(_mac(scratch), (ADDRESS,))):
+    async with _with_nic(scratch, network, WantedNic(_mac(scratch), (ADDRESS,))):
         expect((await scratch.vm()).cards == ((_mac(scratch), network),), "the server does not have the NIC")
 
 
@@ -87,22 +87,22 @@ async def filter_traffic(scratch: Scratch) -> None:
     networking, network, mac = scratch.networking, await _private_network(scratch), _mac(scratch)
     await _require(scratch, Protection.SECURITY_GROUPS, network)
     await scratch.halt()
-    async with _with_card(scratch, network, Card(mac)):
+    async with _with_nic(scratch, network, WantedNic(mac)):
         await scratch.start()
-        for card in (Card(mac, flows=compile_flows(Member(mac, ADDRESS), ()), address=ADDRESS), Card(mac)):
-            await networking.update_cards({scratch.server: [card]})
+        for nic in (WantedNic(mac, flows=compile_flows(Member(mac, ADDRESS), ()), address=ADDRESS), WantedNic(mac)):
+            await networking.update_cards({scratch.server: [nic]})
             await networking.enforce()
         await scratch.halt()
 
 
-async def plug_card(scratch: Scratch) -> None:
-    """Add and remove a card while the server runs."""
+async def plug_nic(scratch: Scratch) -> None:
+    """Add and remove a NIC while the server runs."""
     network = await _private_network(scratch)
     await scratch.boot()
-    async with _with_card(scratch, network, Card(_mac(scratch))):
+    async with _with_nic(scratch, network, WantedNic(_mac(scratch))):
         await scratch.vm()  # `guests` answers from the last look at the pool
-        cards = scratch.networking.guests()[scratch.server].cards
-        expect([card.plugged for card in cards] == [True], "the NIC was not plugged in")
+        nics = scratch.networking.guests()[scratch.server].cards
+        expect([nic.plugged for nic in nics] == [True], "the NIC was not plugged in")
 
 
 async def write_guest_data(scratch: Scratch) -> None:

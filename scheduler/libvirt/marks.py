@@ -16,7 +16,7 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class MarkEntry:
     """One mark on one host. `witnesses` are the names of the hosts that may show it."""
 
     text: str
@@ -28,19 +28,21 @@ class Entry:
 class Change:
     """What each host is to do, in one write."""
 
-    put: tuple[Entry, ...]
+    put: tuple[MarkEntry, ...]
     forget: tuple[str, ...]
 
 
-def current(seen: Mapping[str, Sequence[Entry]]) -> list[str]:
+def current(seen: Mapping[str, Sequence[MarkEntry]]) -> list[str]:
     """The pool's marks, from the entries of the hosts that answer."""
     entries = [entry for each in seen.values() for entry in each]
     return sorted({entry.text for entry in entries} - {entry.text for entry in entries if entry.replaced})
 
 
-def plan(seen: Mapping[str, Sequence[Entry]], silent: Collection[str], mark: str, replaced: Collection[str]) -> Change:
+def plan(
+    seen: Mapping[str, Sequence[MarkEntry]], silent: Collection[str], mark: str, replaced: Collection[str]
+) -> Change:
     """Add `mark`, replace others, pass tombstones on, and forget those that have done their work."""
-    by_text: dict[str, list[Entry]] = {mark: [Entry(mark, tuple(seen))]}
+    by_text: dict[str, list[MarkEntry]] = {mark: [MarkEntry(mark, tuple(seen))]}
     for entry in (entry for each in seen.values() for entry in each):
         by_text.setdefault(entry.text, []).append(entry)
     put, forget = [], []
@@ -49,16 +51,16 @@ def plan(seen: Mapping[str, Sequence[Entry]], silent: Collection[str], mark: str
         witnesses = {name for entry in entries if not entry.replaced for name in entry.witnesses}
         witnesses |= set.intersection(*tombstones) if tombstones else set()
         if text == mark and text not in replaced:
-            put.append(Entry(text, tuple(sorted(witnesses))))
+            put.append(MarkEntry(text, tuple(sorted(witnesses))))
         elif text in replaced or tombstones:
             showing = {name for name, each in seen.items() if text in current({name: each})}
             if waiting := showing | witnesses.intersection(silent):
-                put.append(Entry(text, tuple(sorted(waiting)), replaced=True))
+                put.append(MarkEntry(text, tuple(sorted(waiting)), replaced=True))
             else:
                 forget.append(text)
     return Change(tuple(put), tuple(forget))
 
 
-def applied(entries: Iterable[Entry], change: Change) -> tuple[Entry, ...]:
+def applied(entries: Iterable[MarkEntry], change: Change) -> tuple[MarkEntry, ...]:
     kept = {entry.text: entry for entry in entries if not (entry.replaced and entry.text in change.forget)}
     return tuple((kept | {entry.text: entry for entry in change.put}).values())

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, TypeAlias
 
 from scheduler.drivers.fabric import BuiltPlan
-from scheduler.drivers.network_plan import KINDS, Change, Plan, difference
+from scheduler.drivers.network_plan import KINDS, Change, NetworkPlan, difference
 from scheduler.libvirt.wire import FRAME_BYTES_MAX, pack
 
 PLAN_BYTES_MAX: Final = FRAME_BYTES_MAX - (4 << 20)
@@ -28,7 +28,7 @@ class PlanSize:
     """It measures only the parts that have changed since the last plan."""
 
     def __init__(self) -> None:
-        self._plan = Plan()
+        self._plan = NetworkPlan()
         self._sizes: dict[Key, int] = {}
 
     def fit(self, built: BuiltPlan) -> BuiltPlan:
@@ -45,7 +45,7 @@ class PlanSize:
             key: (f"{key} is not in effect: {limit}, and project {built.projects[kind, key]} has the most",)
             for kind, key in left_out
         }
-        plan = Change(Plan(self._plan.cluster), left_out).applied_to(self._plan)
+        plan = Change(NetworkPlan(self._plan.cluster), left_out).applied_to(self._plan)
         return BuiltPlan(plan, {**built.problems, **problems}, built.projects)
 
 

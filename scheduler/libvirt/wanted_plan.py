@@ -17,7 +17,7 @@ import structlog
 import trio
 
 from scheduler.drivers.fabric import PlanSource
-from scheduler.drivers.network_plan import KINDS, Change, Group, Peer, Plan, difference
+from scheduler.drivers.network_plan import KINDS, Change, Group, NetworkPlan, Peer, difference
 from scheduler.libvirt.plan_size import PlanSize
 from scheduler.libvirt.wire import pack
 
@@ -32,7 +32,7 @@ class WantedPlan:
     """`plan` stays the same object while it stays equal, and so does each of its parts."""
 
     def __init__(self) -> None:
-        self.plan = Plan()
+        self.plan = NetworkPlan()
         self.problems: Mapping[str, tuple[str, ...]] = {}
         self.serial = 0
         self.digest = _hash(self.plan.cluster)
@@ -82,7 +82,7 @@ class WantedPlan:
         if began_at > max(self.read_at, self._groups.get(group_id, (0,))[0]):
             self._groups[group_id] = began_at, group
             if self.plan.groups.get(group_id, group) != group:
-                self._change(Change(Plan(self.plan.cluster, groups={group_id: group})))
+                self._change(Change(NetworkPlan(self.plan.cluster, groups={group_id: group})))
 
     def _change(self, change: Change) -> bool:
         old, new = self.plan, change.changed

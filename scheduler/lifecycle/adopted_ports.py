@@ -40,10 +40,10 @@ class _Place:
 
 
 def add_switched_ports(
-    desk: TransactionContext, link: PoolLink, vm: VmFacts, server: ServerRecord, task: TaskRecord
+    transaction: TransactionContext, link: PoolLink, vm: VmFacts, server: ServerRecord, task: TaskRecord
 ) -> None:
     """In the transaction that records the server and its adoption. RequestError, InUse, AddressTaken, QuotaExceeded."""
-    fabric, connection, wanted = fabric_of(link.hypervisor), desk.connection, AdoptVmData.of(task.data)
+    fabric, connection, wanted = fabric_of(link.hypervisor), transaction.connection, AdoptVmData.of(task.data)
     if not (macs := [mac for mac, network in vm.cards if fabric is not None and network == fabric.network.uuid]):
         return
     ports.lock(connection)
@@ -61,10 +61,10 @@ def add_switched_ports(
         )
     for mac in macs:
         if mac in known:
-            _attach(desk, server, known[mac])
+            _attach(transaction, server, known[mac])
         else:
             place = given.pop(0) if given else _reported(connection, networks, vm, mac, server.project)
-            _add(desk, server, mac, place, wanted.groups)
+            _add(transaction, server, mac, place, wanted.groups)
     unused = {*wanted.addresses, *wanted.groups} - in_use(connection, server.id)
     if unused and len(macs) == len(vm.cards):
         raise RequestError("that address or security group fits none of the VM's networks")
@@ -120,20 +120,22 @@ def _reported(connection: Connection, networks: Sequence[NetworkRecord], vm: VmF
     return found[0]
 
 
-def _attach(desk: TransactionContext, server: ServerRecord, port: PortRecord) -> None:
+def _attach(transaction: TransactionContext, server: ServerRecord, port: PortRecord) -> None:
     """A standalone port can be older than the records' loss."""
     if port.server_id or port.project != server.project:
         raise InUse(f"the VM's MAC {port.mac} is in use by port {port.id} of project {port.project}")
-    ports.add_cards(desk.connection, desk.new_id, server, [ports.NewCard("", port=port.id)], ())
+    ports.add_nics(transaction.connection, transaction.new_id, server, [ports.NewNic("", port=port.id)], ())
 
 
-def _add(desk: TransactionContext, server: ServerRecord, mac: str, place: _Place, group_ids: Sequence[str]) -> None:
-    connection, network, groups = desk.connection, place.network, tuple[str, ...]()
+def _add(
+    transaction: TransactionContext, server: ServerRecord, mac: str, place: _Place, group_ids: Sequence[str]
+) -> None:
+    connection, network, groups = transaction.connection, place.network, tuple[str, ...]()
     if network.protection is Protection.SECURITY_GROUPS:
         groups = ports.checked_groups(connection, server.project, group_ids, [network])
         if not groups:
             raise RequestError(f"network {network.name} has security groups; name the server's with --security-group")
-    port = ports.add_port(connection, desk.new_id(), server, network, groups)
+    port = ports.add_port(connection, transaction.new_id(), server, network, groups)
     store.change(connection, PortRecord, port.id, mac=mac)
     ports.allocate(
         connection, network, port.id, place.addresses, [ip_address(each).version for each in place.addresses]

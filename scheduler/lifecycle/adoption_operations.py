@@ -40,7 +40,7 @@ def find_vm(inventory: PoolInventory, name: str) -> VmFacts:
 
 
 def adopt_vm(
-    desk: TransactionContext,
+    transaction: TransactionContext,
     name: str,
     project: str,
     pool_id: str,
@@ -51,7 +51,7 @@ def adopt_vm(
     groups: Sequence[str] = (),
 ) -> tuple[ServerRecord, TaskRecord]:
     """Without a name the server has the VM's. One of ours whose record was lost keeps its ids. InUse, NameTaken."""
-    connection, disks = desk.connection, {disk.uuid: disk for disk in inventory.disks}
+    connection, disks = transaction.connection, {disk.uuid: disk for disk in inventory.disks}
     for known in store.all_of(connection, ServerRecord, vm_uuid=vm.uuid):
         raise InUse(f"VM {vm.name!r} is server {known.name} already")
     inside = [(each, disks[each.disk]) for each in vm.disks if each.disk in disks]
@@ -60,19 +60,23 @@ def adopt_vm(
             raise InUse(f"VM {vm.name!r} holds the volume {volume.name}; detach it first")
 
     def id_of(disk: DiskFacts) -> str:
-        return disk.disk_id if disk.disk_id and vm.server_id and disk.server_id in ("", vm.server_id) else desk.new_id()
+        return (
+            disk.disk_id
+            if disk.disk_id and vm.server_id and disk.server_id in ("", vm.server_id)
+            else transaction.new_id()
+        )
 
     server = ServerRecord(
-        vm.server_id or desk.new_id(),
+        vm.server_id or transaction.new_id(),
         check_name("server", name or vm.name.replace("/", "-")[:NAME_CHARACTERS_MAX].strip("- ")),
         check_name("project", project),
         ServerState.BUILDING,
         max(1, vm.memory_bytes >> 20),
         max(1, vm.vcpu_count),
         inside[0][1].size_bytes if inside else 0,
-        id_of(inside[0][1]) if inside else desk.new_id(),
+        id_of(inside[0][1]) if inside else transaction.new_id(),
         "",
-        desk.now_s,
+        transaction.now_s,
         pool_id=pool_id,
         vm_uuid=vm.uuid,
     )
@@ -97,7 +101,7 @@ def adopt_vm(
                 project,
                 VolumeState.IN_USE,
                 disk.size_bytes,
-                desk.now_s,
+                transaction.now_s,
                 disk_uuid=disk.uuid,
                 **place,
             ),
@@ -106,19 +110,19 @@ def adopt_vm(
         own=own,
         addresses=tuple(str(parse_address(each)) for each in addresses),
         groups=tuple(find_group(connection, each, project).id for each in groups),
-        scratch=desk.new_id(),
+        scratch=transaction.new_id(),
     )
-    return server, desk.submit("adopt-vm", server.id, project, **data)
+    return server, transaction.submit("adopt-vm", server.id, project, **data)
 
 
 def disown_server(
-    desk: TransactionContext, name: str, project: str, *, release_addresses: bool
+    transaction: TransactionContext, name: str, project: str, *, release_addresses: bool
 ) -> tuple[ServerRecord, TaskRecord]:
     """With its volumes. Its guest goes on using its addresses, so freeing them has to be asked for. Busy, InUse."""
-    server = idle_server(desk, name, project)
-    for volume in store.all_of(desk.connection, VolumeRecord, server_id=server.id):
-        desk.not_busy("volume", volume.name, volume.id)
-    layout = read_layout(desk.connection)
+    server = idle_server(transaction, name, project)
+    for volume in store.all_of(transaction.connection, VolumeRecord, server_id=server.id):
+        transaction.not_busy("volume", volume.name, volume.id)
+    layout = read_layout(transaction.connection)
     if server.id in layout.routers:
         raise InUse(f"server {server.name} is a router, which works only while Ringstead configures it")
     addresses = [each.address for port in layout.ports.get(server.id, ()) for each in port.fixed]
@@ -127,4 +131,4 @@ def disown_server(
             f"server {server.name} has {', '.join(addresses)}, which other servers could then get, and it would lose its "
             "address lock and security groups; --release-addresses accepts that"
         )
-    return server, desk.submit("disown", server.id, server.project)
+    return server, transaction.submit("disown", server.id, server.project)

@@ -57,7 +57,7 @@ _ON_OR_OFF: Final = (ServerState.ACTIVE, ServerState.STOPPED)
 
 
 def resize_server(
-    desk: TransactionContext,
+    transaction: TransactionContext,
     name: str,
     project: str,
     flavor_name: str,
@@ -71,11 +71,11 @@ def resize_server(
 
     `traits` are by pool id.
     """
-    server = idle_server(desk, name, project, _ON_OR_OFF)
+    server = idle_server(transaction, name, project, _ON_OR_OFF)
     check_not_offloaded(server)
     if not flavor_name and not disk_bytes:
         raise RequestError("a resize needs a flavor or a disk size")
-    wanted = _of_flavor(desk, server, flavor_name) if flavor_name else ServerSize()
+    wanted = _of_flavor(transaction, server, flavor_name) if flavor_name else ServerSize()
     if disk_bytes:
         check_own_root(server, "delete the server, extend the volume, and create the server again")
         if check_disk_bytes(disk_bytes) < server.disk_bytes:
@@ -87,63 +87,71 @@ def resize_server(
     before = ServerSize(flavor=server.flavor, memory_mib=server.memory_mib, vcpus=server.vcpus, options=server.options)
     wanted = replace(wanted, resized_from=before if revertible and flavor_name else ServerSize())
     data = ResizeData(start=_runs(server), wanted=wanted, or_hard=or_hard, from_host=server.host_id)
-    return _submit(desk, "resize", server, data)
+    return _submit(transaction, "resize", server, data)
 
 
-def _resized(desk: TransactionContext, name: str, project: str) -> ServerRecord:
-    server = idle_server(desk, name, project, _ON_OR_OFF)
+def _resized(transaction: TransactionContext, name: str, project: str) -> ServerRecord:
+    server = idle_server(transaction, name, project, _ON_OR_OFF)
     check_not_offloaded(server)
     if not server.resized_from:
         raise WrongStateForThis(f"server {server.name} has no resize that waits to be confirmed")
     return server
 
 
-def confirm_resize(desk: TransactionContext, name: str, project: str) -> None:
+def confirm_resize(transaction: TransactionContext, name: str, project: str) -> None:
     """Forget the size before the last resize."""
-    store.change(desk.connection, ServerRecord, _resized(desk, name, project).id, resized_from={}, updated_s=desk.now_s)
+    store.change(
+        transaction.connection,
+        ServerRecord,
+        _resized(transaction, name, project).id,
+        resized_from={},
+        updated_s=transaction.now_s,
+    )
 
 
-def revert_resize(desk: TransactionContext, name: str, project: str) -> Work:
+def revert_resize(transaction: TransactionContext, name: str, project: str) -> Work:
     """Go back to the flavor before the last resize. The root disk cannot shrink."""
-    server = _resized(desk, name, project)
+    server = _resized(transaction, name, project)
     wanted = replace(ServerSize.of(server.resized_from), resized_from=ServerSize())
     if wanted.options is not None:  # these may have changed since, and no flavor sets them
         kept = {name: getattr(server.options, name) for name in ("hardware", "chosen_hardware", "drivers_iso")}
         wanted = replace(wanted, options=replace(wanted.options, **kept))
-    return _submit(desk, "resize", server, ResizeData(start=_runs(server), wanted=wanted, or_hard=True, reverts=True))
+    return _submit(
+        transaction, "resize", server, ResizeData(start=_runs(server), wanted=wanted, or_hard=True, reverts=True)
+    )
 
 
-def shelve_server(desk: TransactionContext, name: str, project: str) -> Work:
+def shelve_server(transaction: TransactionContext, name: str, project: str) -> Work:
     """Stop it, and mark it as put away until its next start."""
-    server = idle_server(desk, name, project)
+    server = idle_server(transaction, name, project)
     check_not_offloaded(server)
     action = PowerAction.SHUT_DOWN if server.state is ServerState.ACTIVE else PowerAction.CUT
-    return _submit(desk, "power", server, PowerData(action=action, or_hard=True, shelve=True))
+    return _submit(transaction, "power", server, PowerData(action=action, or_hard=True, shelve=True))
 
 
-def offload_server(desk: TransactionContext, name: str, project: str) -> Work:
+def offload_server(transaction: TransactionContext, name: str, project: str) -> Work:
     """Give back what a shelved server holds of its host."""
-    server = idle_server(desk, name, project)
+    server = idle_server(transaction, name, project)
     if server.state is not ServerState.STOPPED or not server.shelved or server.is_offloaded:
         problem = "is offloaded already" if server.is_offloaded else "is not shelved; shelve it first"
         raise WrongStateForThis(f"server {server.name} {problem}")
-    return _submit(desk, "power", server, PowerData(action=PowerAction.CUT, shelve=True, offload=True))
+    return _submit(transaction, "power", server, PowerData(action=PowerAction.CUT, shelve=True, offload=True))
 
 
-def unshelve_server(desk: TransactionContext, name: str, project: str, zone: str) -> Work:
+def unshelve_server(transaction: TransactionContext, name: str, project: str, zone: str) -> Work:
     """Start it. Only an offloaded one can get another zone."""
-    server = idle_server(desk, name, project, [ServerState.STOPPED], rescued_too=True)
+    server = idle_server(transaction, name, project, [ServerState.STOPPED], rescued_too=True)
     if server.is_offloaded:
-        return server, submit_unshelve(desk, server, check_zone(desk, zone))
+        return server, submit_unshelve(transaction, server, check_zone(transaction, zone))
     if zone:
         raise WrongStateForThis(f"server {server.name} keeps its host unless it is offloaded; name no zone")
-    return power(desk, server.id, project, PowerAction.START)
+    return power(transaction, server.id, project, PowerAction.START)
 
 
-def _of_flavor(desk: TransactionContext, server: ServerRecord, name: str) -> ServerSize:
+def _of_flavor(transaction: TransactionContext, server: ServerRecord, name: str) -> ServerSize:
     """The fields of a server that a flavor sets. Traits that did not come from its old flavor stay."""
-    flavor = references.find_flavor(desk.connection, name, None if desk.by_admin else server.project)
-    old = next(iter(store.all_of(desk.connection, FlavorRecord, name=server.flavor)), None)
+    flavor = references.find_flavor(transaction.connection, name, None if transaction.by_admin else server.project)
+    old = next(iter(store.all_of(transaction.connection, FlavorRecord, name=server.flavor)), None)
     old = old or FlavorRecord("", "", 0, 0, 0)
     own = server.options
     options = replace(
@@ -167,54 +175,56 @@ def _exchanged(present: tuple[str, ...], old: tuple[str, ...], new: tuple[str, .
     return tuple(sorted({*present} - {*old} | {*new}))
 
 
-def rename_server(desk: TransactionContext, name: str, project: str, new_name: str, *, any_name: bool = False) -> Work:
+def rename_server(
+    transaction: TransactionContext, name: str, project: str, new_name: str, *, any_name: bool = False
+) -> Work:
     """Raises NameTaken, unless it may have `any_name`."""
-    server = idle_server(desk, name, project, rescued_too=True)
+    server = idle_server(transaction, name, project, rescued_too=True)
     if any_name:
-        names = names_for(desk.connection, ServerRecord, server.id, new_name, project=server.project)
+        names = names_for(transaction.connection, ServerRecord, server.id, new_name, project=server.project)
     else:
         names = {"name": check_name("server", new_name), "display_name": None}
     try:
-        store.change(desk.connection, ServerRecord, server.id, **names)
+        store.change(transaction.connection, ServerRecord, server.id, **names)
     except IntegrityError:
         raise store.NameTaken(f"there is a server {new_name!r} already") from None
-    if store.find(desk.connection, RouterRecord, server.id) is not None:
-        store.change(desk.connection, RouterRecord, server.id, **names)
-    return server, desk.submit("rename", server.id, server.project)
+    if store.find(transaction.connection, RouterRecord, server.id) is not None:
+        store.change(transaction.connection, RouterRecord, server.id, **names)
+    return server, transaction.submit("rename", server.id, server.project)
 
 
 def label_server(
-    desk: TransactionContext, server: ServerRecord, labels: Labels, description: str | None
+    transaction: TransactionContext, server: ServerRecord, labels: Labels, description: str | None
 ) -> ServerRecord:
     """Change its tags, metadata and description, which needs no task. RequestError."""
     server = labelled(server, labels)
     if description is not None:
         server = replace(server, description=check_description(description))
     changes = {"tags": server.tags, "metadata": server.metadata, "description": server.description}
-    store.change(desk.connection, ServerRecord, server.id, **changes, updated_s=desk.now_s)
+    store.change(transaction.connection, ServerRecord, server.id, **changes, updated_s=transaction.now_s)
     return server
 
 
-def note_server(desk: TransactionContext, server: ServerRecord, notes: ServerNotes) -> ServerRecord:
+def note_server(transaction: TransactionContext, server: ServerRecord, notes: ServerNotes) -> ServerRecord:
     """Change its notes, which needs no task. RequestError."""
     if changes := notes.changes():
-        store.change(desk.connection, ServerRecord, server.id, **changes, updated_s=desk.now_s)
+        store.change(transaction.connection, ServerRecord, server.id, **changes, updated_s=transaction.now_s)
     return replace(server, **changes)
 
 
 def rebuild_server(
-    desk: TransactionContext, name: str, project: str, image_name: str, first_boot: FirstBoot, firmware: Firmware
+    transaction: TransactionContext, name: str, project: str, image_name: str, first_boot: FirstBoot, firmware: Firmware
 ) -> Work:
     """Give it a new root disk from an image; without a name, from the one that it was made from."""
-    server = idle_server(desk, name, project, _ON_OR_OFF)
+    server = idle_server(transaction, name, project, _ON_OR_OFF)
     check_not_offloaded(server)
-    check_no_backup_waits(desk.connection, server)
+    check_no_backup_waits(transaction.connection, server)
     check_own_root(server, "a rebuild would erase it; create a new server")
-    if store.find(desk.connection, RouterRecord, server.id) is not None:
+    if store.find(transaction.connection, RouterRecord, server.id) is not None:
         if first_boot.user_data:
             raise RequestError(f"{server.name} is a router, whose user data installs its agent; leave out --user-data")
         first_boot = replace(first_boot, user_data=router_config.user_data().encode())  # the agent of this version
-    image = _image_for(desk, server, image_name)
+    image = _image_for(transaction, server, image_name)
     if not image.is_iso and image.disk_bytes > server.disk_bytes:
         raise RequestError(
             f"image {image.name} needs a root disk of {-(-image.disk_bytes >> 20):,} MiB; resize {server.name} first"
@@ -222,53 +232,55 @@ def rebuild_server(
     check_minimums(image, server.disk_bytes, server.memory_mib)
     if data_images(image) and image.id != server.image_id:
         raise RequestError(f"template {image.name} has several disks, and a rebuild replaces one; create a new server")
-    if store.count_of(desk.connection, SnapshotRecord, server_id=server.id):
+    if store.count_of(transaction.connection, SnapshotRecord, server_id=server.id):
         raise InUse(f"server {server.name} has snapshots of the disk that a rebuild deletes; delete them first")
-    record = first_boot_with(desk.connection, server, first_boot, desk.secrets)
-    record_pending(desk.connection, replace(record, instance_id=desk.new_id()))
+    record = first_boot_with(transaction.connection, server, first_boot, transaction.secrets)
+    record_pending(transaction.connection, replace(record, instance_id=transaction.new_id()))
     # Secure boot is never switched off because an image merely needs UEFI.
     suits = image.id == server.image_id or (server.firmware, image.firmware) == (Firmware.SECURE_BOOT, Firmware.UEFI)
     chosen = firmware or (server.firmware if suits else image.firmware or server.firmware)
     if conflict := server.options.chosen_hardware.conflict(chosen):
         raise RequestError(conflict)
     data = RebuildData(start=_runs(server), image=image.id, firmware=chosen, drive=first_boot != FirstBoot())
-    return _submit(desk, "rebuild", server, data)
+    return _submit(transaction, "rebuild", server, data)
 
 
-def rescue_server(desk: TransactionContext, name: str, project: str, image_name: str, first_boot: FirstBoot) -> Work:
+def rescue_server(
+    transaction: TransactionContext, name: str, project: str, image_name: str, first_boot: FirstBoot
+) -> Work:
     """Boot it from an image, with its own disks attached. Its own user data does not run there: it might format them."""
-    server = idle_server(desk, name, project, _ON_OR_OFF)
+    server = idle_server(transaction, name, project, _ON_OR_OFF)
     check_not_offloaded(server)
-    image = _image_for(desk, server, image_name)
-    record = first_boot_with(desk.connection, server, first_boot, desk.secrets)
+    image = _image_for(transaction, server, image_name)
+    record = first_boot_with(transaction.connection, server, first_boot, transaction.secrets)
     user_data = record.user_data if first_boot.user_data else b""
-    record_pending(desk.connection, replace(record, instance_id=desk.new_id(), user_data=user_data))
-    return _submit(desk, "rescue", server, ImageData(start=_runs(server), image=image.id))
+    record_pending(transaction.connection, replace(record, instance_id=transaction.new_id(), user_data=user_data))
+    return _submit(transaction, "rescue", server, ImageData(start=_runs(server), image=image.id))
 
 
-def unrescue_server(desk: TransactionContext, name: str, project: str) -> Work:
-    server = idle_server(desk, name, project, _ON_OR_OFF, rescued_too=True)
+def unrescue_server(transaction: TransactionContext, name: str, project: str) -> Work:
+    server = idle_server(transaction, name, project, _ON_OR_OFF, rescued_too=True)
     if not server.rescue_image:
         raise WrongStateForThis(f"server {server.name} is not in rescue")
-    return _submit(desk, "unrescue", server, StartData(start=_runs(server)))
+    return _submit(transaction, "unrescue", server, StartData(start=_runs(server)))
 
 
-def eject_iso(desk: TransactionContext, name: str, project: str) -> Work:
-    server = idle_server(desk, name, project, _ON_OR_OFF)
+def eject_iso(transaction: TransactionContext, name: str, project: str) -> Work:
+    server = idle_server(transaction, name, project, _ON_OR_OFF)
     if not server.iso:
         raise WrongStateForThis(f"server {server.name} has no ISO in its drive")
-    return server, desk.submit("eject", server.id, server.project)
+    return server, transaction.submit("eject", server.id, server.project)
 
 
-def _image_for(desk: TransactionContext, server: ServerRecord, name: str) -> ImageRecord:
-    if not name and store.find(desk.connection, ImageRecord, server.image_id) is None:
+def _image_for(transaction: TransactionContext, server: ServerRecord, name: str) -> ImageRecord:
+    if not name and store.find(transaction.connection, ImageRecord, server.image_id) is None:
         raise RequestError(f"server {server.name} was not made from an image that still exists; name one")
-    return ready_image(desk.connection, name or server.image_id, server.project, lock=True)
+    return ready_image(transaction.connection, name or server.image_id, server.project, lock=True)
 
 
 def _runs(server: ServerRecord) -> bool:
     return server.state is ServerState.ACTIVE
 
 
-def _submit(desk: TransactionContext, kind: str, server: ServerRecord, data: TaskData) -> Work:
-    return server, desk.submit(kind, server.id, server.project, **data)
+def _submit(transaction: TransactionContext, kind: str, server: ServerRecord, data: TaskData) -> Work:
+    return server, transaction.submit(kind, server.id, server.project, **data)

@@ -88,7 +88,7 @@ class RingChooser:
             self._weigh_failures()
 
     def _update(self, hosts: list[Host], srs: list[Sr]) -> bool:
-        """Change the picture in place; False where it has to be made anew."""
+        """Change the cache in place; False where it has to be made anew."""
         old_hosts = {host.host_id: host for host in self._booking.inventory.hosts}
         old_srs = {sr.sr_id: sr for sr in self._booking.inventory.srs}
         if old_hosts.keys() != {host.host_id for host in hosts} or old_srs.keys() != {sr.sr_id for sr in srs}:
@@ -129,7 +129,7 @@ class RingChooser:
     def explain(self, request: ServerRequest) -> Explanation:
         """The choice, with a verdict on every host."""
         with self._lock:
-            self._look_at_group(request)
+            self._refresh_group(request)
             return explain(self._booking.inventory, request, self._settings, seed=self._draw_seed)
 
     def place_volume(self, request: VolumeRequest) -> VolumePlacement:
@@ -204,7 +204,7 @@ class RingChooser:
         self._loaded_at = -math.inf
         self.follow(self._booking.inventory.hosts, self._booking.inventory.srs)
 
-    def _look_at_group(self, request: ServerRequest) -> None:
+    def _refresh_group(self, request: ServerRequest) -> None:
         if request.membership is not None:
             group = request.membership.group_id
             self._booking.inventory.refresh_members(group, self._claims.members(group))
@@ -220,7 +220,7 @@ class RingChooser:
 
 
 class TrackedClaims:
-    """Claims whose every change by this controller is told to its picture at once."""
+    """Claims whose every change by this controller is told to its cache at once."""
 
     def __init__(self, claims: Claims, told: Callable[[Change], None]) -> None:
         self._claims = claims

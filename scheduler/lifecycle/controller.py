@@ -3,7 +3,7 @@
 Problem: an operator's request must be on disk before it is answered, and be carried out even if this process dies right
 then; and one pool that hangs must not hold up another.
 
-Idea: three things run side by side: the executor, a look at every pool every few seconds, and a look at the list of
+Idea: three things run side by side: the executor, a poll of every pool every few seconds, and a poll of the list of
 pools itself (another controller may have added one). Requests are transactions: they write records and tasks and wake
 the executor. All state is in the database.
 
@@ -69,7 +69,7 @@ T = TypeVar("T")
 
 log = structlog.get_logger("scheduler.controller")
 
-FIRST_LOOK_S: Final = 8.0
+FIRST_POLL_S: Final = 8.0
 KEEP_TASKS_S: Final = 30 * 86400.0
 """How long ended tasks, and idempotency keys, are kept."""
 HOUSEKEEPING_S: Final = 3600.0
@@ -155,9 +155,9 @@ class Controller:
             await self._until_answered(self.sync_pools)
             await self._until_answered(lambda: record_nodes(self.tools, self._nodes()))
             task_status.started()
-            with trio.move_on_after(FIRST_LOOK_S), suppress(Exception):  # the job `pools` repeats and reports it
-                await self._until_answered(self.refresher.look)
-                await self._until_answered(self.watcher.look)
+            with trio.move_on_after(FIRST_POLL_S), suppress(Exception):  # the job `pools` repeats and reports it
+                await self._until_answered(self.refresher.poll)
+                await self._until_answered(self.watcher.poll)
             await nursery.start(self.executor.run)
             nursery.start_soon(self.tools.jobs.repeat, "pools", self._poll_pools, self._settings.look_s)
             nursery.start_soon(self.failover.run)
@@ -187,8 +187,8 @@ class Controller:
 
     async def _poll_pools(self) -> None:
         await self.sync_pools()
-        await self.refresher.look()
-        await self.watcher.look()
+        await self.refresher.poll()
+        await self.watcher.poll()
         await record_nodes(self.tools, self._nodes())
 
     async def _keep_house(self) -> None:

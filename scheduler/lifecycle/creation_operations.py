@@ -51,12 +51,12 @@ from scheduler.records.volume_types import VolumeTypeRecord
 from scheduler.references import volume_snapshot
 
 
-def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
+def new_server(transaction: TransactionContext, wanted: NewServer) -> ServerRecord:
     """The record that the server would have; nothing is written. RequestError, NoSuchRecord."""
-    connection = desk.connection
+    connection = transaction.connection
     check_name("server", wanted.name)
     check_name("project", wanted.project)
-    flavor = references.find_flavor(connection, wanted.flavor, None if desk.by_admin else wanted.project)
+    flavor = references.find_flavor(connection, wanted.flavor, None if transaction.by_admin else wanted.project)
     image = ready_image(connection, wanted.image, wanted.project) if wanted.image else None
     boot = _boot_volume(connection, wanted)
     if boot is None and (image is None) == (not wanted.template):
@@ -70,7 +70,7 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
     origin = store.find(connection, ImageRecord, boot.image_id) if boot else image
     if origin is not None:
         check_minimums(origin, boot.size_bytes if boot else disk_bytes, flavor.memory_mib)
-    group, index = _group(desk, wanted)
+    group, index = _group(transaction, wanted)
     options = ServerOptions(
         same_host_as=tuple(
             references.owned(connection, ServerRecord, name, wanted.project).id for name in wanted.same_host_as
@@ -82,7 +82,7 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
         forbidden_traits=tuple(sorted({*flavor.forbidden_traits, *wanted.forbidden_traits})),
         required_tags=flavor.required_tags,
         boot_volume=boot.name if boot else "",
-        storage=desk.checked_storage(wanted.storage),
+        storage=transaction.checked_storage(wanted.storage),
         data_disk_bytes=tuple(each.disk_bytes for each in data_images(image)) if image else (),
         hardware=wanted.hardware,
         chosen_hardware=wanted.hardware,
@@ -91,28 +91,28 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
     if both := {*options.required_traits} & {*options.forbidden_traits}:
         raise RequestError(f"trait {min(both)} is both required and forbidden")
     server = ServerRecord(
-        wanted.id or desk.new_id(),
+        wanted.id or transaction.new_id(),
         wanted.name,
         wanted.project,
         ServerState.BUILDING,
         flavor.memory_mib,
         flavor.vcpus,
         boot.size_bytes if boot else disk_bytes,
-        boot.id if boot else desk.new_id(),
+        boot.id if boot else transaction.new_id(),
         flavor.name,
-        desk.now_s,
+        transaction.now_s,
         image_id=image.id if image is not None else "",
         template=wanted.template,
-        zone=check_zone(desk, wanted.zone),
+        zone=check_zone(transaction, wanted.zone),
         group_id=group.id if group is not None else "",
         member_index=index,
-        network="" if ports.wanted_cards(connection, wanted.project, wanted.network, wanted.cards) else wanted.network,
+        network="" if ports.wanted_nics(connection, wanted.project, wanted.network, wanted.cards) else wanted.network,
         options=options,
         firmware=wanted.firmware
         or (origin.firmware if origin else firmware_named(boot.image_metadata if boot else {})),
         iso=image.name if image and image.is_iso else "",
         description=check_description(wanted.description),
-        creator=desk.user,
+        creator=transaction.user,
         **wanted.notes.changes(),
     )
     if conflict := wanted.hardware.conflict(server.firmware):
@@ -146,31 +146,33 @@ def _boot_volume(connection: Connection, wanted: NewServer) -> VolumeRecord | No
     return references.owned(connection, VolumeRecord, wanted.boot_volume, wanted.project)
 
 
-def _group(desk: TransactionContext, wanted: NewServer) -> tuple[GroupRecord | None, int]:
+def _group(transaction: TransactionContext, wanted: NewServer) -> tuple[GroupRecord | None, int]:
     """The server group and the lowest member number that nobody has."""
     if not wanted.group:
         return None, 0
-    group = references.owned(desk.connection, GroupRecord, wanted.group, wanted.project, lock=True)
-    taken = {server.member_index for server in store.all_of(desk.connection, ServerRecord, group_id=group.id)}
+    group = references.owned(transaction.connection, GroupRecord, wanted.group, wanted.project, lock=True)
+    taken = {server.member_index for server in store.all_of(transaction.connection, ServerRecord, group_id=group.id)}
     return group, next(index for index in range(len(taken) + 1) if index not in taken)
 
 
-def create_server(desk: TransactionContext, wanted: NewServer) -> tuple[ServerRecord, TaskRecord]:
+def create_server(transaction: TransactionContext, wanted: NewServer) -> tuple[ServerRecord, TaskRecord]:
     """Record the server and have it built. NameTaken, Busy, RequestError, NoSuchRecord."""
     names: dict[str, Any] = {}
     if wanted.any_name:
-        server_id = wanted.id or desk.new_id()
-        names = names_for(desk.connection, ServerRecord, server_id, wanted.name, project=wanted.project)
+        server_id = wanted.id or transaction.new_id()
+        names = names_for(transaction.connection, ServerRecord, server_id, wanted.name, project=wanted.project)
         wanted = replace(wanted, id=server_id, name=names["name"])
-    devices = _block_devices(desk, wanted)
+    devices = _block_devices(transaction, wanted)
     boot = next((key for key, device in devices.items() if device.boot), wanted.boot_volume)
-    server = replace(new_server(desk, replace(wanted, boot_volume=boot)), **names)
+    server = replace(new_server(transaction, replace(wanted, boot_volume=boot)), **names)
     existing = [*wanted.all_volumes, *(key for key, device in devices.items() if device.volume)]
-    volumes = [references.owned(desk.connection, VolumeRecord, name, wanted.project, lock=True) for name in existing]
-    store.add(desk.connection, server)
-    record_first_boot(desk.connection, server, wanted.first_boot, desk.secrets)
+    volumes = [
+        references.owned(transaction.connection, VolumeRecord, name, wanted.project, lock=True) for name in existing
+    ]
+    store.add(transaction.connection, server)
+    record_first_boot(transaction.connection, server, wanted.first_boot, transaction.secrets)
     for volume in volumes:
-        desk.not_busy("volume", volume.name, volume.id)
+        transaction.not_busy("volume", volume.name, volume.id)
         if volume.state is not VolumeState.AVAILABLE:
             raise WrongStateForThis(
                 f"volume {volume.name} is {volume.state.value}; only an available one can be attached"
@@ -181,27 +183,29 @@ def create_server(desk: TransactionContext, wanted: NewServer) -> tuple[ServerRe
             raise RequestError(
                 f"volume {volume.name} is read-only, and a server writes to the volume that it boots from"
             )
-        store.change(desk.connection, VolumeRecord, volume.id, server_id=server.id, state=VolumeState.IN_USE)
+        store.change(transaction.connection, VolumeRecord, volume.id, server_id=server.id, state=VolumeState.IN_USE)
     for key, device in devices.items():
         store.change(
-            desk.connection, VolumeRecord, key, server_id=server.id, delete_with_server=device.delete_with_server
+            transaction.connection, VolumeRecord, key, server_id=server.id, delete_with_server=device.delete_with_server
         )
-    cards = ports.wanted_cards(desk.connection, wanted.project, wanted.network, wanted.cards)
-    added = ports.add_cards(desk.connection, desk.new_id, server, cards, wanted.security_groups)
+    nics = ports.wanted_nics(transaction.connection, wanted.project, wanted.network, wanted.cards)
+    added = ports.add_nics(transaction.connection, transaction.new_id, server, nics, wanted.security_groups)
     tags = {server.disk_id: wanted.root_tag} | {key: device.tag for key, device in devices.items()}
-    tag_devices(desk.connection, server, tags | {port.mac: card.tag for port, card in zip(added, cards, strict=True)})
+    tag_devices(
+        transaction.connection, server, tags | {port.mac: nic.tag for port, nic in zip(added, nics, strict=True)}
+    )
     data = BuildData(
         stopped=wanted.stopped,
         volume_order=tuple(devices),
-        image_hardware=_image_hardware(desk.connection, server),
-        drivers_image=wanted.drivers_iso and ready_iso(desk.connection, wanted.drivers_iso, wanted.project).id,
-        only_hosts=tuple(_only_hosts(desk, wanted)),
+        image_hardware=_image_hardware(transaction.connection, server),
+        drivers_image=wanted.drivers_iso and ready_iso(transaction.connection, wanted.drivers_iso, wanted.project).id,
+        only_hosts=tuple(_only_hosts(transaction, wanted)),
         plain_cards=() if wanted.no_network else None,
     )
-    return server, desk.submit("build", server.id, server.project, **data)
+    return server, transaction.submit("build", server.id, server.project, **data)
 
 
-def _block_devices(desk: TransactionContext, wanted: NewServer) -> dict[str, BlockDevice]:
+def _block_devices(transaction: TransactionContext, wanted: NewServer) -> dict[str, BlockDevice]:
     """The block devices by volume id. New volumes are recorded (`scheduler.lifecycle.server_volumes`)."""
     if len(wanted.block_devices) >= DISKS_MAX:
         raise RequestError(f"a server has at most {DISKS_MAX} disks")
@@ -210,16 +214,18 @@ def _block_devices(desk: TransactionContext, wanted: NewServer) -> dict[str, Blo
     found = {}
     for index, device in enumerate(wanted.block_devices):
         if device.volume:
-            volume = references.owned(desk.connection, VolumeRecord, device.volume, wanted.project)
+            volume = references.owned(transaction.connection, VolumeRecord, device.volume, wanted.project)
         else:
-            volume = _new_volume(desk, f"{wanted.name}-{'root' if device.boot else index}", wanted.project, device)
-            store.add(desk.connection, volume)
+            volume = _new_volume(
+                transaction, f"{wanted.name}-{'root' if device.boot else index}", wanted.project, device
+            )
+            store.add(transaction.connection, volume)
         found[volume.id] = device
     return found
 
 
-def _new_volume(desk: TransactionContext, name: str, project: str, device: BlockDevice) -> VolumeRecord:
-    connection, volume_id = desk.connection, desk.new_id()
+def _new_volume(transaction: TransactionContext, name: str, project: str, device: BlockDevice) -> VolumeRecord:
+    connection, volume_id = transaction.connection, transaction.new_id()
     image = ready_image(connection, device.image, project) if device.image else None
     snapshot, parent = volume_snapshot(connection, device.snapshot, project) if device.snapshot else (None, None)
     if image and image.is_iso:
@@ -234,47 +240,47 @@ def _new_volume(desk: TransactionContext, name: str, project: str, device: Block
         project,
         VolumeState.CREATING,
         check_disk_bytes(device.size_bytes or needed),
-        desk.now_s,
+        transaction.now_s,
         type=kind.name if kind else "",
         type_id=kind.id if kind else "",
         image_id=image.id if image else "",
         source_snapshot_id=snapshot.id if snapshot else "",
         image_metadata=inherited_metadata(connection, parent) if parent else {},
         bootable=device.boot or image is not None,
-        creator=desk.user,
+        creator=transaction.user,
     )
 
 
-def _only_hosts(desk: TransactionContext, wanted: NewServer) -> list[str]:
+def _only_hosts(transaction: TransactionContext, wanted: NewServer) -> list[str]:
     """The named host, or those in the pool of the snapshots that are copied; empty for any."""
     snapshots = [each.snapshot for each in wanted.block_devices if each.snapshot]
-    pools = {store.get(desk.connection, SnapshotRecord, each).pool_id for each in snapshots}
-    hosts = [store.named(desk.connection, HostRecord, wanted.host)] if wanted.host else []
+    pools = {store.get(transaction.connection, SnapshotRecord, each).pool_id for each in snapshots}
+    hosts = [store.named(transaction.connection, HostRecord, wanted.host)] if wanted.host else []
     if len(pools | {host.pool_id for host in hosts}) > 1:
         raise RequestError("a server's host and the snapshots that it is made from must be in one pool")
     if pools and not hosts:
-        hosts = store.all_of(desk.connection, HostRecord, pool_id=pools.pop())
+        hosts = store.all_of(transaction.connection, HostRecord, pool_id=pools.pop())
     return [host.id for host in hosts]
 
 
-def first_task(desk: TransactionContext, subject: str) -> TaskRecord | None:
+def first_task(transaction: TransactionContext, subject: str) -> TaskRecord | None:
     """The task that created a server or volume, as it is now: what a repeated request for it is answered with."""
-    found = store.all_of(desk.connection, TaskRecord, subject=subject)
+    found = store.all_of(transaction.connection, TaskRecord, subject=subject)
     # The last one: an earlier request with this id may have found no room.
     return next((task for task in reversed(found) if task.kind in ("build", "volume-create")), None)
 
 
-def withdraw(desk: TransactionContext, task: TaskRecord) -> None:
+def withdraw(transaction: TransactionContext, task: TaskRecord) -> None:
     """Forget a server or volume for which no place was found, as if it had not been asked for: nobody wants to clean up
     what never was. Whatever had a place once stays, with what went wrong."""
     unplaced = task.state is TaskState.FAILED and task.stage == kind_of(task.kind).first and task.round == 0
     if not unplaced:
         return
-    server = store.find(desk.connection, ServerRecord, task.subject)
-    volume = store.find(desk.connection, VolumeRecord, task.subject)
+    server = store.find(transaction.connection, ServerRecord, task.subject)
+    volume = store.find(transaction.connection, VolumeRecord, task.subject)
     if task.kind == "build" and server is not None and server.state is ServerState.ERROR:
-        forget_first_boot(desk.connection, server.id)
-        store.remove(desk.connection, ServerRecord, server.id)
-        ports.release_server(desk.connection, server.id)
+        forget_first_boot(transaction.connection, server.id)
+        store.remove(transaction.connection, ServerRecord, server.id)
+        ports.release_server(transaction.connection, server.id)
     if task.kind == "volume-create" and volume is not None and volume.state is VolumeState.ERROR:
-        store.remove(desk.connection, VolumeRecord, volume.id)
+        store.remove(transaction.connection, VolumeRecord, volume.id)

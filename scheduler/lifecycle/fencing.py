@@ -30,7 +30,7 @@ from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.drain import requests_on
 from scheduler.lifecycle.failover.rejoining import note_failure
 from scheduler.lifecycle.pools import PoolLink
-from scheduler.lifecycle.silence import Look, Silence, after_look
+from scheduler.lifecycle.silence import PollResult, Silence, after_poll
 from scheduler.lifecycle.task_data.hosts import HostsData
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
@@ -40,7 +40,7 @@ from scheduler.records.types import HostRecord, ServerRecord, ServerState, TaskR
 
 CLOUD_PROJECT: Final = "default"
 """The project that owns tasks on whole hosts."""
-LOOK_S: Final = 5.0
+POLL_S: Final = 5.0
 
 log = structlog.get_logger("scheduler.fencing")
 
@@ -68,7 +68,7 @@ async def fence(tools: Tools, host: HostRecord, login: BmcLogin | None) -> None:
 
     hypervisor = tools.pools.hypervisor(host.pool_id)
     verbs = fencing_verbs(hypervisor)
-    await tools.pools.look(host.pool_id, fresh=True)
+    await tools.pools.poll(host.pool_id, fresh=True)
     facts = tools.pools.host(host.id)
     if facts.live:
         raise WrongState(f"host {host.name} answers; `ringstead host evacuate {host.name}` moves its servers away")
@@ -79,7 +79,7 @@ async def fence(tools: Tools, host: HostRecord, login: BmcLogin | None) -> None:
         log.warning("a host's power is off", host=host.name, bmc=str(login.address))
     if verbs is not None:
         await hypervisor.declare_dead(host.id)
-        await tools.pools.look(host.pool_id, fresh=True)
+        await tools.pools.poll(host.pool_id, fresh=True)
         log.warning("a host is fenced", host=host.name, by="its BMC" if login else "the operator's word")
 
 
@@ -105,7 +105,7 @@ class Fencer:
 
     async def run(self) -> None:
         self._polled_s = trio.current_time()
-        await self._tools.jobs.repeat("fencing", self._run_once, LOOK_S, pause_first=True)
+        await self._tools.jobs.repeat("fencing", self._run_once, POLL_S, pause_first=True)
 
     async def _run_once(self) -> None:
         elapsed_s, self._polled_s = trio.current_time() - self._polled_s, trio.current_time()
@@ -115,7 +115,7 @@ class Fencer:
         async def judge(link: PoolLink, verbs: FencingVerbs, facts: HostFacts) -> None:
             try:
                 before = self.silences.get(facts.uuid, Silence())
-                if (silence := await self._look(link, verbs, facts, before, elapsed_s)) is not None:
+                if (silence := await self._poll(link, verbs, facts, before, elapsed_s)) is not None:
                     silences[facts.uuid] = silence
             except Exception as error:  # this host's count starts again, and the others are still judged
                 error.add_note(f"host {facts.name}")
@@ -130,7 +130,7 @@ class Fencer:
         if errors:
             raise ExceptionGroup("silent hosts cannot be judged", errors)
 
-    async def _look(
+    async def _poll(
         self, link: PoolLink, verbs: FencingVerbs, facts: HostFacts, before: Silence, elapsed_s: float
     ) -> Silence | None:
         tools = self._tools
@@ -144,8 +144,8 @@ class Fencer:
                 await self._restart(host, f"host {host.name} was found fenced")
             return None
         signs, restartable = await verbs.signs_of_life(host.id), await self._is_restartable(host)
-        look = Look(tools.pools.seen(link.record.id).hosts, signs, host.maintenance, restartable)
-        silence = after_look(before, look, elapsed_s, bmc.fence_after_s)
+        poll = PollResult(tools.pools.seen(link.record.id).hosts, signs, host.maintenance, restartable)
+        silence = after_poll(before, poll, elapsed_s, bmc.fence_after_s)
         if silence.obstacle:
             return silence
         try:

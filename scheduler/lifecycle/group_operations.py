@@ -11,18 +11,20 @@ from scheduler.records import store
 from scheduler.records.types import GroupRecord, ServerRecord
 
 
-def create_group(desk: TransactionContext, name: str, project: str, policy: str, *, id_: str = "") -> GroupRecord:
+def create_group(
+    transaction: TransactionContext, name: str, project: str, policy: str, *, id_: str = ""
+) -> GroupRecord:
     """A server group. Raises RequestError, NameTaken."""
     if policy not in {known.value for known in Policy}:
         raise RequestError(f"policy {policy!r} is not one of {', '.join(known.value for known in Policy)}")
-    return add_record(desk, GroupRecord(id_, name, project, policy))
+    return add_record(transaction, GroupRecord(id_, name, project, policy))
 
 
-def delete_group(desk: TransactionContext, name: str, project: str) -> GroupRecord:
+def delete_group(transaction: TransactionContext, name: str, project: str) -> GroupRecord:
     """The group must be empty. Raises InUse."""
-    group = references.owned(desk.connection, GroupRecord, name, project, lock=True)
-    members = store.count_of(desk.connection, ServerRecord, group_id=group.id)
+    group = references.owned(transaction.connection, GroupRecord, name, project, lock=True)
+    members = store.count_of(transaction.connection, ServerRecord, group_id=group.id)
     if members:
         raise InUse(f"server group {group.name} has {members} servers; delete them first")
-    store.remove(desk.connection, GroupRecord, group.id)
+    store.remove(transaction.connection, GroupRecord, group.id)
     return group

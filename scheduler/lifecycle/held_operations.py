@@ -19,19 +19,23 @@ from scheduler.records import store
 from scheduler.records.types import TaskRecord, TaskState
 
 
-def run_task(desk: TransactionContext, task_id: int, marks: Iterable[holds.Mark]) -> TaskRecord:
+def run_task(transaction: TransactionContext, task_id: int, marks: Iterable[holds.Mark]) -> TaskRecord:
     """Continue a held task at its stage, in spite of the pools' `marks`. NoSuchRecord, WrongStateForThis."""
-    task = holds.released(holds.with_cleared(_held_task(desk.connection, task_id), marks))
-    store.change(desk.connection, TaskRecord, task.id, data=task.data, not_before_s=task.not_before_s, error=task.error)
+    task = holds.released(holds.with_cleared(_held_task(transaction.connection, task_id), marks))
+    store.change(
+        transaction.connection, TaskRecord, task.id, data=task.data, not_before_s=task.not_before_s, error=task.error
+    )
     return task
 
 
-def drop_task(desk: TransactionContext, task_id: int) -> TaskRecord:
+def drop_task(transaction: TransactionContext, task_id: int) -> TaskRecord:
     """End a held task as failed. NoSuchRecord, WrongStateForThis."""
-    connection, task = desk.connection, holds.released(_held_task(desk.connection, task_id))
+    connection, task = transaction.connection, holds.released(_held_task(transaction.connection, task_id))
     error = f"task {task.id} was dropped by the operator; `ringstead reconcile` compares the records with the pools"
-    task = replace(task, state=TaskState.FAILED, error=error, finished_s=desk.now_s)
-    store.change(connection, TaskRecord, task.id, data=task.data, state=task.state, error=error, finished_s=desk.now_s)
+    task = replace(task, state=TaskState.FAILED, error=error, finished_s=transaction.now_s)
+    store.change(
+        connection, TaskRecord, task.id, data=task.data, state=task.state, error=error, finished_s=transaction.now_s
+    )
     if on_drop := kind_of(task.kind).on_drop:
         on_drop(connection, task)
     note(connection, task)

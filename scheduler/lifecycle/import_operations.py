@@ -57,9 +57,9 @@ class NewImport:
         return hashlib.sha256(repr(parts).encode()).hexdigest()
 
 
-def begun(desk: TransactionContext, wanted: NewImport, machine: Machine) -> ServerRecord | None:
+def begun(transaction: TransactionContext, wanted: NewImport, machine: Machine) -> ServerRecord | None:
     """The server of an earlier attempt; None if the name is free. NameTaken, WrongStateForThis."""
-    for server in store.all_of(desk.connection, ServerRecord, name=wanted.name, project=wanted.project):
+    for server in store.all_of(transaction.connection, ServerRecord, name=wanted.name, project=wanted.project):
         if not server.options.importing:
             raise store.NameTaken(
                 f"there is a server {server.name!r} already; if it is from this file, it is complete, otherwise choose "
@@ -72,19 +72,21 @@ def begun(desk: TransactionContext, wanted: NewImport, machine: Machine) -> Serv
                 f"the import of {server.name} was begun with another file or other options; repeat that one, or delete "
                 "the server"
             )
-        desk.not_locked(server)
+        transaction.not_locked(server)
         return server
     return None
 
 
-def new_server(desk: TransactionContext, wanted: NewImport, machine: Machine, *, id_: str = "") -> ServerRecord:
+def new_server(transaction: TransactionContext, wanted: NewImport, machine: Machine, *, id_: str = "") -> ServerRecord:
     """The record that the server would have. RequestError, NoSuchRecord."""
     if not machine.disks:
         raise RequestError("the file holds no disk")
     root_bytes, *further = (check_disk_bytes(max(disk.size_bytes, 1 << 20)) for disk in machine.disks)
     flavor = FlavorRecord("", "", machine.memory_mib, machine.vcpus, 0)
     if wanted.flavor:
-        flavor = references.find_flavor(desk.connection, wanted.flavor, None if desk.by_admin else wanted.project)
+        flavor = references.find_flavor(
+            transaction.connection, wanted.flavor, None if transaction.by_admin else wanted.project
+        )
     if not (0 < flavor.memory_mib <= MEMORY_MIB_MAX and 0 < flavor.vcpus <= VCPUS_MAX):
         raise RequestError(f"the file gives {flavor.vcpus} vCPUs and {flavor.memory_mib} MiB of memory; name a flavor")
     hardware = hardware_for(machine, wanted.disk_bus, wanted.nic_model)
@@ -92,27 +94,27 @@ def new_server(desk: TransactionContext, wanted: NewImport, machine: Machine, *,
         required_traits=flavor.required_traits,
         forbidden_traits=flavor.forbidden_traits,
         required_tags=flavor.required_tags,
-        storage=desk.checked_storage(wanted.storage),
+        storage=transaction.checked_storage(wanted.storage),
         data_disk_bytes=tuple(further),
         hardware=hardware,
         chosen_hardware=hardware,
         importing=wanted.key(machine),
     )
     return ServerRecord(
-        id_ or desk.new_id(),
+        id_ or transaction.new_id(),
         check_name("server", wanted.name),
         check_name("project", wanted.project),
         ServerState.BUILDING,
         flavor.memory_mib,
         flavor.vcpus,
         root_bytes,
-        desk.new_id(),
+        transaction.new_id(),
         flavor.name,
-        desk.now_s,
-        zone=check_zone(desk, wanted.zone),
+        transaction.now_s,
+        zone=check_zone(transaction, wanted.zone),
         options=options,
         firmware=Firmware(machine.firmware),
-        creator=desk.user,
+        creator=transaction.user,
     )
 
 

@@ -31,7 +31,7 @@ class BlockDevice:
 
 
 class DefaultNetwork(StrEnum):
-    """Where a server that names no network gets its card. A member's server never gets one on a pool's own network."""
+    """Where a server that names no network gets its NIC. A member's server never gets one on a pool's own network."""
 
     POOL = "pool"
     """The pool's first network; for a member, as `PROJECT`."""
@@ -66,8 +66,8 @@ class NewServer:
     first_boot: FirstBoot = field(default_factory=FirstBoot)
     firmware: Firmware = Firmware.DEFAULT
     labels: Labels = field(default_factory=Labels)
-    cards: Sequence[ports.NewCard] = ()
-    """Cards on managed networks, after the one on `network`. Alone, `network` may also name a pool's own network."""
+    cards: Sequence[ports.NewNic] = ()
+    """NICs on managed networks, after the one on `network`. Alone, `network` may also name a pool's own network."""
     security_groups: Sequence[str] = ()
     boot_volume: str = ""
     """A volume that is its first disk, instead of an image or a template."""
@@ -79,10 +79,10 @@ class NewServer:
     host: str = ""
     """The only host that it may be built on."""
     no_network: bool = False
-    """It gets no card but those that it names."""
+    """It gets no NIC but those that it names."""
     default_network: DefaultNetwork = DefaultNetwork.POOL
     no_security_group: bool = False
-    """Its new cards are not even in the project's default group."""
+    """Its new NICs are not even in the project's default group."""
     config_drive: bool = False
     """It gets a config drive, with a host name after `name`, also if there is nothing else to tell it."""
     root_tag: str = field(default="", kw_only=True)

@@ -80,10 +80,7 @@ class InUse(SchedulerError):
 
 @dataclass(frozen=True)
 class TransactionContext:
-    """What a request is carried out with: a connection in a transaction, the time, new ids, and the zones that there are.
-
-    Functions here take it as `desk`, an argument's name of earlier versions.
-    """
+    """What a request is carried out with: a connection in a transaction, the time, new ids, and the zones that there are."""
 
     connection: Connection
     now_s: float
@@ -153,13 +150,15 @@ def check_name(noun: str, name: str) -> str:
     return name
 
 
-def check_zone(desk: TransactionContext, text: str) -> str:
+def check_zone(transaction: TransactionContext, text: str) -> str:
     """The zone as it is written everywhere (`r1z2`), if a host or a pool is in it. RequestError."""
     zone = parse_zone(text)
     if zone is None:
         return ""
     # A controller that has just started has not heard from the hosts yet.
-    if zone not in desk.zones and zone not in (zones := desk.zones | RecordedZones(desk.connection).all()):
+    if zone not in transaction.zones and zone not in (
+        zones := transaction.zones | RecordedZones(transaction.connection).all()
+    ):
         known = (
             ", ".join(zone_label(zone_name(known)) for known in sorted(zones)) or "none until you add a host or a pool"
         )
@@ -217,7 +216,7 @@ def ready_image(connection: Connection, name: str, project: str = "", *, lock: b
 
 
 def idle_server(
-    desk: TransactionContext,
+    transaction: TransactionContext,
     name: str,
     project: str,
     states: Sequence[ServerState] = (),
@@ -226,11 +225,11 @@ def idle_server(
     cloned_too: bool = False,
 ) -> ServerRecord:
     """The server of that name, if nobody works on it and it is in one of these states. Busy, WrongStateForThis."""
-    server = references.owned(desk.connection, ServerRecord, name, project, lock=True)
-    desk.not_locked(server)
-    desk.not_busy("server", server.name, server.id)
+    server = references.owned(transaction.connection, ServerRecord, name, project, lock=True)
+    transaction.not_locked(server)
+    transaction.not_busy("server", server.name, server.id)
     if not cloned_too:
-        check_not_cloned(desk.connection, server)
+        check_not_cloned(transaction.connection, server)
     if server.options.importing:
         raise WrongStateForThis(f"server {server.name} is not fully imported; import its file again, or delete it")
     if server.rescue_image and not rescued_too:

@@ -70,7 +70,7 @@ class PoolLink:
     problem: str = "not reached yet"
     """Why it cannot be used now; empty while it can."""
     missing: frozenset[str] = frozenset()
-    """Servers that are recorded here, and whose VM no pool had at the last two looks."""
+    """Servers that are recorded here, and whose VM no pool had at the last two polls."""
     login_stamp: bytes = b""
     """Of the stored login that the driver uses."""
     known: KnownHosts = field(default_factory=KnownHosts)
@@ -123,7 +123,7 @@ class Pools:
             raise Gone(f"pool {pool_id} does not exist")
         return self.links[pool_id].hypervisor
 
-    async def look(self, pool_id: str, *, fresh: bool = False) -> PoolInventory:
+    async def poll(self, pool_id: str, *, fresh: bool = False) -> PoolInventory:
         """What the pool holds now. Raises Unreachable, Refused, Gone.
 
         Reads overlap and end in any order. The later one counts, but one that is not fresh may lag behind the pool, so

@@ -26,7 +26,7 @@ from scheduler.records import store
 from scheduler.records.tables import SERVERS
 from scheduler.records.types import HostRecord
 
-LOOK_S: Final = 10.0
+POLL_S: Final = 10.0
 HEALTHY_S: Final = 300.0
 WAIT_S_MAX: Final = 86400.0
 
@@ -55,7 +55,7 @@ async def keep_returning(tools: Tools, chooser: RingChooser) -> None:
     async def run_once() -> None:
         nonlocal healthy_s, wait_s
         zones = {host.host_id: zone_name(host.zone) for host in chooser.hosts() if host.is_open}
-        healthy_s = {host: healthy_s.get(host, -LOOK_S) + LOOK_S for host in zones}
+        healthy_s = {host: healthy_s.get(host, -POLL_S) + POLL_S for host in zones}
         homes = await tools.database.read_cached(_homes)
         wait_s = {host: wait_s.get(host, HEALTHY_S) for host, zone in zones.items() if homes & {host, zone}}
         for host, waited_s in wait_s.items():
@@ -64,7 +64,7 @@ async def keep_returning(tools: Tools, chooser: RingChooser) -> None:
                 task_id, _ = await submit_return(tools, host)
                 wait_s[host] = waited_s if task_id is None else min(2 * waited_s, WAIT_S_MAX)
 
-    await tools.jobs.repeat("server-returns", run_once, LOOK_S, pause_first=True)
+    await tools.jobs.repeat("server-returns", run_once, POLL_S, pause_first=True)
 
 
 def _homes(connection: Connection) -> frozenset[str]:

@@ -17,25 +17,25 @@ from scheduler.records.networks import NetworkRecord, PortRecord, Protection, Se
 
 def networks_wanted(connection: Connection, pools: Pools, wanted: NewServer) -> list[NetworkRecord]:
     """The managed networks of a new server. RequestError, as `check_unmanaged`."""
-    cards = ports.wanted_cards(connection, wanted.project, wanted.network, wanted.cards)
-    if wanted.network and not cards:
+    nics = ports.wanted_nics(connection, wanted.project, wanted.network, wanted.cards)
+    if wanted.network and not nics:
         check_unmanaged(connection, pools, wanted.network, wanted.project)
-    return [ports.network_of(connection, card, wanted.project) for card in cards]
+    return [ports.network_of(connection, nic, wanted.project) for nic in nics]
 
 
 def wanted_obstacle(connection: Connection, wanted: NewServer) -> str:
     """In a cluster with both kinds of pool: why XCP-ng could not run a new server; empty if it could."""
     if not xcp_limits.pool_kinds(connection).is_mixed:
         return ""
-    return next(filter(None, (_card_obstacle(connection, wanted, card) for card in wanted.cards)), "")
+    return next(filter(None, (_nic_obstacle(connection, wanted, nic) for nic in wanted.cards)), "")
 
 
-def _card_obstacle(connection: Connection, wanted: NewServer, card: ports.NewCard) -> str:
-    if card.port:
-        return xcp_limits.port_obstacle(connection, references.owned(connection, PortRecord, card.port, wanted.project))
-    network, group_ids = ports.network_of(connection, card, wanted.project), set()
+def _nic_obstacle(connection: Connection, wanted: NewServer, nic: ports.NewNic) -> str:
+    if nic.port:
+        return xcp_limits.port_obstacle(connection, references.owned(connection, PortRecord, nic.port, wanted.project))
+    network, group_ids = ports.network_of(connection, nic, wanted.project), set()
     if network.protection is Protection.SECURITY_GROUPS:
-        for name in wanted.security_groups or (ports.default_groups(network) if card.default_group else ()):
+        for name in wanted.security_groups or (ports.default_groups(network) if nic.default_group else ()):
             with suppress(store.NoSuchRecord):  # the default group is made with the server
                 group_ids.add(references.owned(connection, SecurityGroupRecord, name, wanted.project).id)
     subnets = [each.cidr for each in store.all_of(connection, SubnetRecord, network_id=network.id)]

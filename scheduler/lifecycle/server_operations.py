@@ -48,7 +48,7 @@ POWER_STATES: Final = {
 
 
 def power(
-    desk: TransactionContext,
+    transaction: TransactionContext,
     name: str,
     project: str,
     action: PowerAction,
@@ -60,44 +60,47 @@ def power(
 
     `stalled` has the ids of the guests that their hosts have paused. They resume by themselves, but accept `unpause`.
     """
-    server, states = references.owned(desk.connection, ServerRecord, name, project, lock=True), POWER_STATES[action]
+    server, states = (
+        references.owned(transaction.connection, ServerRecord, name, project, lock=True),
+        POWER_STATES[action],
+    )
     if server.id in stalled and server.state is ServerState.ACTIVE:
         if action in (PowerAction.SHUT_DOWN, PowerAction.REBOOT) and not or_hard:
             raise WrongStateForThis(f"server {server.name} is paused until its disks work again; wait, or add --hard")
         if action in (PowerAction.UNPAUSE, PowerAction.RESUME):
             states = {ServerState.ACTIVE}
     if action in (PowerAction.CUT, PowerAction.RESET):
-        task = tasks.open_task(desk.connection, server.id)
+        task = tasks.open_task(transaction.connection, server.id)
         if task and not task.cancelled and power_action(task) in (PowerAction.SHUT_DOWN, PowerAction.REBOOT):
-            desk.not_locked(server)
-            tasks.cancel_open(desk.connection, server.id)
-            return server, desk.submit("power", server.id, server.project, **PowerData(action=action))
+            transaction.not_locked(server)
+            tasks.cancel_open(transaction.connection, server.id)
+            return server, transaction.submit("power", server.id, server.project, **PowerData(action=action))
     server = idle_server(
-        desk, name, project, sorted(states, key=lambda state: state.value), rescued_too=True, cloned_too=True
+        transaction, name, project, sorted(states, key=lambda state: state.value), rescued_too=True, cloned_too=True
     )
     if server.is_offloaded:
-        return server, submit_unshelve(desk, server, "")
+        return server, submit_unshelve(transaction, server, "")
     if server.state in (ServerState.STOPPED, ServerState.SUSPENDED) and action is not PowerAction.CUT:
-        host = store.find(desk.connection, HostRecord, server.host_id)
+        host = store.find(transaction.connection, HostRecord, server.host_id)
         if host is not None and host.in_node_maintenance:
             raise Busy(f"the host of server {server.name} is in maintenance; start it afterwards, or migrate it first")
     if action is PowerAction.RESUME and server.state is ServerState.PAUSED:
         action = PowerAction.UNPAUSE
-    return server, desk.submit("power", server.id, server.project, **PowerData(action=action, or_hard=or_hard))
+    return server, transaction.submit("power", server.id, server.project, **PowerData(action=action, or_hard=or_hard))
 
 
-def submit_unshelve(desk: TransactionContext, server: ServerRecord, zone: str) -> TaskRecord:
+def submit_unshelve(transaction: TransactionContext, server: ServerRecord, zone: str) -> TaskRecord:
     """Have an offloaded server placed and started. See `scheduler.lifecycle.offloading`."""
     data = ResizeData(start=True, wanted=ServerSize(flavor=server.flavor), action=UNSHELVE, to_zone=zone)
-    return desk.submit("resize", server.id, server.project, **data)
+    return transaction.submit("resize", server.id, server.project, **data)
 
 
 def set_server(
-    desk: TransactionContext, name: str, project: str, restart: str, start_order: int | None
+    transaction: TransactionContext, name: str, project: str, restart: str, start_order: int | None
 ) -> ServerRecord:
     """When it is started without being asked to, and in which order; what is empty or None stays. RequestError."""
-    server = references.owned(desk.connection, ServerRecord, name, project, lock=True)
-    desk.not_locked(server)
+    server = references.owned(transaction.connection, ServerRecord, name, project, lock=True)
+    transaction.not_locked(server)
     changes: dict[str, Any] = {}
     if restart:
         if restart not in {each.value for each in Restart}:
@@ -108,26 +111,26 @@ def set_server(
             raise RequestError(f"start order {start_order} is outside -{START_ORDER_MAX}..{START_ORDER_MAX}")
         changes["start_order"] = start_order
     if changes:
-        store.change(desk.connection, ServerRecord, server.id, **changes)
-    return store.find(desk.connection, ServerRecord, server.id) or server
+        store.change(transaction.connection, ServerRecord, server.id, **changes)
+    return store.find(transaction.connection, ServerRecord, server.id) or server
 
 
-def delete_server(desk: TransactionContext, name: str, project: str) -> tuple[ServerRecord, TaskRecord]:
+def delete_server(transaction: TransactionContext, name: str, project: str) -> tuple[ServerRecord, TaskRecord]:
     """Whatever is being done with it is given up first."""
-    server = references.owned(desk.connection, ServerRecord, name, project, lock=True)
-    desk.not_locked(server)
-    task = tasks.open_task(desk.connection, server.id)
+    server = references.owned(transaction.connection, ServerRecord, name, project, lock=True)
+    transaction.not_locked(server)
+    task = tasks.open_task(transaction.connection, server.id)
     if task is not None and task.kind == "delete":
         return server, task
-    check_not_cloned(desk.connection, server)
-    tasks.cancel_open(desk.connection, server.id)
-    store.change(desk.connection, ServerRecord, server.id, state=ServerState.DELETING)
+    check_not_cloned(transaction.connection, server)
+    tasks.cancel_open(transaction.connection, server.id)
+    store.change(transaction.connection, ServerRecord, server.id, state=ServerState.DELETING)
     pool = "" if task is None else task.data.pool
-    return server, desk.submit("delete", server.id, server.project, **DeleteData(pool=pool, vm=server.vm_uuid))
+    return server, transaction.submit("delete", server.id, server.project, **DeleteData(pool=pool, vm=server.vm_uuid))
 
 
 def migrate_server(
-    desk: TransactionContext,
+    transaction: TransactionContext,
     name: str,
     project: str,
     to_hosts: Sequence[str],
@@ -136,24 +139,24 @@ def migrate_server(
     only_volume: str = "",
 ) -> tuple[ServerRecord, TaskRecord]:
     """To one of these hosts (ids), into this zone, or anywhere else than it is. `storage` converts its disks."""
-    server = idle_server(desk, name, project, [ServerState.ACTIVE, ServerState.STOPPED])
+    server = idle_server(transaction, name, project, [ServerState.ACTIVE, ServerState.STOPPED])
     if server.host_id in to_hosts and len(to_hosts) == 1:
         hint = "; its disks are converted while it moves to another one" if storage else ""
         raise RequestError(f"server {server.name} is on that host already{hint}")
-    zone = check_zone(desk, to_zone)
-    _check_moves_alone(desk, server)
+    zone = check_zone(transaction, to_zone)
+    _check_moves_alone(transaction, server)
     runs = server.state is ServerState.ACTIVE
     data = MoveData(to_hosts=tuple(to_hosts), to_zone=zone, from_host=server.host_id, live=runs)
-    data = replace(data, to_storage=desk.checked_conversion(storage), only_volume=only_volume)
-    return server, desk.submit("migrate", server.id, server.project, **data)
+    data = replace(data, to_storage=transaction.checked_conversion(storage), only_volume=only_volume)
+    return server, transaction.submit("migrate", server.id, server.project, **data)
 
 
-def _check_moves_alone(desk: TransactionContext, server: ServerRecord) -> None:
+def _check_moves_alone(transaction: TransactionContext, server: ServerRecord) -> None:
     """A server is not asked to leave those that it must share a host with. RequestError."""
-    group = store.find(desk.connection, GroupRecord, server.group_id) if server.group_id else None
+    group = store.find(transaction.connection, GroupRecord, server.group_id) if server.group_id else None
     if group is None or group.policy != Policy.AFFINITY.value:
         return
-    members = store.all_of(desk.connection, ServerRecord, group_id=group.id)
+    members = store.all_of(transaction.connection, ServerRecord, group_id=group.id)
     others = [other.name for other in members if other.id != server.id and other.host_id]
     if others:
         raise RequestError(

@@ -31,48 +31,52 @@ from scheduler.records.types import (
 
 
 def snapshot_server(
-    desk: TransactionContext, name: str, project: str, snapshot: str, *, id_: str = ""
+    transaction: TransactionContext, name: str, project: str, snapshot: str, *, id_: str = ""
 ) -> tuple[ServerRecord, TaskRecord, str]:
     """Keep its disks as they are now; also the snapshot's id."""
-    server = idle_server(desk, name, project)
+    server = idle_server(transaction, name, project)
     check_own_root(server, "take a snapshot of the volume, or a backup")
     check_name("snapshot", snapshot)
-    if any(known.name == snapshot for known in store.all_of(desk.connection, SnapshotRecord, server_id=server.id)):
+    if any(
+        known.name == snapshot for known in store.all_of(transaction.connection, SnapshotRecord, server_id=server.id)
+    ):
         raise store.NameTaken(f"server {server.name} has a snapshot {snapshot!r} already")
-    data = NewSnapshotData(snapshot=id_ or desk.new_id(), name=snapshot)
-    return server, desk.submit("snapshot", server.id, server.project, **data), data.snapshot
+    data = NewSnapshotData(snapshot=id_ or transaction.new_id(), name=snapshot)
+    return server, transaction.submit("snapshot", server.id, server.project, **data), data.snapshot
 
 
-def snapshot_of(desk: TransactionContext, server_id: str, name: str) -> SnapshotRecord:
+def snapshot_of(transaction: TransactionContext, server_id: str, name: str) -> SnapshotRecord:
     """The snapshot of that name or id of a server. NoSuchRecord."""
-    for snapshot in store.all_of(desk.connection, SnapshotRecord, server_id=server_id):
+    for snapshot in store.all_of(transaction.connection, SnapshotRecord, server_id=server_id):
         if name in (snapshot.name, snapshot.id):
             return snapshot
     raise store.NoSuchRecord(f"the server has no snapshot {name!r}")
 
 
-def revert_server(desk: TransactionContext, name: str, project: str, snapshot: str) -> tuple[ServerRecord, TaskRecord]:
+def revert_server(
+    transaction: TransactionContext, name: str, project: str, snapshot: str
+) -> tuple[ServerRecord, TaskRecord]:
     """Bring its disks back to the snapshot; it runs again afterwards if it runs now."""
-    server = idle_server(desk, name, project, [ServerState.ACTIVE, ServerState.STOPPED])
+    server = idle_server(transaction, name, project, [ServerState.ACTIVE, ServerState.STOPPED])
     check_not_offloaded(server)
-    check_no_backup_waits(desk.connection, server)
-    found = snapshot_of(desk, server.id, snapshot)
+    check_no_backup_waits(transaction.connection, server)
+    found = snapshot_of(transaction, server.id, snapshot)
     if found.pool_id != server.pool_id:
         raise RequestError(f"snapshot {found.name} was left behind in another pool when the server moved")
     runs = server.state is ServerState.ACTIVE
-    return server, desk.submit("revert", server.id, server.project, **RevertData(snapshot=found.id, start=runs))
+    return server, transaction.submit("revert", server.id, server.project, **RevertData(snapshot=found.id, start=runs))
 
 
 def delete_snapshot(
-    desk: TransactionContext, name: str, project: str, snapshot: str
+    transaction: TransactionContext, name: str, project: str, snapshot: str
 ) -> tuple[ServerRecord, TaskRecord]:
-    server = idle_server(desk, name, project)
-    found = snapshot_of(desk, server.id, snapshot)
-    return server, desk.submit("snapshot-delete", server.id, server.project, **SnapshotData(snapshot=found.id))
+    server = idle_server(transaction, name, project)
+    found = snapshot_of(transaction, server.id, snapshot)
+    return server, transaction.submit("snapshot-delete", server.id, server.project, **SnapshotData(snapshot=found.id))
 
 
 def capture_image(
-    desk: TransactionContext,
+    transaction: TransactionContext,
     name: str,
     project: str,
     image_name: str,
@@ -83,10 +87,10 @@ def capture_image(
     id_: str = "",
 ) -> tuple[ImageRecord, TaskRecord]:
     """An image from a server's disk; its record is there at once, `saving`. It is the cloud's unless `private`."""
-    server = idle_server(desk, name, project)
+    server = idle_server(transaction, name, project)
     check_image_bytes(max(server.disk_bytes, 1 << 20))
     image = ImageRecord(
-        id_ or desk.new_id(),
+        id_ or transaction.new_id(),
         image_name,
         ImageState.SAVING,
         image_format,
@@ -94,16 +98,16 @@ def capture_image(
         server.disk_bytes,
         object_name,
         "",
-        desk.now_s,
+        transaction.now_s,
         firmware=server.firmware,
         properties=server.options.hardware.properties(),
         project=project if private else "",
         visibility=Visibility.PRIVATE if private else Visibility.PUBLIC,
     )
     if private:
-        quotas.check(desk.connection, project, "images", added=0)
-        image = replace(image, **names_for(desk.connection, ImageRecord, image.id, image_name, project=project))
+        quotas.check(transaction.connection, project, "images", added=0)
+        image = replace(image, **names_for(transaction.connection, ImageRecord, image.id, image_name, project=project))
     check_name("image", image.name)
-    store.add(desk.connection, image)
-    data = CaptureData(image=image.id, object_name=object_name, frozen=desk.new_id(), format=image_format)
-    return image, desk.submit("capture", server.id, server.project, **data)
+    store.add(transaction.connection, image)
+    data = CaptureData(image=image.id, object_name=object_name, frozen=transaction.new_id(), format=image_format)
+    return image, transaction.submit("capture", server.id, server.project, **data)

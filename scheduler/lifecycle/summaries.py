@@ -34,7 +34,7 @@ PROJECTS_MAX: Final = 1024
 
 @dataclass(frozen=True, slots=True)
 class ServerAddress:
-    """An address of a card. On a pool's own network, it is what the guest reports."""
+    """An address of a NIC. On a pool's own network, it is what the guest reports."""
 
     network: str
     mac: str
@@ -204,17 +204,17 @@ def _with_record(known: ServerSummary, record: ServerRecord) -> ServerSummary:
 
 
 def _summary(record: ServerRecord, rows: SummaryRows, seen: _Seen) -> ServerSummary:
-    cards, volumes, tasks, first_boots, _ = rows.of(record.id)
+    nics, volumes, tasks, first_boots, _ = rows.of(record.id)
     shared, reported = rows.shared, seen.addresses.get(record.id, ())
     (host,) = shared.host_names[record.host_id] or ("",)
     (host_zone,) = shared.host_zones[record.host_id] or ("",)
     (flavor_id,) = shared.flavor_ids[record.flavor] or ("",)
     pool_zone = shared.pool_zones[record.pool_id]
     _, key_pairs, hostname = first_boots[0] if first_boots else ("", None, "")
-    groups = [name for card in cards for key in orjson.loads(card[-1]) for name in shared.group_names[key] or ()]
+    groups = [name for nic in nics for key in orjson.loads(nic[-1]) for name in shared.group_names[key] or ()]
     _, _, kind, action, progress = max(tasks, default=("", 0, "", "", 0.0))
-    allocated = _allocated(cards)
-    macs, names = {each.mac for each in allocated}, {mac: network for _, _, network, mac, *_ in cards}
+    allocated = _allocated(nics)
+    macs, names = {each.mac for each in allocated}, {mac: network for _, _, network, mac, *_ in nics}
     others = [ServerAddress(names.get(mac, net), mac, address) for net, mac, address in reported if mac not in macs]
     traits = seen.hosts.get(record.host_id) or next(iter(seen.hosts.values()), None) or Traits()
     return ServerSummary(
@@ -234,11 +234,11 @@ def _summary(record: ServerRecord, rows: SummaryRows, seen: _Seen) -> ServerSumm
     )
 
 
-def _allocated(cards: Sequence[Row]) -> tuple[ServerAddress, ...]:
-    """By card: IPv4, IPv6, floating."""
+def _allocated(nics: Sequence[Row]) -> tuple[ServerAddress, ...]:
+    """By NIC: IPv4, IPv6, floating."""
     found = {
         (position, is_floating, ":" in address, network, mac, address)
-        for _, position, network, mac, fixed, floating, _ in cards
+        for _, position, network, mac, fixed, floating, _ in nics
         for address, is_floating in ((fixed, False), (floating, True))
         if address
     }

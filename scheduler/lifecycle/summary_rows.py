@@ -120,7 +120,7 @@ def read_summary_rows(
     if earlier and earlier.own.cards == own.cards:
         group_ids = set(earlier.shared.group_names)
     else:
-        lists = {card[-1] for cards in by_server[0].values() for card in cards}
+        lists = {nic[-1] for nics in by_server[0].values() for nic in nics}
         group_ids = {each for text in lists for each in orjson.loads(text)}
     host_ids = {server.host_id for server in servers}
     shared = SharedRows(
@@ -152,7 +152,7 @@ def _own_query(*filters: str) -> Select[Any]:
         return query.where(*(columns[name] == bindparam(name) for name in filters))
 
     network = func.coalesce(func.nullif(_NETWORKS.c.display_name, ""), _NETWORKS.c.name)  # as the Network API shows it
-    cards = (
+    nics = (
         select(_PORTS.c.server_id, _PORTS.c.position, network, _PORTS.c.mac, _FIXED.c.address, _FLOATING.c.name)
         .add_columns(_PORTS.c.group_ids)
         .join_from(_PORTS, _NETWORKS, _NETWORKS.c.id == _PORTS.c.network_id)
@@ -163,7 +163,7 @@ def _own_query(*filters: str) -> Select[Any]:
     tasks = select(TASKS.c.subject, TASKS.c.id, TASKS.c.kind, TASK_ACTION, TASKS.c.progress)
     boots = select(SERVERS.c.id, FIRST_BOOTS.c.key_pairs, FIRST_BOOTS.c.hostname)
     tables = (
-        filtered(cards),
+        filtered(nics),
         filtered(volumes),
         filtered(tasks.where(TASKS.c.state == TaskState.OPEN.value)),
         filtered(boots.join_from(FIRST_BOOTS, SERVERS, FIRST_BOOTS.c.id == SERVERS.c.id)),

@@ -11,18 +11,18 @@ order of flows is, and the rules are refused. Members of a remote group need no 
 Each flow for arriving packets has a mirror image for leaving ones, which lets answers pass.
 
 A flow names a MAC or a network, never both and never one switch port. So a guest that changes its MAC matches no flow of
-its card. `network_flows` drop what no card's flow has matched. Nothing can tell a guest from the card whose MAC it takes.
+its NIC. `network_flows` drop what no NIC's flow has matched. Nothing can tell a guest from the NIC whose MAC it takes.
 
 The plugin also knows only IPv4, the protocols tcp, udp and icmp, and one port for each flow. `enforceable_rules` refuses
 the rest, unless a wider rule allows that traffic anyway.
 
 Invariants:
-- All flows rank below xapi's address locks. A flow with a MAC holds on every VLAN, and must not open a locked card there.
+- All flows rank below xapi's address locks. A flow with a MAC holds on every VLAN, and must not open a locked NIC there.
 - A packet passes if and only if a rule matches its protocol, remote address and port: the server's port for ingress, the
   remote port for egress.
 - All flows for arriving packets outrank all flows for leaving ones. Two servers on one host share a switch, and the sender's
   rules must not open the receiver.
-- The final drop matches the card's MAC, so it also holds for switch ports that are added later.
+- The final drop matches the NIC's MAC, so it also holds for switch ports that are added later.
 """
 
 from __future__ import annotations
@@ -42,21 +42,21 @@ from scheduler.records.networks import Direction, RuleRecord
 
 ANYWHERE: Final = "0.0.0.0/0"
 FLOWS_MAX: Final = 500
-"""For one card, without those for members of remote groups. Each is one call of the plugin before the server starts."""
+"""For one NIC, without those for members of remote groups. Each is one call of the plugin before the server starts."""
 PORTS_MAX: Final = FLOWS_MAX // 2 - 1
 """In one rule: each port needs a flow in both directions, and so does the final drop."""
 GROUP_PORTS_MAX: Final = 64
 GROUP_RULES_MAX: Final = 100
 """The ports in a rule with a remote group, and the number of such rules in one group. Each member multiplies their flows."""
 LOCK_PRIORITY_MIN: Final = 4_000
-"""The last flow of an address lock, which drops all else that the card sends (xenopsd, `setup-vif-rules`)."""
+"""The last flow of an address lock, which drops all else that the NIC sends (xenopsd, `setup-vif-rules`)."""
 ALLOW_PRIORITY: Final = 3_900
 """Tiers count down from here, by less than FLOWS_MAX."""
 DROP_PRIORITY: Final = 3_000
 LEAVING_OFFSET: Final = 1_000
 """Puts the flows for leaving packets below DROP_PRIORITY."""
 NETWORK_PRIORITIES: Final = range(1_000, 1_004)
-"""Those of `network_flows`, below all flows of cards."""
+"""Those of `network_flows`, below all flows of NICs."""
 MULTICAST: Final = "224.0.0.0/3"
 """Includes the broadcast address 255.255.255.255."""
 
@@ -67,7 +67,7 @@ Service: TypeAlias = tuple[str, int]
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A card in some security groups."""
+    """A NIC in some security groups."""
 
     mac: str
     address: str
@@ -75,20 +75,20 @@ class Member:
 
 
 @lru_cache(maxsize=4096)
-def compile_flows(card: Member, rules: tuple[RuleRecord, ...], peers: tuple[Member, ...] = ()) -> tuple[Flow, ...]:
-    """The flows of a card with these rules. `peers` are other cards on its network. Unenforceable."""
+def compile_flows(nic: Member, rules: tuple[RuleRecord, ...], peers: tuple[Member, ...] = ()) -> tuple[Flow, ...]:
+    """The flows of a NIC with these rules. `peers` are other NICs on its network. Unenforceable."""
     if reason := next(filter(None, map(_obstacle, rules)), ""):
         raise Unenforceable(reason)
-    arriving = [Flow(DROP_PRIORITY, False, "from", card.mac, ANYWHERE), *_tier_flows(card, rules)]
-    arriving += [flow for rule in rules for flow in _direct_flows(card, rule, peers)]
+    arriving = [Flow(DROP_PRIORITY, False, "from", nic.mac, ANYWHERE), *_tier_flows(nic, rules)]
+    arriving += [flow for rule in rules for flow in _direct_flows(nic, rule, peers)]
     return tuple(dict.fromkeys(each for flow in arriving for each in (flow, _mirror(flow))))
 
 
 def network_flows(addresses: Collection[str], unfiltered_macs: Collection[str]) -> tuple[Flow, ...]:
     """The flows that close a network on one host to unknown MACs.
 
-    `addresses` are those of the filtered cards there. Routers and other tools' VMs have `unfiltered_macs`, and must stay
-    reachable. A card's address that gets this far was sent from another MAC, so it does not reach them.
+    `addresses` are those of the filtered NICs there. Routers and other tools' VMs have `unfiltered_macs`, and must stay
+    reachable. A NIC's address that gets this far was sent from another MAC, so it does not reach them.
     """
     last, receivers, changed_mac, senders = NETWORK_PRIORITIES
     flows = [Flow(last, False, "to", "", ANYWHERE), Flow(receivers, True, "to", "", MULTICAST)]
@@ -101,7 +101,7 @@ def network_flows(addresses: Collection[str], unfiltered_macs: Collection[str]) 
 
 
 def check_enforceable(rules: Iterable[RuleRecord]) -> None:
-    """Unenforceable unless one card can have all these rules."""
+    """Unenforceable unless one NIC can have all these rules."""
     if reason := _reduced(tuple(rules))[1]:
         raise Unenforceable(reason)
 
@@ -160,7 +160,7 @@ def _obstacle(rule: RuleRecord) -> str:
 
 
 def _conflict(rules: tuple[RuleRecord, ...]) -> str:
-    """Why one card cannot have these rules together; empty if it can."""
+    """Why one NIC cannot have these rules together; empty if it can."""
     if max(Counter(rule.group_id for rule in rules if rule.remote_group_id).values(), default=0) > GROUP_RULES_MAX:
         return f"XCP-ng takes at most {GROUP_RULES_MAX} rules with a remote group in one security group"
     try:
@@ -182,19 +182,19 @@ def _opens_port(rule: RuleRecord) -> bool:
     return rule.direction is Direction.INGRESS and rule.port_min > 0
 
 
-def _direct_flows(card: Member, rule: RuleRecord, peers: Sequence[Member]) -> Iterator[Flow]:
+def _direct_flows(nic: Member, rule: RuleRecord, peers: Sequence[Member]) -> Iterator[Flow]:
     """The flows of a rule that needs no tier."""
     protocol = "ip" if rule.protocol == "any" else rule.protocol
     members = [peer for peer in peers if rule.remote_group_id in peer.group_ids]
     for port in range(rule.port_min, rule.port_max + 1):
         if _opens_port(rule):
-            yield from (Flow(ALLOW_PRIORITY, True, "to", peer.mac, card.address, protocol, port) for peer in members)
+            yield from (Flow(ALLOW_PRIORITY, True, "to", peer.mac, nic.address, protocol, port) for peer in members)
         else:
             remotes = [rule.remote_cidr] if rule.remote_cidr else [peer.address for peer in members]
-            yield from (Flow(ALLOW_PRIORITY, True, "from", card.mac, remote, protocol, port) for remote in remotes)
+            yield from (Flow(ALLOW_PRIORITY, True, "from", nic.mac, remote, protocol, port) for remote in remotes)
 
 
-def _tier_flows(card: Member, rules: Sequence[RuleRecord]) -> Iterator[Flow]:
+def _tier_flows(nic: Member, rules: Sequence[RuleRecord]) -> Iterator[Flow]:
     wider: Senders = (IPv4Network(ANYWHERE),)
     priority, before = ALLOW_PRIORITY, ""
     for senders, services in _tiers(rules):
@@ -206,8 +206,8 @@ def _tier_flows(card: Member, rules: Sequence[RuleRecord]) -> Iterator[Flow]:
             )
         if outside := _without(wider, senders):
             priority -= 2
-            yield from (Flow(priority + 1, False, "from", card.mac, str(block)) for block in outside)
-        yield from (Flow(priority, True, "to", "", card.address, protocol, port) for protocol, port in services)
+            yield from (Flow(priority + 1, False, "from", nic.mac, str(block)) for block in outside)
+        yield from (Flow(priority, True, "to", "", nic.address, protocol, port) for protocol, port in services)
         wider, before = senders, this
 
 

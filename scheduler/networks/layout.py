@@ -1,6 +1,6 @@
-"""All networking records at one moment, joined, and what follows from them for each card.
+"""All networking records at one moment, joined, and what follows from them for each NIC.
 
-A card's flows depend on other servers' cards, and a router's configuration on other servers' addresses. Tracking who
+A NIC's flows depend on other servers' NICs, and a router's configuration on other servers' addresses. Tracking who
 depends on whom would be a second source of truth. Instead everything is read, with one query a table, and the rest is
 pure.
 """
@@ -14,7 +14,7 @@ from typing import TypeVar
 
 from sqlalchemy import Connection
 
-from scheduler.drivers.networking import Card
+from scheduler.drivers.networking import WantedNic
 from scheduler.first_boot.guest import GuestAddress, GuestInterface
 from scheduler.networks.addresses import link_local
 from scheduler.networks.flows import Member, compile_flows, enforceable_rules
@@ -107,7 +107,7 @@ class Layout:
 
     @property
     def depends_on_others(self) -> bool:
-        """Whether these ports' cards need the whole layout. Only those of routers and in security groups do."""
+        """Whether these ports' NICs need the whole layout. Only those of routers and in security groups do."""
         return bool(self.routers) or any(port.groups for port in self.all_ports())
 
     def all_ports(self) -> list[Port]:
@@ -140,22 +140,24 @@ class Layout:
             return protection
         return Protection.NONE
 
-    def card(self, port: Port) -> Card:
-        """The card that a port should be on XCP-ng. What XCP-ng cannot enforce is left out, so it allows less."""
+    def nic(self, port: Port) -> WantedNic:
+        """The NIC that a port should be on XCP-ng. What XCP-ng cannot enforce is left out, so it allows less."""
         mac, server_id = port.record.mac, port.record.server_id
         match self.protection(port):
             case Protection.NONE:
-                return Card(mac)
+                return WantedNic(mac)
             case Protection.ANTI_SPOOFING:
                 own = [*dict.fromkeys((*(each.address for each in port.fixed), *lockable_pairs(port.record)))]
-                # Without any address the card would not be locked.
+                # Without any address the NIC would not be locked.
                 own += [link_local(mac)] if not own or any(":" in each for each in own) else []
-                return Card(mac, (*own, *(self.translations(server_id) if server_id in self.routers else ())))
+                return WantedNic(mac, (*own, *(self.translations(server_id) if server_id in self.routers else ())))
             case Protection.SECURITY_GROUPS:
                 rules = tuple(rule for group in port.groups for rule in self.rules.get(group.id, ()))
                 member = _member(port)
                 rules = enforceable_rules(rules) if member.address else ()
-                return Card(mac, flows=compile_flows(member, rules, self._peers(port, rules)), address=member.address)
+                return WantedNic(
+                    mac, flows=compile_flows(member, rules, self._peers(port, rules)), address=member.address
+                )
 
     def _peers(self, port: Port, rules: Iterable[RuleRecord]) -> tuple[Member, ...]:
         named = {rule.remote_group_id for rule in rules} - {""}
@@ -220,7 +222,7 @@ def read_router_layout(connection: Connection, router_id: str, floating: Sequenc
 
 
 def read_layout_for(connection: Connection, server_id: str) -> Layout:
-    """Enough of the layout for one server's cards."""
+    """Enough of the layout for one server's NICs."""
     own = read_own_layout(connection, server_id)
     return read_layout(connection) if own.depends_on_others else own
 

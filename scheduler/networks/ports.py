@@ -54,7 +54,7 @@ from scheduler.records.networks import (
 from scheduler.records.types import ServerRecord
 from scheduler.references import find_network, joinable_network
 
-CARDS_MAX: Final = 7
+NICS_MAX: Final = 7
 """What a pool gives one VM."""
 GROUPS_MAX: Final = 100
 """Of one port, in a cluster with libvirt hosts. It bounds what a project adds to a shared network's part of the plan."""
@@ -69,11 +69,11 @@ _TAKEN: Final = select(statements.CommaList(_USED.address)).where(_USED.subnet_i
 
 
 @dataclass(frozen=True, slots=True)
-class NewCard:
+class NewNic:
     """A network by name or id, and fixed addresses on it: at most one of each IP version.
 
     port            a standalone port instead, which brings its network, addresses and security groups
-    default_group   if the network filters and no security group is named, the card is in the project's default group;
+    default_group   if the network filters and no security group is named, the NIC is in the project's default group;
                     for a new server, `scheduler.service.defaults` sets it
     """
 
@@ -99,19 +99,19 @@ def lock(connection: Connection) -> None:
         connection.execute(text("SELECT pg_advisory_xact_lock(:number)"), {"number": ADVISORY_LOCK})
 
 
-def network_of(connection: Connection, card: NewCard, project: str) -> NetworkRecord:
-    """The network that a card would be on. As `joinable_network`."""
-    name = references.owned(connection, PortRecord, card.port, project).network_id if card.port else card.network
+def network_of(connection: Connection, nic: NewNic, project: str) -> NetworkRecord:
+    """The network that a NIC would be on. As `joinable_network`."""
+    name = references.owned(connection, PortRecord, nic.port, project).network_id if nic.port else nic.network
     return joinable_network(connection, name, project)
 
 
-def wanted_cards(connection: Connection, project: str, network: str, cards: Sequence[NewCard]) -> tuple[NewCard, ...]:
-    """The cards of a new server. None if `network` alone is given and names a pool's network that has no record."""
+def wanted_nics(connection: Connection, project: str, network: str, nics: Sequence[NewNic]) -> tuple[NewNic, ...]:
+    """The NICs of a new server. None if `network` alone is given and names a pool's network that has no record."""
     if not network:
-        return tuple(cards)
-    if references.named_network(connection, network, project, pools_too=not cards) is None:
+        return tuple(nics)
+    if references.named_network(connection, network, project, pools_too=not nics) is None:
         return ()
-    return (NewCard(network), *cards)
+    return (NewNic(network), *nics)
 
 
 def ports_of(connection: Connection, server_id: str) -> list[PortRecord]:
@@ -119,11 +119,11 @@ def ports_of(connection: Connection, server_id: str) -> list[PortRecord]:
     return sorted(store.all_of(connection, PortRecord, server_id=server_id), key=lambda port: port.position)
 
 
-def add_cards(
+def add_nics(
     connection: Connection,
     new_id: Callable[[], str],
     server: ServerRecord,
-    cards: Sequence[NewCard],
+    nics: Sequence[NewNic],
     groups: Sequence[str],
     *,
     id_: str = "",
@@ -132,28 +132,28 @@ def add_cards(
 
     `id_` is for the port of a single NIC.
     """
-    if not cards and not groups:
+    if not nics and not groups:
         return []
     lock(connection)
-    networks = [network_of(connection, card, server.project) for card in cards]
+    networks = [network_of(connection, nic, server.project) for nic in nics]
     group_ids = checked_groups(connection, server.project, groups, networks)
     ports = []
-    for card, network in zip(cards, networks, strict=True):
-        if card.port:
-            ports.append(_attach(connection, server, card))
+    for nic, network in zip(nics, networks, strict=True):
+        if nic.port:
+            ports.append(_attach(connection, server, nic))
             continue
         own = group_ids if network.protection is Protection.SECURITY_GROUPS else ()
-        if card.default_group and not groups:
+        if nic.default_group and not groups:
             own = checked_groups(connection, server.project, default_groups(network), [network])
         ports.append(add_port(connection, new_id(), server, network, own, id_=id_))
-        _require_address(network, allocate(connection, network, ports[-1].id, card.addresses))
+        _require_address(network, allocate(connection, network, ports[-1].id, nic.addresses))
     xcp_limits.check_ports(connection, ports)
     return ports
 
 
-def _attach(connection: Connection, server: ServerRecord, card: NewCard) -> PortRecord:
-    port = references.owned(connection, PortRecord, card.port, server.project)
-    if card.addresses:
+def _attach(connection: Connection, server: ServerRecord, nic: NewNic) -> PortRecord:
+    port = references.owned(connection, PortRecord, nic.port, server.project)
+    if nic.addresses:
         raise RequestError("a port has its addresses already: name a port or an address, not both")
     if port.server_id:
         raise PortInUse(f"port {port.name or port.id} is in server {port.server_id}; detach it first")
@@ -226,7 +226,7 @@ def check_group_count(connection: Connection, group_ids: Sequence[str]) -> None:
 
 
 def check_groups(connection: Connection, group_ids: Iterable[str]) -> None:
-    """Unenforceable if the cluster has only XCP-ng pools, and one card there cannot have the rules of all these groups."""
+    """Unenforceable if the cluster has only XCP-ng pools, and one NIC there cannot have the rules of all these groups."""
     if not xcp_limits.pool_kinds(connection).has_libvirt and (
         reason := xcp_limits.groups_obstacle(connection, group_ids)
     ):
@@ -286,8 +286,8 @@ def _add(connection: Connection, network: NetworkRecord, port: PortRecord) -> Po
 
 def _next_position(connection: Connection, server: ServerRecord) -> int:
     others = ports_of(connection, server.id)
-    if len(others) >= CARDS_MAX:
-        raise RequestError(f"a server has at most {CARDS_MAX} NICs")
+    if len(others) >= NICS_MAX:
+        raise RequestError(f"a server has at most {NICS_MAX} NICs")
     return others[-1].position + 1 if others else 0
 
 
@@ -416,7 +416,7 @@ def release_addresses(connection: Connection, owner_id: str) -> None:
 
 
 def release_port(connection: Connection, port_id: str) -> None:
-    """Take a port whose card is gone from its server. Only a standalone one stays."""
+    """Take a port whose NIC is gone from its server. Only a standalone one stays."""
     lock(connection)
     port = store.find(connection, PortRecord, port_id)
     if port is None:
@@ -430,7 +430,7 @@ def release_port(connection: Connection, port_id: str) -> None:
 
 
 def remove_port(connection: Connection, port_id: str) -> None:
-    """Remove a port without a card. Its floating address stays with the project."""
+    """Remove a port without a NIC. Its floating address stays with the project."""
     detach_floating(connection, port_id=port_id)
     remove_forwardings(connection, port_id=port_id)
     release_addresses(connection, port_id)

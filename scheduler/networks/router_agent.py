@@ -65,7 +65,7 @@ def announce(name: str, mac: str, address: str) -> None:
 
 
 def set_addresses(link: Any, wanted: list[str]) -> None:
-    """Bring a card up with exactly these IPv4 addresses."""
+    """Bring a NIC up with exactly these IPv4 addresses."""
     name = link["ifname"]
     present = {f"{each['local']}/{each['prefixlen']}" for each in link["addr_info"] if each["family"] == "inet"}
     if "UP" not in link["flags"]:
@@ -101,21 +101,21 @@ class Agent:
 
     def _apply(self, config: Any) -> None:
         links = {link.get("address"): link for link in json.loads(run("ip", "-json", "address"))}
-        # A card that is not plugged in yet must not stop the others.
-        names = [links.get(card["mac"], {}).get("ifname", "missing") for card in config["cards"]]
+        # A NIC that is not plugged in yet must not stop the others.
+        names = [links.get(nic["mac"], {}).get("ifname", "missing") for nic in config["cards"]]
         script = "".join(f'define card{index} = "{name}"\n' for index, name in enumerate(names)) + config["ruleset"]
         if script != self._loaded or "table inet ringstead" not in run("nft", "list", "tables"):
             run("nft", "-f", "-", feed=script)
             self._loaded = script
-        for card in config["cards"]:
-            if card["mac"] in links:
-                set_addresses(links[card["mac"]], card["addresses"])
+        for nic in config["cards"]:
+            if nic["mac"] in links:
+                set_addresses(links[nic["mac"]], nic["addresses"])
         if config["gateway"]:
             run("ip", "route", "replace", "default", "via", config["gateway"], "dev", names[0])
         Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
-        for card in config["cards"]:
-            if card["mac"] not in links:
-                raise Failed(f"NIC {card['mac']} is missing")
+        for nic in config["cards"]:
+            if nic["mac"] not in links:
+                raise Failed(f"NIC {nic['mac']} is missing")
 
 
 def main() -> None:

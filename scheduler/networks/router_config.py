@@ -42,7 +42,7 @@ WantedBy=multi-user.target
 
 @dataclass(frozen=True, slots=True)
 class Leg:
-    """A card of a router, and its address with the prefix length."""
+    """A NIC of a router, and its address with the prefix length."""
 
     mac: str
     address: str
@@ -74,7 +74,7 @@ def _leg(port: Port) -> Leg:
 def ruleset(plan: RouterPlan) -> str:
     """An nftables script that replaces the router's table atomically.
 
-    The agent defines `$card0`, `$card1` and so on. The outside card, if there is one, is the first.
+    The agent defines `$card0`, `$card1` and so on. The outside NIC, if there is one, is the first.
     """
     pairs = sorted(plan.floating.items())
     inside = [
@@ -124,9 +124,9 @@ def ruleset(plan: RouterPlan) -> str:
 def guest_data(plan: RouterPlan) -> dict[str, str]:
     """The configuration as XenStore values: `config` is its digest and the number of parts."""
     floating = [f"{each}/32" for each in sorted(plan.floating)]
-    cards = [{"mac": plan.outside.mac, "addresses": [plan.outside.address, *floating]}] if plan.outside else []
-    cards += [{"mac": leg.mac, "addresses": [leg.address]} for leg in plan.inside]
-    document = json.dumps({"version": 1, "cards": cards, "gateway": plan.gateway, "ruleset": ruleset(plan)}).encode()
+    nics = [{"mac": plan.outside.mac, "addresses": [plan.outside.address, *floating]}] if plan.outside else []
+    nics += [{"mac": leg.mac, "addresses": [leg.address]} for leg in plan.inside]
+    document = json.dumps({"version": 1, "cards": nics, "gateway": plan.gateway, "ruleset": ruleset(plan)}).encode()
     packed = base64.b64encode(zlib.compress(document)).decode()
     parts = [packed[at : at + PART_CHARACTERS] for at in range(0, len(packed), PART_CHARACTERS)]
     head = f"{hashlib.sha256(document).hexdigest()} {len(parts)}"

@@ -109,7 +109,7 @@ def port_obstacle(connection: Connection, port: PortRecord, *, in_server: bool =
 
 
 def groups_obstacle(connection: Connection, group_ids: Iterable[str]) -> str:
-    """Why one card on XCP-ng cannot have the rules of all these groups; empty if it can."""
+    """Why one NIC on XCP-ng cannot have the rules of all these groups; empty if it can."""
     try:
         check_enforceable(rule for each in group_ids for rule in store.all_of(connection, RuleRecord, group_id=each))
     except Unenforceable as error:

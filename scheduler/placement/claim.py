@@ -1,6 +1,6 @@
 """What a server or a volume holds, and the interface of those who keep it.
 
-Problem: several schedulers choose hosts at the same time from pictures that are slightly old, processes die between any
+Problem: several schedulers choose hosts at the same time from caches that are slightly old, processes die between any
 two steps, and clients repeat what they asked. Yet no host may be given out twice, and nothing may be held that nobody
 owns.
 
@@ -193,7 +193,7 @@ class SrUsage:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """What a call changed, for whoever keeps a picture of the claims (`Inventory.apply`).
+    """What a call changed, for whoever keeps a cache of the claims (`Inventory.apply`).
 
     claims      what the owners hold now, also where the call was a repetition that changed nothing
     gone        what they held and hold no longer

@@ -1,4 +1,4 @@
-"""What there is and what of it is taken, as arrays: the picture that placement decides by.
+"""What there is and what of it is taken, as arrays: the cache that placement decides by.
 
 Problem: ten thousand hosts are looked at for each server, thousands of times a second; and each placement changes one
 host of them.
@@ -9,7 +9,7 @@ of the host would take. What depends on the request's words alone (zone, traits,
 that is kept per combination of words, since few are asked for again and again. The rest of a placement is a handful of
 vector operations.
 
-The picture may be old: other schedulers claim, too. It holds the generation of each host and SR that it knows; a claim
+The cache may be old: other schedulers claim, too. It holds the generation of each host and SR that it knows; a claim
 that meets a newer one is checked again at commit, and what the commit found comes back through `refresh`.
 
 Rejected: an index by free memory (a tree or buckets): the score mixes memory, ring order and more, and at 10,000 hosts
@@ -100,7 +100,7 @@ class Inventory:
         self.order = WalkOrder([host.device for host in self.hosts])
 
     def copy(self) -> Inventory:
-        """A picture of the same that changes by itself, to suppose things in."""
+        """A cache of the same that changes by itself, to suppose things in."""
         twin = Inventory(self.hosts, self.srs, seed=self.seed)
         for name in ("memory_limit", "memory_free", "vcpus_limit", "vcpus_free", "room", "sr_limit", "sr_free"):
             getattr(twin, name)[:] = getattr(self, name)
@@ -241,7 +241,7 @@ class Inventory:
         return self.members.others(request)
 
     def generations(self, host_id: str | None, sr_ids: Iterable[str]) -> dict[str, int]:
-        """The generations that the picture has of a host and SRs; what it has not, as a host taken away, is left out."""
+        """The generations that the cache has of a host and SRs; what it has not, as a host taken away, is left out."""
         known = {sr_id: self.sr_generations[self.sr_index[sr_id]] for sr_id in sr_ids if sr_id in self.sr_index}
         if host_id is not None and host_id in self.host_index:
             known[host_id] = self.host_generations[self.host_index[host_id]]

@@ -1,4 +1,4 @@
-"""Where servers and the members of server groups are: the part of the picture that policies are decided by.
+"""Where servers and the members of server groups are: the part of the cache that policies are decided by.
 
 A server that moves is in two places; a policy asks either for both (nobody may meet it, its move may end either way) or
 for the one where it will be in the end (a wish to be near it). So each `Member` keeps the two apart.

@@ -8,7 +8,7 @@ How it is fast: filters are masks over all hosts; scores an array; the best few 
 few times (no sort); disks are tried together for those few hosts alone, and a host whose disks do not fit after all is
 passed over. That is the same as trying all, since a filter never turns down a host that could take the server.
 
-Drawing: two schedulers that work at the same time see the same picture and would take the same host; one would be
+Drawing: two schedulers that work at the same time see the same cache and would take the same host; one would be
 refused and begin anew. With the ring's order in the score, different servers prefer different hosts anyway; the draw is
 for where the ring says nothing, such as few hosts with a rare trait.
 """
@@ -27,7 +27,7 @@ from scheduler.placement.copies import assign_copies, goes_on_ring, needs_ring, 
 from scheduler.placement.disks import assign_disks, suits
 from scheduler.placement.filters import MIB, count_in_the_way, kinds_in_the_way, passing, sentence
 from scheduler.placement.inventory import Inventory, Shares
-from scheduler.placement.placement import Candidate, Explanation, Placement, Verdict, VolumePlacement
+from scheduler.placement.placement import Candidate, Explanation, HostVerdict, Placement, VolumePlacement
 from scheduler.placement.request import ServerRequest, VolumeRequest
 from scheduler.placement.resources import zone_name
 from scheduler.placement.settings import PlacementSettings
@@ -81,7 +81,7 @@ def explain(
         if kind is None and assign_disks(inventory, index, request.disks, settings) is None:
             kind = reasons.SR_SPACE
         if kind is not None:
-            verdicts.append(Verdict(inventory.hosts[index].host_id, *sentence(inventory, request, index, kind)))
+            verdicts.append(HostVerdict(inventory.hosts[index].host_id, *sentence(inventory, request, index, kind)))
         else:
             assert placement is not None
             verdicts.append(_weighed_verdict(inventory, index, placement, float(weighed[index]), added[index]))
@@ -225,17 +225,17 @@ def _draw(request: ServerRequest, best: list[Candidate], settings: PlacementSett
 
 def _weighed_verdict(
     inventory: Inventory, index: int, placement: Placement, score: float, added: dict[str, float]
-) -> Verdict:
+) -> HostVerdict:
     host_id = inventory.hosts[index].host_id
     chosen = placement.chosen
     if host_id == chosen.host_id:
-        return Verdict(host_id, reasons.CHOSEN, f"chosen with a score of {score:.3f}", score, added)
+        return HostVerdict(host_id, reasons.CHOSEN, f"chosen with a score of {score:.3f}", score, added)
     name = inventory.hosts[inventory.host_index[chosen.host_id]].name or chosen.host_id
     if score >= chosen.score:
         reason = f"as good as {name} ({score:.3f}, {chosen.score:.3f}), which was picked at random"
     else:
         reason = f"scores {score:.3f}, {name} {chosen.score:.3f}"
-    return Verdict(host_id, reasons.OUTWEIGHED, reason, score, added)
+    return HostVerdict(host_id, reasons.OUTWEIGHED, reason, score, added)
 
 
 def _no_sr_message(request: VolumeRequest, counts: dict[str, int]) -> str:

@@ -59,7 +59,7 @@ class VolumePlacement:
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class HostVerdict:
     """Why a host was chosen or was not.
 
     kind      `chosen`, `outweighed`, or one of the words of `scheduler.placement.reasons`
@@ -80,4 +80,4 @@ class Explanation:
     """A verdict on every host, in the order of the ring's device ids; `placement` is None where no host can."""
 
     placement: Placement | None
-    verdicts: tuple[Verdict, ...]
+    verdicts: tuple[HostVerdict, ...]

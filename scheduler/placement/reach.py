@@ -1,4 +1,4 @@
-"""Which host reaches which SR, both ways, and what lies in which availability zone: the part of the picture that stands.
+"""Which host reaches which SR, both ways, and what lies in which availability zone: the part of the cache that stands.
 
 It is computed once for the hosts and SRs of an inventory. For vectors there is a table with a row per host, filled up with
 an index past the last SR, which stands for no SR.

@@ -15,7 +15,7 @@ from scheduler.records.stamps import Stamped
 
 
 class Protection(Enum):
-    """What hosts enforce on a network. It is one or the other, since a traffic rule overrides a card's address lock."""
+    """What hosts enforce on a network. It is one or the other, since a traffic rule overrides a NIC's address lock."""
 
     ANTI_SPOOFING = "anti-spoofing"
     SECURITY_GROUPS = "security-groups"
@@ -23,7 +23,7 @@ class Protection(Enum):
 
 
 class NetworkState(Enum):
-    """Only an active network takes new cards."""
+    """Only an active network takes new NICs."""
 
     CREATING = "creating"
     ACTIVE = "active"
@@ -138,7 +138,7 @@ class SubnetPoolRecord(Stamped):
 
 @dataclass(frozen=True, slots=True)
 class PortRecord(Stamped):
-    """A server's place on a network: one network card. `position` orders the cards of a server.
+    """A server's place on a network: one NIC. `position` orders the NICs of a server.
 
     A `standalone` port was created by itself and outlives its servers; between them, `server_id` is empty.
     """

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
     from scheduler.networks import ports
     from scheduler.records.networks import NetworkRecord, SubnetPoolRecord, SubnetRecord
-    from scheduler.requests.answers.networks import CardWork, NetworkDetails, SubnetDetails
+    from scheduler.requests.answers.networks import NetworkDetails, NicWork, SubnetDetails
 
 
 class CreateNetwork(InProject["NetworkDetails"], action="network.create"):
@@ -117,16 +117,16 @@ class DeleteSubnet(InProject["SubnetRecord"], action="subnet.delete"):
     """Delete an unused subnet."""
 
 
-class AddCard(InProject["CardWork"], action="server.nic-add"):
-    """Another network card for a server, running or stopped. `card` says whether it joins the default group."""
+class AddCard(InProject["NicWork"], action="server.nic-add"):
+    """Another NIC for a server, running or stopped. `card` says whether it joins the default group."""
 
-    card: ports.NewCard
+    card: ports.NewNic
     security_groups: tuple[str, ...] = ()
     id: str = field(default="", kw_only=True)
 
 
-class RemoveCard(InProject["CardWork"], action="server.nic-remove"):
-    """Remove the card with this MAC, address, network or port id, and free its addresses unless the port is standalone."""
+class RemoveCard(InProject["NicWork"], action="server.nic-remove"):
+    """Remove the NIC with this MAC, address, network or port id, and free its addresses unless the port is standalone."""
 
     card: str
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class ListPorts(Request["tuple[PortDetails, ...]"], action="port.list"):
-    """Those that match what is given; a server's in the order of its cards.
+    """Those that match what is given; a server's in the order of its NICs.
 
     With `or_device`, `server_id` may also be the `device_id` that a client has given a port.
     """

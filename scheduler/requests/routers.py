@@ -114,7 +114,7 @@ class ListFloatingIps(Request["tuple[FloatingIpDetails, ...]"], action="floating
 
 
 class AttachFloatingIp(InProject["FloatingIpRecord"], action="floating-ip.attach"):
-    """Point it at a server, also if another server has it. `fixed_address` chooses among the server's cards."""
+    """Point it at a server, also if another server has it. `fixed_address` chooses among the server's NICs."""
 
     server: str
     fixed_address: str = ""

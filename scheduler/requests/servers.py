@@ -147,8 +147,8 @@ class DeleteGroup(InProject["GroupRecord"], action="group.delete"):
 
 
 class AdoptVm(InProject["ServerWork"], action="server.adopt-vm"):
-    """A VM of a pool as a new server, with its disks and cards. `name` may be empty. `addresses` are the guest's, where it
-    reports none; `security_groups` are for its cards on networks that have them."""
+    """A VM of a pool as a new server, with its disks and NICs. `name` may be empty. `addresses` are the guest's, where it
+    reports none; `security_groups` are for its NICs on networks that have them."""
 
     pool: str
     vm: str

@@ -27,13 +27,13 @@ async def handle_adopt_vm(request: AdoptVm, context: Context) -> ServerWork:
     context.require("vm", request.vm)
     controller = context.controller
     pool = await controller.read(lambda c: store.named(c, PoolRecord, request.pool))
-    inventory = await controller.tools.pools.look(pool.id, fresh=True)
+    inventory = await controller.tools.pools.poll(pool.id, fresh=True)
     vm = find_vm(inventory, request.vm)
 
-    def begin(desk: TransactionContext) -> ServerWork:
-        store.find(desk.connection, PoolRecord, pool.id, lock=True)  # one adoption of a VM at a time
+    def begin(transaction: TransactionContext) -> ServerWork:
+        store.find(transaction.connection, PoolRecord, pool.id, lock=True)  # one adoption of a VM at a time
         server, task = adopt_vm(
-            desk,
+            transaction,
             request.name,
             request.project,
             pool.id,
@@ -42,8 +42,8 @@ async def handle_adopt_vm(request: AdoptVm, context: Context) -> ServerWork:
             addresses=request.addresses,
             groups=request.security_groups,
         )
-        add_switched_ports(desk, controller.tools.pools.links[pool.id], vm, server, task)
-        return ServerWork(server_details(desk.connection, server), task.id)
+        add_switched_ports(transaction, controller.tools.pools.links[pool.id], vm, server, task)
+        return ServerWork(server_details(transaction.connection, server), task.id)
 
     answer = await controller.request(begin)
     task = await controller.await_task(answer.task_id, PLACE_S_MAX)
@@ -56,10 +56,12 @@ async def handle_adopt_vm(request: AdoptVm, context: Context) -> ServerWork:
 async def handle_disown_server(request: DisownServer, context: Context) -> ServerWork:
     context.require("vm", request.name)
 
-    def begin(desk: TransactionContext) -> ServerWork:
-        server, task = disown_server(desk, request.name, request.project, release_addresses=request.release_addresses)
-        _refuse_switched(desk.connection, context.pools, server)
-        return ServerWork(server_details(desk.connection, server), task.id)
+    def begin(transaction: TransactionContext) -> ServerWork:
+        server, task = disown_server(
+            transaction, request.name, request.project, release_addresses=request.release_addresses
+        )
+        _refuse_switched(transaction.connection, context.pools, server)
+        return ServerWork(server_details(transaction.connection, server), task.id)
 
     return await context.controller.request(begin)
 

@@ -26,12 +26,14 @@ def _details(connection: Connection, record: AggregateRecord) -> AggregateDetail
 @handles(CreateAggregate)
 @repeatable(AggregateRecord, lambda transaction, record: _details(transaction.connection, record))
 async def create_aggregate(request: CreateAggregate, context: Context) -> AggregateDetails:
-    def create(desk: TransactionContext) -> AggregateDetails:
-        store.lock_name(desk.connection, "aggregates")
-        number = 1 + max((each.number for each in store.all_of(desk.connection, AggregateRecord)), default=0)
+    def create(transaction: TransactionContext) -> AggregateDetails:
+        store.lock_name(transaction.connection, "aggregates")
+        number = 1 + max((each.number for each in store.all_of(transaction.connection, AggregateRecord)), default=0)
         name = check_name("aggregate", request.name)
-        record = AggregateRecord(request.id or desk.new_id(), name, number, desk.now_s, check_zone(desk, request.zone))
-        store.add(desk.connection, record)
+        record = AggregateRecord(
+            request.id or transaction.new_id(), name, number, transaction.now_s, check_zone(transaction, request.zone)
+        )
+        store.add(transaction.connection, record)
         return AggregateDetails(record, ())
 
     return await context.request(create)
@@ -45,14 +47,14 @@ async def list_aggregates(request: ListAggregates, context: Context) -> tuple[Ag
 
 @handles(SetAggregate)
 async def set_aggregate(request: SetAggregate, context: Context) -> AggregateDetails:
-    def change(desk: TransactionContext) -> AggregateDetails:
-        connection = desk.connection
+    def change(transaction: TransactionContext) -> AggregateDetails:
+        connection = transaction.connection
         store.lock_name(connection, "aggregates")
         record = store.named(connection, AggregateRecord, request.name)
         name = check_name("aggregate", request.new_name or record.name)
         if name != record.name and store.count_of(connection, AggregateRecord, name=name):
             raise store.NameTaken(f"there is an aggregate {name!r} already")
-        zone = record.zone if request.zone is None else check_zone(desk, request.zone)
+        zone = record.zone if request.zone is None else check_zone(transaction, request.zone)
         ids, metadata = _host_ids(request, connection, record, zone), changed_metadata(record.metadata, request.labels)
         store.change(connection, AggregateRecord, record.id, name=name, zone=zone, host_ids=ids, metadata=metadata)
         return _details(connection, store.named(connection, AggregateRecord, record.id))
@@ -82,12 +84,12 @@ def _host_ids(request: SetAggregate, connection: Connection, record: AggregateRe
 
 @handles(DeleteAggregate)
 async def delete_aggregate(request: DeleteAggregate, context: Context) -> AggregateRecord:
-    def delete(desk: TransactionContext) -> AggregateRecord:
-        store.lock_name(desk.connection, "aggregates")
-        record = store.named(desk.connection, AggregateRecord, request.name)
-        if _details(desk.connection, record).hosts:
+    def delete(transaction: TransactionContext) -> AggregateRecord:
+        store.lock_name(transaction.connection, "aggregates")
+        record = store.named(transaction.connection, AggregateRecord, request.name)
+        if _details(transaction.connection, record).hosts:
             raise InUse(f"aggregate {record.name} has hosts; remove them first")
-        store.remove(desk.connection, AggregateRecord, record.id)
+        store.remove(transaction.connection, AggregateRecord, record.id)
         return record
 
     return await context.controller.request(delete)

@@ -71,15 +71,15 @@ async def create_backup(request: CreateBackup, context: Context) -> BackupWork:
         raise RequestError("a backup is of a server or of a volume: name one of the two")
     context.require("server" if request.server else "volume", request.server or request.volume, request.project)
 
-    def create(desk: TransactionContext) -> tuple[BackupRecord, TaskRecord]:
-        connection = desk.connection
+    def create(transaction: TransactionContext) -> tuple[BackupRecord, TaskRecord]:
+        connection = transaction.connection
         source: Source
         if request.server:
             source = references.owned(connection, ServerRecord, request.server, request.project, lock=True)
         else:
             source = references.owned(connection, VolumeRecord, request.volume, request.project, lock=True)
         return operations.create_backup(
-            desk, source, name=request.name, lock_s=request.lock_s, full=request.full, id_=request.id
+            transaction, source, name=request.name, lock_s=request.lock_s, full=request.full, id_=request.id
         )
 
     return await _begin(context, context.with_free_ids(create))
@@ -128,7 +128,7 @@ async def scan_backups(request: ScanBackups, context: Context) -> Scan:
 
     async def record(backup: BackupRecord) -> BackupRecord:
         backup = await context.read(lambda c: operations.with_free_name(c, backup))
-        await context.controller.request(lambda desk: store.add(desk.connection, backup))
+        await context.controller.request(lambda transaction: store.add(transaction.connection, backup))
         return backup
 
     blocks: dict[str, set[bytes]] = {}
@@ -154,7 +154,9 @@ async def scan_backups(request: ScanBackups, context: Context) -> Scan:
 async def recover_backup(request: RecoverBackup, context: Context) -> BackupWork:
     wanted, repository = request.backup, operations.repository_of(context.tools, request.backup)
     stored = await repository.read_manifest(wanted.id) if await repository.has_manifest(wanted.id) else None
-    backup, task = await context.request(lambda desk: recovery.begin_recovery(desk, wanted, request.bucket, stored))
+    backup, task = await context.request(
+        lambda transaction: recovery.begin_recovery(transaction, wanted, request.bucket, stored)
+    )
     return BackupWork(backup, task.id if task else 0)
 
 
@@ -222,18 +224,18 @@ async def restore_new_server(request: RestoreNewServer, context: Context) -> Ser
     )
     backup = await controller.read(lambda c: operations.complete_backup(c, request.name, request.project))
     manifest = await operations.repository_of(controller.tools, backup).read_manifest(backup.id, certain=False)
-    await controller.refresher.look()
+    await controller.refresher.poll()
     macs = {mac for inventory in context.inventories() for vm in inventory.vms for mac, _ in vm.cards}
 
-    def create(desk: TransactionContext) -> tuple[int, ServerWork]:
-        connection = desk.connection
+    def create(transaction: TransactionContext) -> tuple[int, ServerWork]:
+        connection = transaction.connection
         if request.network and not references.named_network(
             connection, request.network, request.project, pools_too=wanted.pool_networks
         ):
             check_unmanaged(connection, controller.tools.pools, request.network, request.project)
         if not request.network and wanted.pool_networks:
             restores.check_networks(controller.tools.pools, manifest, request.zone)
-        server, build, last = restores.to_new_server(desk, manifest, wanted, macs)
+        server, build, last = restores.to_new_server(transaction, manifest, wanted, macs)
         return build.id, ServerWork(server_details(connection, server), last.id)
 
     build_id, answer = await context.request(create)
@@ -245,10 +247,10 @@ async def restore_new_server(request: RestoreNewServer, context: Context) -> Ser
 async def restore_into_server(request: RestoreIntoServer, context: Context) -> ServerWork:
     context.require("server", request.server, request.project)
 
-    def begin(desk: TransactionContext) -> ServerWork:
-        backup = operations.complete_backup(desk.connection, request.name, request.project)
-        server, task = restores.into_server(desk, backup, request.server, request.disks)
-        return ServerWork(server_details(desk.connection, server), task.id)
+    def begin(transaction: TransactionContext) -> ServerWork:
+        backup = operations.complete_backup(transaction.connection, request.name, request.project)
+        server, task = restores.into_server(transaction, backup, request.server, request.disks)
+        return ServerWork(server_details(transaction.connection, server), task.id)
 
     return await context.request(begin)
 
@@ -258,16 +260,23 @@ async def restore_into_server(request: RestoreIntoServer, context: Context) -> S
 async def restore_new_volume(request: RestoreNewVolume, context: Context) -> VolumeWork:
     context.require("volume", request.volume, request.project)
 
-    def create(desk: TransactionContext) -> VolumeWork:
-        connection, volume_id = desk.connection, request.id or desk.new_id()
+    def create(transaction: TransactionContext) -> VolumeWork:
+        connection, volume_id = transaction.connection, request.id or transaction.new_id()
         backup = operations.complete_backup(connection, request.name, request.project)
         index = restores.one_disk(backup, request.disk)
         host = references.owned(connection, ServerRecord, request.near, request.project).host_id if request.near else ""
-        size_bytes, zone = backup.disks[index].size_bytes, check_zone(desk, request.zone)
+        size_bytes, zone = backup.disks[index].size_bytes, check_zone(transaction, request.zone)
         volume = VolumeRecord(
-            volume_id, request.volume, request.project, VolumeState.CREATING, size_bytes, desk.now_s, request.type, zone
+            volume_id,
+            request.volume,
+            request.project,
+            VolumeState.CREATING,
+            size_bytes,
+            transaction.now_s,
+            request.type,
+            zone,
         )
-        task = restores.to_new_volume(desk, backup, index, volume, host)
+        task = restores.to_new_volume(transaction, backup, index, volume, host)
         return VolumeWork(volume_details(connection, store.get(connection, VolumeRecord, volume_id)), task.id)
 
     answer = await context.request(create)
@@ -279,10 +288,10 @@ async def restore_new_volume(request: RestoreNewVolume, context: Context) -> Vol
 async def restore_into_volume(request: RestoreIntoVolume, context: Context) -> VolumeWork:
     context.require("volume", request.volume, request.project)
 
-    def begin(desk: TransactionContext) -> VolumeWork:
-        backup = operations.complete_backup(desk.connection, request.name, request.project)
-        volume, task = restores.into_volume(desk, backup, request.volume, request.disk)
-        return VolumeWork(volume_details(desk.connection, volume), task.id)
+    def begin(transaction: TransactionContext) -> VolumeWork:
+        backup = operations.complete_backup(transaction.connection, request.name, request.project)
+        volume, task = restores.into_volume(transaction, backup, request.volume, request.disk)
+        return VolumeWork(volume_details(transaction.connection, volume), task.id)
 
     return await context.request(begin)
 
@@ -290,18 +299,20 @@ async def restore_into_volume(request: RestoreIntoVolume, context: Context) -> V
 # -------------------------------------------------------------------------------------------------------------- schedules
 
 
-def _details(desk: TransactionContext, schedule: ScheduleRecord) -> ScheduleDetails:
-    names = tuple(source.name for source in schedules.sources_of(desk.connection, schedule))
-    return ScheduleDetails(schedule, names, policy.interval_start_s(schedule, desk.now_s) + schedule.every_s)
+def _details(transaction: TransactionContext, schedule: ScheduleRecord) -> ScheduleDetails:
+    names = tuple(source.name for source in schedules.sources_of(transaction.connection, schedule))
+    return ScheduleDetails(schedule, names, policy.interval_start_s(schedule, transaction.now_s) + schedule.every_s)
 
 
 @handles(CreateSchedule)
 @repeatable(ScheduleRecord, _details)
 async def create_schedule(request: CreateSchedule, context: Context) -> ScheduleDetails:
-    def create(desk: TransactionContext) -> ScheduleDetails:
-        schedule = schedules.create_schedule(desk, request.name, request.project, request.settings, id_=request.id)
-        planner.plan(desk, expire=False)
-        return _details(desk, schedule)
+    def create(transaction: TransactionContext) -> ScheduleDetails:
+        schedule = schedules.create_schedule(
+            transaction, request.name, request.project, request.settings, id_=request.id
+        )
+        planner.plan(transaction, expire=False)
+        return _details(transaction, schedule)
 
     return await context.controller.request(context.with_free_ids(create))
 
@@ -315,18 +326,18 @@ async def set_schedule(request: SetSchedule, context: Context) -> ScheduleDetail
 
 @handles(ListSchedules)
 async def list_schedules(request: ListSchedules, context: Context) -> tuple[ScheduleDetails, ...]:
-    def read(desk: TransactionContext) -> tuple[ScheduleDetails, ...]:
-        found = store.all_of(desk.connection, ScheduleRecord, **_of(request.project))
-        return tuple(_details(desk, each) for each in context.visible("backup-schedule", found))
+    def read(transaction: TransactionContext) -> tuple[ScheduleDetails, ...]:
+        found = store.all_of(transaction.connection, ScheduleRecord, **_of(request.project))
+        return tuple(_details(transaction, each) for each in context.visible("backup-schedule", found))
 
     return await context.controller.request(read)
 
 
 @handles(DeleteSchedule)
 async def delete_schedule(request: DeleteSchedule, context: Context) -> ScheduleDetails:
-    def delete(desk: TransactionContext) -> ScheduleDetails:
-        schedule = references.owned(desk.connection, ScheduleRecord, request.name, request.project, lock=True)
-        store.remove(desk.connection, ScheduleRecord, schedule.id)
-        return _details(desk, schedule)
+    def delete(transaction: TransactionContext) -> ScheduleDetails:
+        schedule = references.owned(transaction.connection, ScheduleRecord, request.name, request.project, lock=True)
+        store.remove(transaction.connection, ScheduleRecord, schedule.id)
+        return _details(transaction, schedule)
 
     return await context.controller.request(delete)

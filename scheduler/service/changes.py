@@ -68,12 +68,12 @@ async def rename_server(request: RenameServer, context: Context) -> ServerWork:
 
 @handles(RebuildServer)
 async def rebuild_server(request: RebuildServer, context: Context) -> ServerWork:
-    def work(desk: TransactionContext) -> changes.Work:
+    def work(transaction: TransactionContext) -> changes.Work:
         server, task = changes.rebuild_server(
-            desk, request.name, request.project, request.image, request.first_boot, request.firmware
+            transaction, request.name, request.project, request.image, request.first_boot, request.firmware
         )
-        server = changes.note_server(desk, server, request.notes)
-        return changes.label_server(desk, server, request.labels, request.description), task
+        server = changes.note_server(transaction, server, request.notes)
+        return changes.label_server(transaction, server, request.labels, request.description), task
 
     return await begin_work(context, work)
 

@@ -18,10 +18,13 @@ from scheduler.service.tasks import await_claim
 async def handle_clone_server(request: CloneServer, context: Context) -> ServerWork:
     wanted = request.wanted
     context.require("server", wanted.name, request.project)
-    source = await context.request(lambda desk: idle_server(desk, request.name, request.project, cloned_too=True))
-    inventory = await context.pools.look(source.pool_id, fresh=True)
+    source = await context.request(
+        lambda transaction: idle_server(transaction, request.name, request.project, cloned_too=True)
+    )
+    inventory = await context.pools.poll(source.pool_id, fresh=True)
     work = await begin_work(
-        context, lambda desk: clone_server(desk, source, wanted, inventory, by_operator=context.is_operator)
+        context,
+        lambda transaction: clone_server(transaction, source, wanted, inventory, by_operator=context.is_operator),
     )
     await await_claim(context.controller, work.task_id, f"server {wanted.name} is not created")
     return work

@@ -42,16 +42,17 @@ class NoSerialPort(ServiceError):
 
 @handles(CreateConsoleToken)
 async def create_console_token(request: CreateConsoleToken, context: Context) -> ConsoleToken:
-    def create(desk: TransactionContext) -> ConsoleToken:
-        server = references.owned(desk.connection, ServerRecord, request.name, request.project)
+    def create(transaction: TransactionContext) -> ConsoleToken:
+        server = references.owned(transaction.connection, ServerRecord, request.name, request.project)
         if server.state in (ServerState.STOPPED, ServerState.SUSPENDED) or not server.pool_id:
             raise WrongStateForThis(f"server {server.name} is {server.state.value}: it has no console")
         if request.serial:
             _serial_ports(context.tools, server)
-        desk.connection.execute(delete(CONSOLE_TOKENS).where(CONSOLE_TOKENS.c.expires_s < desk.now_s))
-        made = ConsoleToken(_SERIAL * request.serial + secrets.token_urlsafe(32), desk.now_s + TOKEN_S)
+        transaction.connection.execute(delete(CONSOLE_TOKENS).where(CONSOLE_TOKENS.c.expires_s < transaction.now_s))
+        made = ConsoleToken(_SERIAL * request.serial + secrets.token_urlsafe(32), transaction.now_s + TOKEN_S)
         store.add(
-            desk.connection, ConsoleTokenRecord(_id_of(made.token), server.id, context.caller.user, made.expires_s)
+            transaction.connection,
+            ConsoleTokenRecord(_id_of(made.token), server.id, context.caller.user, made.expires_s),
         )
         return made
 

@@ -59,7 +59,7 @@ async def _drain(context: Context, subject: str, hosts: list[HostRecord], *, any
         data = HostsData(hosts=tuple(host.id for host in hosts), any_zone=any_zone, silent=tuple(silent))
         return transaction.submit("drain", subject, CLOUD_PROJECT, **data).id
 
-    await context.controller.refresher.look(fresh=True)
+    await context.controller.refresher.poll(fresh=True)
     pools, silent = context.pools, list[str]()
     for host in hosts:
         with suppress(Gone, Unreachable):
@@ -79,7 +79,7 @@ async def rebalance(request: Rebalance, context: Context) -> Levelling:
     records = await controller.read(lambda c: store.all_of(c, HostRecord))
     hosts = (await controller.read(lambda c: zone_hosts(c, request.zone)))[1] if request.zone else records
     ids = [host.id for host in hosts]
-    await controller.refresher.look(fresh=True)
+    await controller.refresher.poll(fresh=True)
     plan = await level.plan_moves(controller.tools, ids)
     names = {host.id: host.name for host in records}
 

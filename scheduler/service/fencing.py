@@ -132,7 +132,7 @@ async def _tried(context: Context, host: HostRecord, login: BmcLogin) -> BmcLogi
 
     address, is_off = await try_login(login)
     if is_off:
-        inventory = await context.pools.look(host.pool_id, fresh=True)
+        inventory = await context.pools.poll(host.pool_id, fresh=True)
         if any(each.uuid == host.id and each.live for each in inventory.hosts):
             raise BmcError(f"{address} says that its machine is off, so it is not the BMC of the running {host.name}")
     return replace(login, address=address)
@@ -159,10 +159,10 @@ async def fence_host(request: FenceHost, context: Context) -> Drain:
     except BmcError as error:
         raise BmcError(f"host {host.name} is not fenced: {error}; {by_word}") from error
 
-    def submit(desk: TransactionContext) -> TaskRecord:
+    def submit(transaction: TransactionContext) -> TaskRecord:
         if fencing_verbs(controller.tools.pools.hypervisor(host.pool_id)):
-            note_failure(desk.connection, host.id, desk.now_s, is_fenced=True)
-        return submit_restarts(desk.connection, host, desk.now_s)
+            note_failure(transaction.connection, host.id, transaction.now_s, is_fenced=True)
+        return submit_restarts(transaction.connection, host, transaction.now_s)
 
     task = await controller.request(submit)
     await controller.refresher.settle()
@@ -185,18 +185,18 @@ async def evacuate_server(request: EvacuateServer, context: Context) -> ServerWo
     context.require_operator("evacuate a server")
     pools = context.pools
 
-    def work(desk: TransactionContext) -> tuple[ServerRecord, TaskRecord]:
-        server = operations.idle_server(desk, request.name, request.project, rescued_too=True, cloned_too=True)
+    def work(transaction: TransactionContext) -> tuple[ServerRecord, TaskRecord]:
+        server = operations.idle_server(transaction, request.name, request.project, rescued_too=True, cloned_too=True)
         if not server.host_id or pools.host(server.host_id).live:
             raise RequestError(f"the host of server {server.name} answers; migrate the server instead")
         require_fenced(pools, server.host_id, [server.id])
-        if recovery := recovery_of(desk.connection, pools, server):
+        if recovery := recovery_of(transaction.connection, pools, server):
             raise WrongState(f"server {server.name} cannot restart elsewhere: {recovery.text}")
-        to_hosts = (store.named(desk.connection, HostRecord, request.host).id,) if request.host else ()
+        to_hosts = (store.named(transaction.connection, HostRecord, request.host).id,) if request.host else ()
         if server.host_id in to_hosts:
             raise RequestError(f"server {server.name} is on that host; name another one")
         data = MoveData(to_hosts=to_hosts, copy_disks=False, from_host=server.host_id)
-        return server, desk.submit("evacuate", server.id, server.project, **data)
+        return server, transaction.submit("evacuate", server.id, server.project, **data)
 
     answer = await begin_work(context, work)
     await await_claim(context.controller, answer.task_id, f"server {answer.server.record.name} stays where it is")

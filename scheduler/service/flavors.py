@@ -19,8 +19,8 @@ PROJECTS_MAX: Final = 1000
 
 @handles(SetFlavor)
 async def set_flavor(request: SetFlavor, context: Context) -> FlavorRecord:
-    def change(desk: TransactionContext) -> FlavorRecord:
-        flavor = store.named(desk.connection, FlavorRecord, request.name, lock=True)
+    def change(transaction: TransactionContext) -> FlavorRecord:
+        flavor = store.named(transaction.connection, FlavorRecord, request.name, lock=True)
         before = dict.fromkeys(flavor.required_traits, True) | dict.fromkeys(flavor.forbidden_traits, False)
         traits = before | {check_name("trait", name): wanted for name, wanted in request.traits.items()}
         tags = [tag for tag in flavor.required_tags if tag.partition("=")[0] not in request.aggregate_metadata]
@@ -28,7 +28,7 @@ async def set_flavor(request: SetFlavor, context: Context) -> FlavorRecord:
         if len(traits) + len(tags) > KEYS_MAX:
             raise RequestError(f"a flavor has at most {KEYS_MAX} requirements")
         store.change(
-            desk.connection,
+            transaction.connection,
             FlavorRecord,
             flavor.id,
             description=flavor.description if request.description is None else check_description(request.description),
@@ -36,7 +36,7 @@ async def set_flavor(request: SetFlavor, context: Context) -> FlavorRecord:
             forbidden_traits=sorted(name for name, wanted in traits.items() if wanted is False),
             required_tags=sorted(tags),
         )
-        return store.named(desk.connection, FlavorRecord, flavor.id)
+        return store.named(transaction.connection, FlavorRecord, flavor.id)
 
     return await context.controller.request(change)
 
@@ -45,8 +45,8 @@ async def set_flavor(request: SetFlavor, context: Context) -> FlavorRecord:
 async def set_flavor_access(request: SetFlavorAccess, context: Context) -> FlavorRecord:
     project = check_name("project", request.for_project)
 
-    def change(desk: TransactionContext) -> FlavorRecord:
-        flavor = store.named(desk.connection, FlavorRecord, request.name, lock=True)
+    def change(transaction: TransactionContext) -> FlavorRecord:
+        flavor = store.named(transaction.connection, FlavorRecord, request.name, lock=True)
         if not flavor.private:
             raise ServiceError(ErrorKind.CONFLICT, f"flavor {flavor.name} is public: every project can use it")
         if request.offered and project in flavor.projects:
@@ -56,8 +56,8 @@ async def set_flavor_access(request: SetFlavorAccess, context: Context) -> Flavo
         projects = sorted({*flavor.projects} ^ {project})
         if len(projects) > PROJECTS_MAX:
             raise RequestError(f"a private flavor is offered to at most {PROJECTS_MAX} projects")
-        store.change(desk.connection, FlavorRecord, flavor.id, projects=projects)
-        return store.get(desk.connection, FlavorRecord, flavor.id)
+        store.change(transaction.connection, FlavorRecord, flavor.id, projects=projects)
+        return store.get(transaction.connection, FlavorRecord, flavor.id)
 
     return await context.controller.request(change)
 

@@ -43,10 +43,10 @@ async def show_encrypted_password(request: ShowEncryptedPassword, context: Conte
 
 @handles(ForgetPassword)
 async def handle_forget_password(request: ForgetPassword, context: Context) -> None:
-    def forget(desk: TransactionContext) -> None:
-        server = references.owned(desk.connection, ServerRecord, request.name, request.project, lock=True)
-        desk.not_locked(server)
-        desk.not_busy("server", server.name, server.id)  # a build may not have written the drive yet
-        forget_password(desk.connection, server.id)
+    def forget(transaction: TransactionContext) -> None:
+        server = references.owned(transaction.connection, ServerRecord, request.name, request.project, lock=True)
+        transaction.not_locked(server)
+        transaction.not_busy("server", server.name, server.id)  # a build may not have written the drive yet
+        forget_password(transaction.connection, server.id)
 
     await context.request(forget)

@@ -33,8 +33,8 @@ def _check_host(context: Context, server: ServerRecord, hardware: VirtualHardwar
 
 @handles(ChangeHardware)
 async def change_hardware(request: ChangeHardware, context: Context) -> ServerWork:
-    def work(desk: TransactionContext) -> Work:
-        server, wanted = idle_server(desk, request.name, request.project), request.hardware
+    def work(transaction: TransactionContext) -> Work:
+        server, wanted = idle_server(transaction, request.name, request.project), request.hardware
         if wanted == PLAIN:
             raise RequestError("name the hardware that is to change, such as the disk bus")
         if server.state is not ServerState.STOPPED:
@@ -46,19 +46,21 @@ async def change_hardware(request: ChangeHardware, context: Context) -> ServerWo
             raise RequestError(conflict)
         _check_host(context, server, wanted.over(present))
         data = HardwareData(wanted=wanted, newest_machine=newest)
-        return server, desk.submit("hardware", server.id, server.project, **data)
+        return server, transaction.submit("hardware", server.id, server.project, **data)
 
     return await begin_work(context, work)
 
 
 @handles(ChangeCd)
 async def change_cd(request: ChangeCd, context: Context) -> ServerWork:
-    def work(desk: TransactionContext) -> Work:
-        server = idle_server(desk, request.name, request.project, (ServerState.ACTIVE, ServerState.STOPPED))
-        image_id = ready_iso(desk.connection, request.image, server.project).id if request.image else ""
+    def work(transaction: TransactionContext) -> Work:
+        server = idle_server(transaction, request.name, request.project, (ServerState.ACTIVE, ServerState.STOPPED))
+        image_id = ready_iso(transaction.connection, request.image, server.project).id if request.image else ""
         if not image_id and not (server.options.drivers_iso if request.drivers else server.iso):
             raise WrongStateForThis(f"server {server.name} has no ISO in that drive")
         _check_host(context, server, PLAIN)
-        return server, desk.submit("cd", server.id, server.project, **CdData(image=image_id, drivers=request.drivers))
+        return server, transaction.submit(
+            "cd", server.id, server.project, **CdData(image=image_id, drivers=request.drivers)
+        )
 
     return await begin_work(context, work)

@@ -23,7 +23,7 @@ from scheduler.requests.stats import ShowCloudHealth, ShowCloudLoss
 from scheduler.service.disk_safety import ring_without
 from scheduler.service.service import Context, handles
 
-LOOK_S_MAX: Final = 2.0
+POLL_S_MAX: Final = 2.0
 
 
 @handles(ShowCloudHealth)
@@ -53,8 +53,8 @@ async def cloud_without(context: Context, host_ids: Set[str]) -> CloudLoss:
     """For operators only: it names the servers of all projects."""
     tools = context.tools
     for pool_id in {host.pool_id for host in context.controller.chooser.hosts() if host.host_id in host_ids}:
-        with suppress(HypervisorError), trio.move_on_after(LOOK_S_MAX):
-            await tools.pools.look(pool_id)  # the last inventory may lack a server that was just built
+        with suppress(HypervisorError), trio.move_on_after(POLL_S_MAX):
+            await tools.pools.poll(pool_id)  # the last inventory may lack a server that was just built
     arriving = await servers_arriving(tools, host_ids)
     facts, fabric = await read_facts(tools, context.controller.servers), cluster_fabric(tools.pools)
     voters = {key for key, host in facts.hosts.items() if fabric and key in fabric.network.hosts and not host.fenced}

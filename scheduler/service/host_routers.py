@@ -19,7 +19,7 @@ from scheduler.requests.routers import (
     RemoveRouterPort,
 )
 from scheduler.service.floating_ips import change_floating
-from scheduler.service.nics import card_task, pluggable_server, require_fit
+from scheduler.service.nics import nic_task, pluggable_server, require_fit
 from scheduler.service.repeats import id_of, part_of, repeatable
 from scheduler.service.routers import change_on_hosts, require_reach
 from scheduler.service.service import Context, handles
@@ -48,15 +48,15 @@ async def add_router_port(request: AddRouterPort, context: Context) -> RouterWor
         return await change_on_hosts(context, add, joins=True)
     unfit = await hosts.unfit_hosts(context.pools, [network])
 
-    def add_card(transaction: TransactionContext) -> RouterWork:
+    def add_nic(transaction: TransactionContext) -> RouterWork:
         server = pluggable_server(transaction, found.id, request.project)
         require_fit(server, unfit)
         ports.lock(transaction.connection)
         router, port = _router_and_port(transaction.connection, found.id, request.port, request.project)
         host_routers.add_port(transaction.connection, router, port)
-        return RouterWork(router, card_task(transaction, "nic-add", server, port.mac).task_id)
+        return RouterWork(router, nic_task(transaction, "nic-add", server, port.mac).task_id)
 
-    return await context.request(add_card)
+    return await context.request(add_nic)
 
 
 @handles(RemoveRouterPort)

@@ -138,7 +138,7 @@ async def switch_host(context: Context, name: str, *, enabled: bool) -> Switched
         await context.pools.hypervisor(host.pool_id).set_host_enabled(host.id, enabled)
     except HypervisorError as error:
         warning = f"recorded here, but its pool was not told: {error}"
-    await context.controller.refresher.look()
+    await context.controller.refresher.poll()
     return SwitchedHost(host, warning)
 
 

@@ -44,7 +44,7 @@ async def show_maintenance(request: ShowMaintenance, context: Context) -> HostMa
 @handles(CheckMaintenance)
 async def check_maintenance(request: CheckMaintenance, context: Context) -> tuple[str, ...]:
     controller, host = context.controller, await _host(context, request.name)
-    await controller.refresher.look(fresh=True)
+    await controller.refresher.poll(fresh=True)
     tools, facts = controller.tools, controller.tools.pools.host(host.id)
     needed, _ = await maintenance_requests(tools, host.id)
     if needed and not facts.live:
@@ -105,7 +105,7 @@ async def end_maintenance(request: EndMaintenance, context: Context) -> Returns:
         return host, not any(task and task.kind == "migrate" for task in busy)
 
     (host, is_settled), tools = await context.request(work), context.tools
-    await context.controller.refresher.look(fresh=True)
+    await context.controller.refresher.poll(fresh=True)
     if not host.enabled or (host.maintenance and not host.in_node_maintenance):
         return Returns(None, (f"host {host.name} takes no servers until `ringstead host enable {host.name}`",))
     task_id, stranded = await submit_return(tools, host.id)

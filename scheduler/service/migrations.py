@@ -20,8 +20,8 @@ async def list_migrations(request: ListMigrations, context: Context) -> tuple[Se
 async def handle_abort_migration(request: AbortMigration, context: Context) -> None:
     context.require_operator("abort a migration")
 
-    def abort(desk: TransactionContext) -> None:
-        server = references.owned(desk.connection, ServerRecord, request.name, request.project)
-        abort_migration(desk.connection, server.id, request.task_id)
+    def abort(transaction: TransactionContext) -> None:
+        server = references.owned(transaction.connection, ServerRecord, request.name, request.project)
+        abort_migration(transaction.connection, server.id, request.task_id)
 
     await context.request(abort)

@@ -8,7 +8,7 @@ from scheduler.first_boot.devices import tag_devices
 from scheduler.lifecycle.networking import hosts
 from scheduler.lifecycle.networking.status import guests_of, status_of
 from scheduler.lifecycle.operations import TransactionContext, idle_server
-from scheduler.lifecycle.task_data.networks import CardData
+from scheduler.lifecycle.task_data.networks import NicData
 from scheduler.networks import ports
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.layout import read_own_layout
@@ -18,7 +18,7 @@ from scheduler.records.networks import (
     RouterRecord,
 )
 from scheduler.records.types import ServerRecord, ServerState
-from scheduler.requests.answers.networks import CardWork
+from scheduler.requests.answers.networks import NicWork
 from scheduler.requests.networks import (
     AddCard,
     RemoveCard,
@@ -28,14 +28,14 @@ from scheduler.service.server_details import server_details
 from scheduler.service.service import Context, handles
 
 
-def card_task(transaction: TransactionContext, kind: str, server: ServerRecord, mac: str) -> CardWork:
+def nic_task(transaction: TransactionContext, kind: str, server: ServerRecord, mac: str) -> NicWork:
     """Submit `nic-add` or `nic-remove`."""
-    task = transaction.submit(kind, server.id, server.project, **CardData(mac=mac))
-    return CardWork(server_details(transaction.connection, server), task.id, mac)
+    task = transaction.submit(kind, server.id, server.project, **NicData(mac=mac))
+    return NicWork(server_details(transaction.connection, server), task.id, mac)
 
 
 def pluggable_server(transaction: TransactionContext, name: str, project: str) -> ServerRecord:
-    """A server whose cards can change now."""
+    """A server whose NICs can change now."""
     return idle_server(transaction, name, project, [ServerState.ACTIVE, ServerState.STOPPED])
 
 
@@ -52,45 +52,45 @@ def _plain_server(transaction: TransactionContext, name: str, project: str) -> S
     return server
 
 
-def _added_nic(transaction: TransactionContext, port: PortRecord) -> CardWork:
+def _added_nic(transaction: TransactionContext, port: PortRecord) -> NicWork:
     server = server_details(transaction.connection, store.get(transaction.connection, ServerRecord, port.server_id))
-    return CardWork(server, task_id_of(transaction, port.server_id, "nic-add", mac=port.mac), port.mac)
+    return NicWork(server, task_id_of(transaction, port.server_id, "nic-add", mac=port.mac), port.mac)
 
 
 @handles(AddCard)
 @repeatable(PortRecord, _added_nic, find=part_of(ServerRecord, "server_id"), unless="card.port")
-async def add_card(request: AddCard, context: Context) -> CardWork:
+async def add_nic(request: AddCard, context: Context) -> NicWork:
     controller = context.controller
     network = await controller.read(lambda c: ports.network_of(c, request.card, request.project))
     unfit = await hosts.unfit_hosts(controller.tools.pools, [network])
 
-    def add(transaction: TransactionContext) -> CardWork:
+    def add(transaction: TransactionContext) -> NicWork:
         server = _plain_server(transaction, request.name, request.project)
         require_fit(server, unfit)
         context.check_addresses(transaction.connection, network.id, request.project, *request.card.addresses)
-        [port] = ports.add_cards(
+        [port] = ports.add_nics(
             transaction.connection, transaction.new_id, server, [request.card], request.security_groups, id_=request.id
         )
         tag_devices(transaction.connection, server, {port.mac: request.card.tag})
-        return card_task(transaction, "nic-add", server, port.mac)
+        return nic_task(transaction, "nic-add", server, port.mac)
 
     return await context.request(add)
 
 
 @handles(RemoveCard)
-async def remove_card(request: RemoveCard, context: Context) -> CardWork:
+async def remove_nic(request: RemoveCard, context: Context) -> NicWork:
     guests = guests_of(context.pools)
 
-    def remove(transaction: TransactionContext) -> CardWork:
+    def remove(transaction: TransactionContext) -> NicWork:
         server = _plain_server(transaction, request.name, request.project)
-        cards = status_of(
+        nics = status_of(
             read_own_layout(transaction.connection, server.id), server.id, guests.get(server.id), None
         ).cards
         macs = [
-            card.mac
-            for card in cards
-            if request.card == card.network
-            or request.card.lower() in {card.mac, card.port_id, *(a.partition("/")[0] for a in card.addresses)} - {""}
+            nic.mac
+            for nic in nics
+            if request.card == nic.network
+            or request.card.lower() in {nic.mac, nic.port_id, *(a.partition("/")[0] for a in nic.addresses)} - {""}
         ]
         if not macs:
             raise store.NoSuchRecord(
@@ -98,6 +98,6 @@ async def remove_card(request: RemoveCard, context: Context) -> CardWork:
             )
         if len(macs) > 1:
             raise store.AmbiguousName(f"server {server.name} has several such NICs; name one: {', '.join(macs)}")
-        return card_task(transaction, "nic-remove", server, macs[0])
+        return nic_task(transaction, "nic-remove", server, macs[0])
 
     return await context.request(remove)

@@ -73,22 +73,24 @@ def _known_hosts(context: Context, pool: PoolRecord, connection: Connection) -> 
 async def exercise_pool(request: ExercisePool, context: Context) -> ExerciseProgress:
     vlans = context.controller.self_service.vlans
 
-    def work(desk: TransactionContext) -> TaskRecord:
-        pool = store.named(desk.connection, PoolRecord, request.name, lock=True)
-        subject, run = subject_of(pool.id), desk.new_id()[-8:]
-        desk.not_busy("pool", pool.name, subject)
-        earlier = max(store.all_of(desk.connection, TaskRecord, subject=subject), key=lambda t: t.id, default=None)
+    def work(transaction: TransactionContext) -> TaskRecord:
+        pool = store.named(transaction.connection, PoolRecord, request.name, lock=True)
+        subject, run = subject_of(pool.id), transaction.new_id()[-8:]
+        transaction.not_busy("pool", pool.name, subject)
+        earlier = max(
+            store.all_of(transaction.connection, TaskRecord, subject=subject), key=lambda t: t.id, default=None
+        )
         last = PoolCheckData(run=run, pool_id=pool.id) if earlier is None else PoolCheckData.of(earlier.data)
         data = PoolCheckData(
             run=run,
             pool_id=pool.id,
-            image_id=_image_id(request, desk.connection),
-            sr=_sr_uuid(request, desk.connection, pool),
+            image_id=_image_id(request, transaction.connection),
+            sr=_sr_uuid(request, transaction.connection, pool),
             avoided_vlans=(vlans.start, vlans.stop),
             unclean_runs=(*last.unclean_runs, run),
             disowned=last.disowned,
         )
-        return desk.submit(KIND, subject, "", **data)
+        return transaction.submit(KIND, subject, "", **data)
 
     return ExerciseProgress.of(await context.request(work))
 

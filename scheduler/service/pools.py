@@ -42,7 +42,7 @@ BY_CLUSTER_KEY: Final = "cluster-key"
 
 async def _linked(context: Context, record: PoolRecord) -> PoolDetails:
     await context.controller.sync_pools()
-    await context.controller.refresher.look()
+    await context.controller.refresher.poll()
     return PoolDetails.of(record, context.pools.links.get(record.id))
 
 
@@ -167,7 +167,7 @@ async def set_pool(request: SetPool, context: Context) -> PoolDetails:
     pool = await controller.request(work)
     if login is not None:
         await controller.sync_pools()
-        await controller.refresher.look(fresh=True)
+        await controller.refresher.poll(fresh=True)
     elif link := links.get(pool.id):
         link.record = replace(link.record, networks=pool.networks)  # the connection stays as it is
     return PoolDetails.of(pool, links.get(pool.id))
@@ -316,7 +316,7 @@ async def list_pool_networks(request: ListPoolNetworks, context: Context) -> tup
 @handles(Reconcile)
 async def reconcile(request: Reconcile, context: Context) -> Reconciled:
     tools = context.tools
-    found, picture = await repair.compare_all(tools)
+    found, state = await repair.compare_all(tools)
     silent = tuple(link.record.name for link in tools.pools.links.values() if link.problem)
     results = dict(await repair.repair(tools, found)) if request.fix else {}
     names = {pool_id: link.record.name for pool_id, link in tools.pools.links.items()}
@@ -324,5 +324,5 @@ async def reconcile(request: Reconcile, context: Context) -> Reconciled:
         Finding(each, names.get(each.pool, each.pool), each in results and not results[each], results.get(each, ""))
         for each in found
     ]
-    others = [replace(each, pool=names.get(each.pool, each.pool)) for each in foreign(picture)]
+    others = [replace(each, pool=names.get(each.pool, each.pool)) for each in foreign(state)]
     return Reconciled(tuple(findings), silent, tuple(others))

@@ -67,7 +67,7 @@ def _details(
             networks[port.network_id],
             tuple(sorted(addresses[port.id], key=lambda each: ":" in each.address)),
             port.server_id in running
-            or any(card.plugged and card.mac == port.mac for card in guests.get(port.server_id, GuestFacts()).cards),
+            or any(nic.plugged and nic.mac == port.mac for nic in guests.get(port.server_id, GuestFacts()).cards),
             routers.get(port.server_id),
             owners.get(port.server_id, ""),
             protection(port),

@@ -38,13 +38,17 @@ async def preview_server(request: PreviewServer, context: Context) -> Preview:
 
 @handles(PreviewVolume)
 async def preview_volume(asked: PreviewVolume, context: Context) -> Preview:
-    def read(desk: operations.TransactionContext) -> VolumeRequest:
-        host = references.owned(desk.connection, ServerRecord, asked.near, asked.project).host_id if asked.near else ""
-        size_bytes, zone = operations.check_disk_bytes(asked.size_bytes), operations.check_zone(desk, asked.zone)
-        volume = VolumeRecord(
-            desk.new_id(), asked.name, asked.project, VolumeState.CREATING, size_bytes, 0, asked.type, zone
+    def read(transaction: operations.TransactionContext) -> VolumeRequest:
+        host = (
+            references.owned(transaction.connection, ServerRecord, asked.near, asked.project).host_id
+            if asked.near
+            else ""
         )
-        return volume_request_of(volume, host, storage=desk.checked_storage(asked.storage))
+        size_bytes, zone = operations.check_disk_bytes(asked.size_bytes), operations.check_zone(transaction, asked.zone)
+        volume = VolumeRecord(
+            transaction.new_id(), asked.name, asked.project, VolumeState.CREATING, size_bytes, 0, asked.type, zone
+        )
+        return volume_request_of(volume, host, storage=transaction.checked_storage(asked.storage))
 
     chooser, request = context.controller.chooser, await context.request(read)
     sees_storage = context.sees("storage", "")

@@ -18,7 +18,7 @@ from scheduler.service.templates import forget_project
 
 @handles(ClearProject)
 async def clear_project(request: ClearProject, context: Context) -> None:
-    await context.controller.request(lambda desk: _clear(request, desk.connection))
+    await context.controller.request(lambda transaction: _clear(request, transaction.connection))
 
 
 def _clear(request: ClearProject, connection: Connection) -> None:

@@ -28,12 +28,12 @@ async def set_qos_spec(request: SetQosSpec, context: Context) -> QosSpecRecord:
     values = {"iops": request.iops, "bytes_per_s": request.bytes_per_s, "consumer": request.consumer}
     changes = {name: value for name, value in values.items() if value is not None}
 
-    def write(desk: TransactionContext) -> QosSpecRecord:
-        connection = desk.connection
+    def write(transaction: TransactionContext) -> QosSpecRecord:
+        connection = transaction.connection
         if request.existing:
             spec_id = store.named(connection, QosSpecRecord, request.name, lock=True).id
         else:
-            spec_id = request.id or desk.new_id()
+            spec_id = request.id or transaction.new_id()
             store.add(connection, QosSpecRecord(spec_id, check_name("QoS spec", request.name)))
         if changes:
             store.change(connection, QosSpecRecord, spec_id, **changes)
@@ -52,36 +52,36 @@ async def list_qos_specs(request: ListQosSpecs, context: Context) -> tuple[QosSp
 
 @handles(AssociateQosSpec)
 async def associate_qos_spec(request: AssociateQosSpec, context: Context) -> None:
-    def write(desk: TransactionContext) -> None:
-        spec = store.named(desk.connection, QosSpecRecord, request.name, lock=True)
-        kind = store.named(desk.connection, VolumeTypeRecord, request.type, lock=True)
-        old = store.find(desk.connection, TypeLimitsRecord, kind.id)
+    def write(transaction: TransactionContext) -> None:
+        spec = store.named(transaction.connection, QosSpecRecord, request.name, lock=True)
+        kind = store.named(transaction.connection, VolumeTypeRecord, request.type, lock=True)
+        old = store.find(transaction.connection, TypeLimitsRecord, kind.id)
         if old is not None and old.qos_spec_id != spec.id:
             raise InUse(f"volume type {kind.name} has other limits or another QoS spec; remove those first")
-        store_limits(context, desk.connection, TypeLimitsRecord(kind.id, spec.iops, spec.bytes_per_s, spec.id))
+        store_limits(context, transaction.connection, TypeLimitsRecord(kind.id, spec.iops, spec.bytes_per_s, spec.id))
 
     await change_types(context, write)
 
 
 @handles(DisassociateQosSpec)
 async def disassociate_qos_spec(request: DisassociateQosSpec, context: Context) -> None:
-    def write(desk: TransactionContext) -> None:
-        spec = store.named(desk.connection, QosSpecRecord, request.name, lock=True)
-        only = {"id": store.named(desk.connection, VolumeTypeRecord, request.type).id} if request.type else {}
-        for each in store.all_of(desk.connection, TypeLimitsRecord, qos_spec_id=spec.id, **only):
-            store.remove(desk.connection, TypeLimitsRecord, each.id)
+    def write(transaction: TransactionContext) -> None:
+        spec = store.named(transaction.connection, QosSpecRecord, request.name, lock=True)
+        only = {"id": store.named(transaction.connection, VolumeTypeRecord, request.type).id} if request.type else {}
+        for each in store.all_of(transaction.connection, TypeLimitsRecord, qos_spec_id=spec.id, **only):
+            store.remove(transaction.connection, TypeLimitsRecord, each.id)
 
     await change_types(context, write)
 
 
 @handles(DeleteQosSpec)
 async def delete_qos_spec(request: DeleteQosSpec, context: Context) -> None:
-    def write(desk: TransactionContext) -> None:
-        spec = store.named(desk.connection, QosSpecRecord, request.name, lock=True)
-        for each in store.all_of(desk.connection, TypeLimitsRecord, qos_spec_id=spec.id):
+    def write(transaction: TransactionContext) -> None:
+        spec = store.named(transaction.connection, QosSpecRecord, request.name, lock=True)
+        for each in store.all_of(transaction.connection, TypeLimitsRecord, qos_spec_id=spec.id):
             if not request.force:
                 raise InUse(f"a volume type follows QoS spec {spec.name}; disassociate it first")
-            store.remove(desk.connection, TypeLimitsRecord, each.id)
-        store.remove(desk.connection, QosSpecRecord, spec.id)
+            store.remove(transaction.connection, TypeLimitsRecord, each.id)
+        store.remove(transaction.connection, QosSpecRecord, spec.id)
 
     await change_types(context, write)

@@ -103,7 +103,7 @@ async def _disks(
         owner_id = (await context.read(lambda c: references.owned(c, ServerRecord, name, project))).id
     else:
         owner_id = (await context.read(lambda c: references.owned(c, VolumeRecord, name, project))).id
-    inventory = await context.pools.look(link.record.id, fresh=True)
+    inventory = await context.pools.poll(link.record.id, fresh=True)
     ids = {owner_id, *(each.disk_id for vm in inventory.vms if vm.server_id == owner_id for each in vm.disks)}
     wanted = {disk.replication.group for disk in inventory.disks if disk.replication and disk.disk_id in ids}
     if not wanted:

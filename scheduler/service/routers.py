@@ -49,7 +49,7 @@ from scheduler.requests.routers import (
     ShowRouter,
     UpdateRouter,
 )
-from scheduler.service.nics import card_task, pluggable_server, require_fit
+from scheduler.service.nics import nic_task, pluggable_server, require_fit
 from scheduler.service.repeats import applied, part_of, placed, repeatable, task_id_of
 from scheduler.service.server_details import server_details, with_silence
 from scheduler.service.service import Context, handles
@@ -332,10 +332,10 @@ async def _update_as_vm(
             context.check_addresses(connection, gateway.network, request.project, gateway.address.address)
             port = routers.add_gateway(transaction, server, gateway.network, gateway.address)
             _refuse_second(router, gateway.second_address)
-            begun.append(card_task(transaction, "nic-add", server, port.mac).task_id)
+            begun.append(nic_task(transaction, "nic-add", server, port.mac).task_id)
         elif server:
             port = routers.removable_gateway(connection, router)
-            begun.append(card_task(transaction, "nic-remove", server, port.mac).task_id)
+            begun.append(nic_task(transaction, "nic-remove", server, port.mac).task_id)
         ports.lock(connection)
         _set_snat(context, connection, router, request.snat)
         locked = replace(store.get(connection, RouterRecord, router.id), revision=router.revision)
@@ -392,7 +392,7 @@ async def add_router_subnet(request: AddRouterSubnet, context: Context) -> Route
         server = pluggable_server(transaction, router.id, request.project)
         require_fit(server, unfit)
         port = routers.add_subnet(transaction, server, request.subnet, id_=request.id)
-        return RouterWork(router, card_task(transaction, "nic-add", server, port.mac).task_id)
+        return RouterWork(router, nic_task(transaction, "nic-add", server, port.mac).task_id)
 
     return await context.request(add)
 
@@ -410,7 +410,7 @@ async def remove_router_subnet(request: RemoveRouterSubnet, context: Context) ->
         router = references.owned(transaction.connection, RouterRecord, found.id, request.project)
         server = pluggable_server(transaction, router.id, request.project)
         port = routers.removable_port(transaction.connection, router, request.subnet)
-        return RouterWork(router, card_task(transaction, "nic-remove", server, port.mac).task_id)
+        return RouterWork(router, nic_task(transaction, "nic-remove", server, port.mac).task_id)
 
     return await (change_on_hosts(context, remove_on_hosts) if found.on_hosts else context.request(remove))
 

@@ -57,17 +57,17 @@ BUILD_S_MAX: Final = 300.0
 @handles(PlanImport)
 async def plan_import(request: PlanImport, context: Context) -> ImportPlan:
     wanted, machine = request.wanted, request.machine
-    server = await context.request(lambda desk: import_operations.new_server(desk, wanted, machine))
+    server = await context.request(lambda transaction: import_operations.new_server(transaction, wanted, machine))
     default = "the hosts' default bridge" if context.is_operator else "the project's default network"
     plan = ImportPlan(tuple(_lines(wanted, machine, server, default)), _notes(wanted, machine, server))
 
-    def rehearse(desk: TransactionContext) -> tuple[BuildData, list[NetworkRecord]] | None:
-        if import_operations.begun(desk, wanted, machine):
+    def rehearse(transaction: TransactionContext) -> tuple[BuildData, list[NetworkRecord]] | None:
+        if import_operations.begun(transaction, wanted, machine):
             return None
-        with desk.connection.begin_nested() as savepoint:
-            build = _record(context, desk, server, wanted, machine)
-            own = ports.ports_of(desk.connection, server.id)
-            networks = [store.get(desk.connection, NetworkRecord, port.network_id) for port in own]
+        with transaction.connection.begin_nested() as savepoint:
+            build = _record(context, transaction, server, wanted, machine)
+            own = ports.ports_of(transaction.connection, server.id)
+            networks = [store.get(transaction.connection, NetworkRecord, port.network_id) for port in own]
             savepoint.rollback()
         return build, networks
 
@@ -100,12 +100,12 @@ def _same_import(
 async def begin_import(request: BeginImport, context: Context) -> ImportBegun:
     wanted, machine = request.wanted, request.machine
 
-    def begin(desk: TransactionContext) -> tuple[ServerRecord, TaskRecord | None]:
-        if not request.id and (server := import_operations.begun(desk, wanted, machine)):
-            return server, tasks.open_task(desk.connection, server.id)
-        server = import_operations.new_server(desk, wanted, machine, id_=request.id)
-        build = _record(context, desk, server, wanted, machine)
-        return server, desk.submit("build", server.id, server.project, **build)
+    def begin(transaction: TransactionContext) -> tuple[ServerRecord, TaskRecord | None]:
+        if not request.id and (server := import_operations.begun(transaction, wanted, machine)):
+            return server, tasks.open_task(transaction.connection, server.id)
+        server = import_operations.new_server(transaction, wanted, machine, id_=request.id)
+        build = _record(context, transaction, server, wanted, machine)
+        return server, transaction.submit("build", server.id, server.project, **build)
 
     server, task = await context.request(begin)
     if task is not None:
@@ -125,19 +125,19 @@ async def end_import(request: EndImport, context: Context) -> ServerWork:
     server_id, verbs = await _importing(context, request.name, request.project)
     state = await verbs.state(server_id)
 
-    def end(desk: TransactionContext) -> ServerWork:
-        connection, task_id = desk.connection, 0
+    def end(transaction: TransactionContext) -> ServerWork:
+        connection, task_id = transaction.connection, 0
         server = references.owned(connection, ServerRecord, server_id, request.project, lock=True)
         if state is ImportState.DAMAGED:
-            task_id = server_operations.delete_server(desk, server_id, request.project)[1].id
+            task_id = server_operations.delete_server(transaction, server_id, request.project)[1].id
         elif not state.is_done:
             raise WrongStateForThis(f"the host of server {server.name} does not have the whole file")
         else:
             if server.options.importing:  # or the watcher was first
-                desk.not_busy("server", server.name, server_id)
+                transaction.not_busy("server", server.name, server_id)
                 import_operations.finish(connection, server_id, state)
             if request.start and state is ImportState.DONE and server.state is not ServerState.ACTIVE:
-                task_id = server_operations.power(desk, server_id, request.project, PowerAction.START)[1].id
+                task_id = server_operations.power(transaction, server_id, request.project, PowerAction.START)[1].id
         return ServerWork(server_details(connection, store.get(connection, ServerRecord, server_id)), task_id)
 
     return await context.request(end)
@@ -185,17 +185,17 @@ async def _importing(context: Context, name: str, project: str) -> tuple[str, Im
 
 
 def _record(
-    context: Context, desk: TransactionContext, server: ServerRecord, wanted: NewImport, machine: Machine
+    context: Context, transaction: TransactionContext, server: ServerRecord, wanted: NewImport, machine: Machine
 ) -> BuildData:
     """Write the server and its ports. Each NIC gets the defaults and checks of a new server's only NIC."""
-    connection, pools = desk.connection, context.pools
+    connection, pools = transaction.connection, context.pools
     check_upgraded(context.tools)
     import_operations.check_networks(wanted, machine)
     store.add(connection, server)
     ports.lock(connection)
     in_pools = [mac for pool in context.inventories() for vm in pool.vms for mac, _ in vm.cards]
     taken = macs_in_use(connection, [SERVICE_MAC, *in_pools]) if wanted.keep_macs else set()
-    cards, macs, plain = list[ports.NewCard](), list[str](), list[tuple[str, str]]()
+    nics, macs, plain = list[ports.NewNic](), list[str](), list[tuple[str, str]]()
     for nic in (each for each in machine.nics if target_of(wanted, each.network) != NO_NETWORK):
         alone = NewServer(server.name, server.project, "", network=target_of(wanted, nic.network))
         alone = with_defaults(connection, alone, operator=context.is_operator)
@@ -207,7 +207,7 @@ def _record(
             raise MacTaken(f"the MAC address {mac} is in use; import the server with new ones")
         taken.add(mac)
         if alone.cards:
-            cards += alone.cards
+            nics += alone.cards
             macs.append(mac)
         elif alone.no_network:
             raise RequestError(
@@ -215,9 +215,9 @@ def _record(
             )
         else:
             plain.append((alone.network, mac))
-    if len(cards) + len(plain) > ports.CARDS_MAX:
-        raise RequestError(f"a server has at most {ports.CARDS_MAX} NICs; map some networks to {NO_NETWORK!r}")
-    added = ports.add_cards(connection, desk.new_id, server, cards, wanted.security_groups)
+    if len(nics) + len(plain) > ports.NICS_MAX:
+        raise RequestError(f"a server has at most {ports.NICS_MAX} NICs; map some networks to {NO_NETWORK!r}")
+    added = ports.add_nics(connection, transaction.new_id, server, nics, wanted.security_groups)
     for port, mac in zip(added, macs, strict=True):
         if mac:  # an IPv6 address can be made from the MAC
             store.change(connection, PortRecord, port.id, mac=mac, member_mac=not context.is_operator)

@@ -141,7 +141,7 @@ async def create_server(request: CreateServer, context: Context) -> ServerWork:
 
 
 async def _offering(context: Context, wanted: NewServer) -> tuple[frozenset[str], dict[str, str]]:
-    """The hosts that have the template and networks of a new server, empty for all; and why others cannot take its cards.
+    """The hosts that have the template and networks of a new server, empty for all; and why others cannot take its NICs.
 
     RequestError, Unenforceable.
     """
@@ -169,8 +169,8 @@ async def _checked(context: Context, wanted: NewServer) -> NewServer:
     def read(connection: Connection) -> NewServer:
         whole = with_defaults(connection, wanted, operator=context.is_operator)
         whole = with_keys(whole, context.controller.self_service.ssh_keys)
-        for card in (each for each in whole.cards if not each.port):
-            context.check_addresses(connection, card.network, wanted.project, *card.addresses)
+        for nic in (each for each in whole.cards if not each.port):
+            context.check_addresses(connection, nic.network, wanted.project, *nic.addresses)
         if wanted.template and not wanted.image:
             if image := references.imported_template(connection, wanted.template, wanted.project):
                 return replace(whole, image=image.id, template="")
@@ -338,7 +338,9 @@ async def lock_server(request: LockServer, context: Context) -> None:
 @handles(SwitchServer)
 async def switch_server(request: SwitchServer, context: Context) -> ServerWork:
     power = partial(server_operations.power, or_hard=request.or_hard, stalled=_paused_by_hosts(context))
-    return await begin_work(context, lambda desk: power(desk, request.name, request.project, request.power))
+    return await begin_work(
+        context, lambda transaction: power(transaction, request.name, request.project, request.power)
+    )
 
 
 @handles(MigrateServer)

@@ -114,9 +114,9 @@ class Context:
         """One transaction in the caller's name: tasks record who asked, and locks of servers hold."""
         who = self.caller
         return await self.controller.request(
-            lambda desk: self.with_free_ids(work)(
+            lambda transaction: self.with_free_ids(work)(
                 replace(
-                    desk,
+                    transaction,
                     user=who.user,
                     request_id=who.request_id,
                     obeys_locks=not who.admin,

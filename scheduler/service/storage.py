@@ -91,5 +91,5 @@ async def _find(context: Context, name: str) -> tuple[SrRecord, StorageVerbs]:
 
 async def _shown(context: Context, outcome: StorageOutcome) -> StorageOutcome:
     """Return the outcome once placement knows of the change."""
-    await context.controller.refresher.look()
+    await context.controller.refresher.poll()
     return outcome

@@ -60,14 +60,14 @@ async def run_task(request: RunTask, context: Context) -> TaskRecord:
     from scheduler.lifecycle import held_operations  # loads every action, which commands must not pay for
 
     marks = seen_marks(context.pools)
-    return await context.request(lambda desk: held_operations.run_task(desk, request.task_id, marks))
+    return await context.request(lambda transaction: held_operations.run_task(transaction, request.task_id, marks))
 
 
 @handles(DropTask)
 async def drop_task(request: DropTask, context: Context) -> TaskRecord:
     from scheduler.lifecycle import held_operations
 
-    return await context.request(lambda desk: held_operations.drop_task(desk, request.task_id))
+    return await context.request(lambda transaction: held_operations.drop_task(transaction, request.task_id))
 
 
 async def await_claim(controller: Controller, task_id: int, complaint: str, within_s: float = PLACE_S_MAX) -> None:

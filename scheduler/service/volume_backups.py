@@ -78,10 +78,10 @@ async def back_up_volume(request: BackUpVolume, context: Context) -> VolumeBacku
     return await context.request(partial(_create, request))
 
 
-def _create(request: BackUpVolume, desk: TransactionContext) -> VolumeBackup:
-    connection = desk.connection
+def _create(request: BackUpVolume, transaction: TransactionContext) -> VolumeBackup:
+    connection = transaction.connection
     volume = references.owned(connection, VolumeRecord, request.name, request.project, lock=True)
-    snapshot = _snapshot(request, desk, volume) if request.snapshot else None
+    snapshot = _snapshot(request, transaction, volume) if request.snapshot else None
     if volume.server_id and snapshot is None and not request.force:
         raise WrongStateForThis(f"volume {volume.name} is in-use; detach it, or back it up with force")
     earlier = store.count_of(connection, BackupRecord, source_id=volume.id, state=BackupState.AVAILABLE)
@@ -89,15 +89,15 @@ def _create(request: BackUpVolume, desk: TransactionContext) -> VolumeBackup:
         raise RequestError(f"volume {volume.name} has no backup that an incremental one could build on")
     name = _own_name(connection, request.notes.name or "", request.project)
     backup, _ = operations.create_backup(
-        desk, volume, name=name, full=not request.incremental, snapshot=snapshot, id_=request.id
+        transaction, volume, name=name, full=not request.incremental, snapshot=snapshot, id_=request.id
     )
     notes = BackupNotesRecord(
         backup.id,
         "",
-        desk.now_s,
+        transaction.now_s,
         (snapshot or volume).size_bytes,
         snapshot_id=request.snapshot,
-        zone=check_zone(desk, request.zone),
+        zone=check_zone(transaction, request.zone),
         incremental=request.incremental,
         bootable=volume.bootable,
         image_metadata=inherited_metadata(connection, volume),
@@ -107,11 +107,11 @@ def _create(request: BackUpVolume, desk: TransactionContext) -> VolumeBackup:
     return VolumeBackup(backup, notes)
 
 
-def _snapshot(request: BackUpVolume, desk: TransactionContext, volume: VolumeRecord) -> SnapshotRecord:
-    snapshot, _ = references.volume_snapshot(desk.connection, request.snapshot, request.project)
+def _snapshot(request: BackUpVolume, transaction: TransactionContext, volume: VolumeRecord) -> SnapshotRecord:
+    snapshot, _ = references.volume_snapshot(transaction.connection, request.snapshot, request.project)
     if snapshot.volume_id != volume.id:
         raise RequestError(f"snapshot {snapshot.name} is not one of volume {volume.name}")
-    task = tasks.open_task(desk.connection, volume.id)
+    task = tasks.open_task(transaction.connection, volume.id)
     if task is not None and task.kind == "snapshot-delete" and Uses.of(task.data).snapshot == snapshot.id:
         raise WrongStateForThis(f"snapshot {snapshot.name} is being deleted")
     return snapshot
@@ -146,11 +146,11 @@ async def show_volume_backup(request: ShowVolumeBackup, context: Context) -> Vol
 
 @handles(SetVolumeBackup)
 async def set_volume_backup(request: SetVolumeBackup, context: Context) -> BackupNotesRecord:
-    def change(desk: TransactionContext) -> BackupNotesRecord:
-        backup = volume_backup(desk.connection, request.name, request.project)
-        notes = replace(_changed(notes_of(desk.connection, backup), request.notes), updated_s=desk.now_s)
-        if not store.change(desk.connection, BackupNotesRecord, backup.id, **asdict(notes)):
-            store.add(desk.connection, notes)
+    def change(transaction: TransactionContext) -> BackupNotesRecord:
+        backup = volume_backup(transaction.connection, request.name, request.project)
+        notes = replace(_changed(notes_of(transaction.connection, backup), request.notes), updated_s=transaction.now_s)
+        if not store.change(transaction.connection, BackupNotesRecord, backup.id, **asdict(notes)):
+            store.add(transaction.connection, notes)
         return notes
 
     return await context.request(change)
@@ -160,11 +160,11 @@ async def set_volume_backup(request: SetVolumeBackup, context: Context) -> Backu
 async def restore_volume_backup(request: RestoreVolumeBackup, context: Context) -> VolumeWork:
     context.require("volume", request.volume, request.project)
 
-    def begin(desk: TransactionContext) -> VolumeWork:
-        connection = desk.connection
+    def begin(transaction: TransactionContext) -> VolumeWork:
+        connection = transaction.connection
         volume = references.owned(connection, VolumeRecord, request.volume, request.project, lock=True)
         notes = restorable(connection, request.name, request.project, volume.size_bytes)
-        _, task = restores.into_volume(desk, store.get(connection, BackupRecord, notes.id), volume.id, "")
+        _, task = restores.into_volume(transaction, store.get(connection, BackupRecord, notes.id), volume.id, "")
         return VolumeWork(volume_details(connection, volume), task.id)
 
     return await context.request(begin)

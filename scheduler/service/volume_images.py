@@ -47,35 +47,35 @@ async def upload_volume(request: UploadVolume, context: Context) -> ImageWork:
     if request.format not in export.DIRECT_FORMATS and not qemu.is_installed():
         raise RequestError(f"disk format {request.format} needs qemu-img on the controller; ask for raw or vhd")
 
-    def begin(desk: TransactionContext) -> ImageWork:
-        volume = idle_volume(desk, request.name, request.project, VolumeState.AVAILABLE, VolumeState.IN_USE)
+    def begin(transaction: TransactionContext) -> ImageWork:
+        volume = idle_volume(transaction, request.name, request.project, VolumeState.AVAILABLE, VolumeState.IN_USE)
         if volume.server_id and not request.force:
             raise WrongStateForThis(f"volume {volume.name} is in-use; detach it, or upload it with force")
         check_image_bytes(max(volume.size_bytes, 1 << 20))
-        room_bytes = _room_bytes(request, desk, volume, context.controller.self_service.image_bytes_max)
-        image = _image(request, desk, volume)
-        store.add(desk.connection, image)
-        data = VolumeUploadData(image=image.id, bytes_max=room_bytes, scratch=desk.new_id(), pool=volume.pool_id)
-        return ImageWork(image, desk.submit("volume-upload", volume.id, volume.project, **data).id)
+        room_bytes = _room_bytes(request, transaction, volume, context.controller.self_service.image_bytes_max)
+        image = _image(request, transaction, volume)
+        store.add(transaction.connection, image)
+        data = VolumeUploadData(image=image.id, bytes_max=room_bytes, scratch=transaction.new_id(), pool=volume.pool_id)
+        return ImageWork(image, transaction.submit("volume-upload", volume.id, volume.project, **data).id)
 
     return await context.request(begin)
 
 
-def _room_bytes(request: UploadVolume, desk: TransactionContext, volume: VolumeRecord, bytes_max: int) -> int:
-    room_bytes = bytes_max - used_image_bytes(desk.connection, request.project)
-    quotas.check(desk.connection, request.project, "images", added=0)
+def _room_bytes(request: UploadVolume, transaction: TransactionContext, volume: VolumeRecord, bytes_max: int) -> int:
+    room_bytes = bytes_max - used_image_bytes(transaction.connection, request.project)
+    quotas.check(transaction.connection, request.project, "images", added=0)
     if room_bytes < (volume.size_bytes if request.format == "raw" else 1):
         message = f"the images of a project may take {bytes_max / (1 << 30):g} GiB, and this one does not fit"
         raise ServiceError(ErrorKind.QUOTA, f"{message}; delete another")
     return room_bytes
 
 
-def _image(request: UploadVolume, desk: TransactionContext, volume: VolumeRecord) -> ImageRecord:
-    image_id, shown = request.id or desk.new_id(), f"image-{desk.new_id()}"
+def _image(request: UploadVolume, transaction: TransactionContext, volume: VolumeRecord) -> ImageRecord:
+    image_id, shown = request.id or transaction.new_id(), f"image-{transaction.new_id()}"
     is_direct = request.format in export.DIRECT_FORMATS
     properties = {key: value for key, value in volume.image_metadata.items() if key not in _NOT_INHERITED}
     check_labels(properties)
-    origin = store.find(desk.connection, ImageRecord, volume.image_id)
+    origin = store.find(transaction.connection, ImageRecord, volume.image_id)
     return replace(
         _BLANK,
         id=image_id,
@@ -84,12 +84,12 @@ def _image(request: UploadVolume, desk: TransactionContext, volume: VolumeRecord
         object_name=shown if is_direct else f"{shown}.vhd",
         upload_format=request.format,
         upload_object=shown,
-        created_s=desk.now_s,
+        created_s=transaction.now_s,
         firmware=origin.firmware if origin else firmware_named(properties),
         project=request.project,
         visibility=request.visibility,
         sharing=request.sharing,
         protected=request.protected,
         properties=properties,
-        **names_for(desk.connection, ImageRecord, image_id, request.new_name, project=request.project),
+        **names_for(transaction.connection, ImageRecord, image_id, request.new_name, project=request.project),
     )

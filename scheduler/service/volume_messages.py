@@ -51,11 +51,11 @@ async def list_volume_messages(request: ListVolumeMessages, context: Context) ->
 
 @handles(DeleteVolumeMessage)
 async def delete_volume_message(request: DeleteVolumeMessage, context: Context) -> None:
-    def dismiss(desk: TransactionContext) -> None:
+    def dismiss(transaction: TransactionContext) -> None:
         for task in store.all_of(
-            desk.connection, TaskRecord, id=request.task_id, project=request.project, state=TaskState.FAILED
+            transaction.connection, TaskRecord, id=request.task_id, project=request.project, state=TaskState.FAILED
         ):
             data = replace(Dismissed.of(task.data), dismissed=True)
-            store.change(desk.connection, TaskRecord, task.id, data=data)
+            store.change(transaction.connection, TaskRecord, task.id, data=data)
 
     await context.request(dismiss)

@@ -93,13 +93,15 @@ async def set_volume_type(request: SetVolumeType, context: Context) -> VolumeTyp
         raise RequestError(f"a volume type needs 1..{MEMBERS_MAX} SRs or tags; `ringstead volume storage` lists them")
     tags = tuple(sorted({check_name("tag", tag) for tag in request.tags}))
 
-    def write(desk: TransactionContext) -> VolumeTypeDetails:
-        connection = desk.connection
+    def write(transaction: TransactionContext) -> VolumeTypeDetails:
+        connection = transaction.connection
         sr_ids = tuple(sorted({store.named(connection, SrRecord, name).id for name in srs}))
         if not request.existing:
             store.add(
                 connection,
-                VolumeTypeRecord(request.id or desk.new_id(), check_name("volume type", request.name), sr_ids, tags),
+                VolumeTypeRecord(
+                    request.id or transaction.new_id(), check_name("volume type", request.name), sr_ids, tags
+                ),
             )
         known = _details(connection, store.named(connection, VolumeTypeRecord, request.name, lock=True))
         if not only_limits:
@@ -123,12 +125,12 @@ async def list_volume_types(request: ListVolumeTypes, context: Context) -> tuple
 
 @handles(DeleteVolumeType)
 async def delete_volume_type(request: DeleteVolumeType, context: Context) -> VolumeTypeRecord:
-    def delete(desk: TransactionContext) -> VolumeTypeRecord:
-        record = store.named(desk.connection, VolumeTypeRecord, request.name, lock=True)
-        for volume in store.all_of(desk.connection, VolumeRecord, type_id=record.id):
+    def delete(transaction: TransactionContext) -> VolumeTypeRecord:
+        record = store.named(transaction.connection, VolumeTypeRecord, request.name, lock=True)
+        for volume in store.all_of(transaction.connection, VolumeRecord, type_id=record.id):
             raise InUse(f"volume {volume.name} has the type {record.name}; `ringstead volume move --type` changes that")
-        store.remove(desk.connection, VolumeTypeRecord, record.id)
-        store.remove(desk.connection, TypeLimitsRecord, record.id)
+        store.remove(transaction.connection, VolumeTypeRecord, record.id)
+        store.remove(transaction.connection, TypeLimitsRecord, record.id)
         return record
 
     return await change_types(context, delete)

@@ -183,19 +183,19 @@ async def show_volume(request: ShowVolume, context: Context) -> VolumeDetails:
 
 @handles(SetVolume)
 async def set_volume(request: SetVolume, context: Context) -> VolumeDetails:
-    def work(desk: TransactionContext) -> VolumeDetails:
-        volume = references.owned(desk.connection, VolumeRecord, request.name, request.project, lock=True)
+    def work(transaction: TransactionContext) -> VolumeDetails:
+        volume = references.owned(transaction.connection, VolumeRecord, request.name, request.project, lock=True)
         if request.metadata_before not in (None, volume.metadata):
             raise WrongStateForThis(f"the metadata of volume {volume.name} have changed; read them again")
-        changes = request.notes.fields_for(desk, volume)
+        changes = request.notes.fields_for(transaction, volume)
         if request.read_only is not None:
-            volume_operations.idle_volume(desk, volume.id, request.project, VolumeState.AVAILABLE)
+            volume_operations.idle_volume(transaction, volume.id, request.project, VolumeState.AVAILABLE)
             changes["read_only"] = request.read_only
         if request.image_metadata is not None:
             changes["image_metadata"] = _changed_image_metadata(volume, request.image_metadata)
         changes["bootable"] = volume.bootable if request.bootable is None else request.bootable
-        store.change(desk.connection, VolumeRecord, volume.id, **changes)
-        return volume_details(desk.connection, store.get(desk.connection, VolumeRecord, volume.id))
+        store.change(transaction.connection, VolumeRecord, volume.id, **changes)
+        return volume_details(transaction.connection, store.get(transaction.connection, VolumeRecord, volume.id))
 
     return await context.request(work)
 
@@ -211,11 +211,13 @@ def _changed_image_metadata(volume: VolumeRecord, change: Labels) -> dict[str, s
 
 @handles(SetVolumeSnapshot)
 async def set_volume_snapshot(request: SetVolumeSnapshot, context: Context) -> SnapshotRecord:
-    def work(desk: TransactionContext) -> SnapshotRecord:
-        references.volume_snapshot(desk.connection, request.name, request.project)
-        snapshot = store.get(desk.connection, SnapshotRecord, request.name, lock=True)
-        store.change(desk.connection, SnapshotRecord, snapshot.id, **request.notes.fields_for(desk, snapshot))
-        return store.get(desk.connection, SnapshotRecord, snapshot.id)
+    def work(transaction: TransactionContext) -> SnapshotRecord:
+        references.volume_snapshot(transaction.connection, request.name, request.project)
+        snapshot = store.get(transaction.connection, SnapshotRecord, request.name, lock=True)
+        store.change(
+            transaction.connection, SnapshotRecord, snapshot.id, **request.notes.fields_for(transaction, snapshot)
+        )
+        return store.get(transaction.connection, SnapshotRecord, snapshot.id)
 
     return await context.request(work)
 
@@ -313,10 +315,12 @@ async def delete_volume_snapshot(request: DeleteVolumeSnapshot, context: Context
 
 @handles(DeleteVolume)
 async def delete_volume(request: DeleteVolume, context: Context) -> VolumeWork:
-    def delete(desk: TransactionContext) -> tuple[VolumeRecord, TaskRecord]:
-        volume = references.owned(desk.connection, VolumeRecord, request.name, request.project, lock=True)
-        check_not_backing_up(desk.connection, volume)
-        return volume_operations.delete_volume(desk, volume.id, request.project, with_snapshots=request.with_snapshots)
+    def delete(transaction: TransactionContext) -> tuple[VolumeRecord, TaskRecord]:
+        volume = references.owned(transaction.connection, VolumeRecord, request.name, request.project, lock=True)
+        check_not_backing_up(transaction.connection, volume)
+        return volume_operations.delete_volume(
+            transaction, volume.id, request.project, with_snapshots=request.with_snapshots
+        )
 
     return await _begin(context, delete)
 
@@ -326,21 +330,21 @@ async def revert_volume(request: RevertVolume, context: Context) -> VolumeWork:
     return await _begin(context, partial(submit_revert, request))
 
 
-def submit_revert(request: RevertVolume, desk: TransactionContext) -> tuple[VolumeRecord, TaskRecord]:
-    volume = volume_operations.idle_volume(desk, request.name, request.project, VolumeState.AVAILABLE)
-    check_overwritable(desk.connection, volume)
-    newest = volume_operations.newest_snapshot(desk, volume)
+def submit_revert(request: RevertVolume, transaction: TransactionContext) -> tuple[VolumeRecord, TaskRecord]:
+    volume = volume_operations.idle_volume(transaction, request.name, request.project, VolumeState.AVAILABLE)
+    check_overwritable(transaction.connection, volume)
+    newest = volume_operations.newest_snapshot(transaction, volume)
     if newest is None or newest.id != request.snapshot:
         raise RequestError(f"{short(request.snapshot)!r} is not the newest snapshot of volume {volume.name}")
-    data = VolumeRevertData(snapshot=newest.id, scratch=desk.new_id(), pool=volume.pool_id)
-    return volume, desk.submit("volume-revert", volume.id, volume.project, **data)
+    data = VolumeRevertData(snapshot=newest.id, scratch=transaction.new_id(), pool=volume.pool_id)
+    return volume, transaction.submit("volume-revert", volume.id, volume.project, **data)
 
 
 @handles(ReserveVolume)
 async def reserve_volume(request: ReserveVolume, context: Context) -> VolumeDetails:
-    def reserve(desk: TransactionContext) -> VolumeDetails:
-        connection = desk.connection
-        volume = volume_operations.idle_volume(desk, request.name, request.project, VolumeState.AVAILABLE)
+    def reserve(transaction: TransactionContext) -> VolumeDetails:
+        connection = transaction.connection
+        volume = volume_operations.idle_volume(transaction, request.name, request.project, VolumeState.AVAILABLE)
         server_id = request.server and references.owned(connection, ServerRecord, request.server, request.project).id
         store.change(connection, VolumeRecord, volume.id, reserved=True, reserved_for=server_id)
         return volume_details(connection, store.get(connection, VolumeRecord, volume.id))
@@ -350,8 +354,8 @@ async def reserve_volume(request: ReserveVolume, context: Context) -> VolumeDeta
 
 @handles(UnreserveVolume)
 async def unreserve_volume(request: UnreserveVolume, context: Context) -> None:
-    def unreserve(desk: TransactionContext) -> None:
-        volume = references.owned(desk.connection, VolumeRecord, request.name, request.project, lock=True)
-        store.change(desk.connection, VolumeRecord, volume.id, reserved=False, reserved_for="")
+    def unreserve(transaction: TransactionContext) -> None:
+        volume = references.owned(transaction.connection, VolumeRecord, request.name, request.project, lock=True)
+        store.change(transaction.connection, VolumeRecord, volume.id, reserved=False, reserved_for="")
 
     await context.request(unreserve)

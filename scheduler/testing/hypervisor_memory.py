@@ -138,7 +138,7 @@ class MemoryHypervisor:
         return self._pool.uuid
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """The picture is the pool itself."""
+        """The cache is the pool itself."""
         task_status.started()
         await trio.sleep_forever()
 

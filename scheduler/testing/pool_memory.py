@@ -183,8 +183,8 @@ def move_vm(source: MemoryPool, target: MemoryPool, vm: VmFacts, migration: Migr
     uuid = vm.uuid if target is source else target.new_uuid("vm")
     networks = tuple(migration.networks.get(network, network) for network in vm.networks)
     host = migration.host if runs else ""
-    cards = tuple((mac, migration.networks.get(network, network)) for mac, network in vm.cards)
-    target.vms[uuid] = replace(vm, uuid=uuid, host=host, disks=tuple(kept), networks=networks, cards=cards)
+    nics = tuple((mac, migration.networks.get(network, network)) for mac, network in vm.cards)
+    target.vms[uuid] = replace(vm, uuid=uuid, host=host, disks=tuple(kept), networks=networks, cards=nics)
     if moving:
         for snapshot in [
             other for other in source.vms.values() if other.snapshot_id and other.server_id == vm.server_id

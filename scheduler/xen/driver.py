@@ -50,7 +50,7 @@ from scheduler.xen.pool.access import Access
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import InventoryCache, host_facts, inventory, promised_bytes, text
 from scheduler.xen.pool.follower import Follower
-from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.verbs.adoptions import Adoptions
 from scheduler.xen.verbs.arrivals import Arrivals
 from scheduler.xen.verbs.attachments import Attachments
@@ -130,35 +130,35 @@ class XenPool:
     async def inventory(self, *, fresh: bool = False) -> PoolInventory:
         self._follower.check_master()
         current = self._follower.is_current and not fresh
-        picture = self._context.see(self._follower.picture) if current else await self._context.now()
-        if await self._arrivals.complete(picture):
-            picture = await self._context.now()
-        await self._context.sign_moved(picture)
+        cache = self._context.see(self._follower.cache) if current else await self._context.now()
+        if await self._arrivals.complete(cache):
+            cache = await self._context.now()
+        await self._context.sign_moved(cache)
         await self._follower.probe_all(max_age_s=0.0 if fresh else PROBE_AGE_S_MAX)
-        promised = promised_bytes(picture)
-        await self._ask_memory(picture, promised, fresh)
+        promised = promised_bytes(cache)
+        await self._ask_memory(cache, promised, fresh)
         hosts = tuple(
             host_facts(
-                picture,
+                cache,
                 ref,
                 host,
                 free_bytes=max(0, self._usable.get(ref, 0) - promised[ref]),
                 live=self._follower.is_live(ref, host),
                 problem=self._follower.problem_of(ref),
             )
-            for ref, host in picture.table("host").items()
+            for ref, host in cache.table("host").items()
         )
-        return replace(self._contents(picture), hosts=hosts)
+        return replace(self._contents(cache), hosts=hosts)
 
-    def _contents(self, picture: Picture) -> PoolInventory:
-        """The inventory without hosts, computed once for each token. A picture that is read anew has new tables."""
-        pools, last = picture.table("pool"), self._last_contents
-        if last is None or last[0] is not pools or last[1] != picture.token:
-            contents = inventory(picture, self._context.cluster, (), self._cache)
-            last = self._last_contents = pools, picture.token, contents
+    def _contents(self, cache: PoolCache) -> PoolInventory:
+        """The inventory without hosts, computed once for each token. A cache that is read anew has new tables."""
+        pools, last = cache.table("pool"), self._last_contents
+        if last is None or last[0] is not pools or last[1] != cache.token:
+            contents = inventory(cache, self._context.cluster, (), self._cache)
+            last = self._last_contents = pools, cache.token, contents
         return last[2]
 
-    async def _ask_memory(self, picture: Picture, promised: Counter[str], fresh: bool) -> None:
+    async def _ask_memory(self, cache: PoolCache, promised: Counter[str], fresh: bool) -> None:
         changes = self._follower.changes
         stale = changes != self._free_of and trio.current_time() - self._free_at > MEMORY_EVERY_S
         if not (fresh or stale):
@@ -172,7 +172,7 @@ class XenPool:
                 return  # it keeps its last value, or has no room without one, and is asked again
 
         async with trio.open_nursery() as nursery:
-            for ref in picture.table("host"):
+            for ref in cache.table("host"):
                 nursery.start_soon(ask, ref)
         if any(self._usable.get(ref, value) != value for ref, value in found.items()):
             # A VM that started or stopped during the call is in one of the two numbers only.
@@ -181,7 +181,7 @@ class XenPool:
                 ref: value for ref, value in found.items() if after[ref] == promised[ref] or ref not in self._usable
             }
         self._usable, self._free_at = self._usable | found, trio.current_time()
-        self._free_of = changes if found.keys() >= picture.table("host").keys() else -1
+        self._free_of = changes if found.keys() >= cache.table("host").keys() else -1
 
     async def set_host_enabled(self, host: str, enabled: bool) -> None:
         ref, record = self._context.by_uuid(await self._follower.now(), "host", host)

@@ -13,7 +13,7 @@ import pytest
 
 from bench.bodies import BLOCK_BYTES
 from bench.load import WrongAnswerError, run_plan, send_each
-from bench.plan import Plan
+from bench.plan import LoadPlan
 from bench.systems.base import free_port
 
 STAMP = re.compile(rb"[0-9a-f]{16}")
@@ -55,7 +55,7 @@ def address() -> Iterator[str]:
 def test_a_run_whose_names_end_early_is_timed_to_their_end(address: str) -> None:
     """Fifty names take milliseconds, so that a run of a second must not count as one."""
     heads = [b"DELETE /v1/a/c/o%d HTTP/1.1\r\nHost: bench\r\n\r\n" % number for number in range(50)]
-    seen = run_plan(address, Plan(heads, [False] * 50, 0, once=True), connections=1, seconds=1.0)
+    seen = run_plan(address, LoadPlan(heads, [False] * 50, 0, once=True), connections=1, seconds=1.0)
     assert 45 <= seen.requests <= 50
     assert 0 < seen.seconds < 1.0
     assert not seen.errors
@@ -64,7 +64,7 @@ def test_a_run_whose_names_end_early_is_timed_to_their_end(address: str) -> None
 def test_a_run_without_end_takes_its_time(address: str) -> None:
     """Names that may be used again are used until the time is over."""
     head = b"GET /v1/a/c/o HTTP/1.1\r\nHost: bench\r\n\r\n"
-    seen = run_plan(address, Plan([head], [False], 0, once=False), connections=1, seconds=1.0)
+    seen = run_plan(address, LoadPlan([head], [False], 0, once=False), connections=1, seconds=1.0)
     assert seen.seconds >= 1.0
     assert seen.requests > 50
 
@@ -78,7 +78,7 @@ def test_each_put_carries_a_body_of_its_own(size_bytes: int) -> None:
         server = threading.Thread(target=keep_bodies, args=(listener, size_bytes, seen))
         server.start()
         url = f"http://127.0.0.1:{listener.getsockname()[1]}"
-        run_plan(url, Plan([head] * 5, [True] * 5, size_bytes, once=True), connections=1, seconds=1.0)
+        run_plan(url, LoadPlan([head] * 5, [True] * 5, size_bytes, once=True), connections=1, seconds=1.0)
         listener.shutdown(socket.SHUT_RDWR)
     server.join()
     # The last of a run that uses each name once may come twice.

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections import Counter
 
 from bench.dialects import SwiftDialect
-from bench.plan import Plan, make_plan
+from bench.plan import LoadPlan, make_plan
 from bench.systems.base import SwiftAccess
 from bench.workloads import GET4K, KIB, PUT4K, SUITES, Workload, names_of
 
 DIALECT = SwiftDialect(SwiftAccess("tk", "/v1/AUTH_a"))
 
 
-def requests_of(plan: Plan) -> list[tuple[str, str]]:
+def requests_of(plan: LoadPlan) -> list[tuple[str, str]]:
     """(method, path) of each head."""
     return [tuple(head.decode().split(" ", 2)[:2]) for head in plan.heads]  # type: ignore[misc]
 

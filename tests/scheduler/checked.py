@@ -82,7 +82,7 @@ class CheckedCloud:
             self._ended.set()
 
         await self.nursery.start(run)
-        await self.controller.refresher.look()
+        await self.controller.refresher.poll()
 
     async def kill(self) -> None:
         """End the controller wherever it is."""

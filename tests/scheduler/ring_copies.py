@@ -18,7 +18,7 @@ async def ring_cloud(_folder: object = None, may=lambda *question: True) -> Asyn
         await cloud.create("web", storage="ring")
         await cloud.new_volume("data", storage="ring")
         await cloud.new_volume("scratch", storage="local")
-        await cloud.look()
+        await cloud.poll()
         yield cloud
 
 
@@ -29,18 +29,18 @@ async def set_copies(cloud: SpanningCloud, host: str, state: CopyState, **more: 
             copies = disk.replication.copies
             copies = tuple(replace(c, state=state, **more) if c.sr == f"{host}-local" else c for c in copies)
             cloud.pool.disks[disk.uuid] = replace(disk, replication=replace(disk.replication, copies=copies))
-    await cloud.look()
+    await cloud.poll()
 
 
 async def change_disk(cloud: SpanningCloud, name: str, **changes: Any) -> None:
     """Fields of the `Replication` of the disk of that name."""
     (disk,) = (disk for disk in cloud.pool.disks.values() if disk.name == name)
     cloud.pool.disks[disk.uuid] = replace(disk, replication=replace(disk.replication, **changes))
-    await cloud.look()
+    await cloud.poll()
 
 
 async def silence(cloud: SpanningCloud, *hosts: str) -> None:
     """They stop answering the controller. Their last reports stand, as with libvirt hosts."""
     for host in hosts:
         cloud.pool.hosts[host] = replace(cloud.pool.hosts[host], live=False)
-    await cloud.look()
+    await cloud.poll()

@@ -133,7 +133,7 @@ async def served_cloud(folder: Path, may=lambda *question: True) -> AsyncIterato
             "one", tools, chooser, connect, ControllerSettings(executor=ExecutorSettings(lease_s=600))
         )
         await nursery.start(controller.run)
-        await controller.refresher.look()
+        await controller.refresher.poll()
         service = CloudService(controller, shelf, PoolSecrets(bytes(32)), connect, may)
         cloud = ServedCloud(sim, controller, service, shelf)
         await cloud.ask(images.CreateFlavor("small", 256, 1, 8 * MIB))

@@ -113,7 +113,7 @@ class Site:
         while waiting := self.records(TaskRecord, state=TaskState.OPEN):
             assert all(task.attempt < 20 and "a defect" not in task.error for task in waiting), waiting
             if (wait_s := max(task.not_before_s for task in waiting) - self.tools.now_s()) > 0:
-                await self.controller.refresher.look()
+                await self.controller.refresher.poll()
                 self.ahead_s += wait_s
                 self.controller.executor.wake()
             await self.controller.await_task(waiting[0].id, 0.05)
@@ -125,7 +125,7 @@ class Site:
 
     async def leftovers(self) -> list[str]:
         """After a sweep: what the reconciler finds, and temporary disks that take space."""
-        await self.controller.refresher.look()
+        await self.controller.refresher.poll()
         await planner.sweep(self.tools)
         ids = [
             vdi["other_config"].get("ringstead-disk", "") for vdi in self.rows("VDI") if vdi["type"] != "cbt_metadata"
@@ -193,7 +193,7 @@ async def running_site(
     """With the flavor `small` and the image `debian`."""
     async with simulation(folder, pools=2) as sim, small_cluster(1) as cluster, trio.open_nursery() as nursery:
         site = Site(sim, StoreBackups(cluster.store), may, hosts)
-        await site.controller.refresher.look()
+        await site.controller.refresher.poll()
         await nursery.start(site.controller.executor.run)
         await site.ask(images.CreateFlavor("small", 256, 1, 8 * MIB))
         await site.ask(images.RegisterImage("debian", "raw", MIB, MIB, "debian", "md5"))

@@ -65,9 +65,9 @@ class SpanningCloud(ServedCloud):
         """The pool that spans zones."""
         return self.world.pools["hosts"]
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Let the controller see what a test has changed."""
-        await self.controller.refresher.look()
+        await self.controller.refresher.poll()
 
     async def volume(self, name: str) -> VolumeDetails:
         """As it is recorded."""
@@ -86,6 +86,6 @@ async def spanning_cloud(world: World | None = None, may=lambda *question: True)
     controller = world.controller()
     async with trio.open_nursery() as nursery:
         await nursery.start(controller.run)
-        await controller.refresher.look()
+        await controller.refresher.poll()
         yield SpanningCloud(None, controller, world.service(controller, may), world.shelf, world)
         nursery.cancel_scope.cancel()

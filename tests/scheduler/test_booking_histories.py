@@ -1,4 +1,4 @@
-"""Safety: over random histories nothing is given out twice, whoever looks at whichever old picture.
+"""Safety: over random histories nothing is given out twice, whoever looks at whichever old cache.
 
 The same histories run against claims in memory, in a SQLite file through two engines, and in PostgreSQL. Then each check
 that a commit makes is taken away in turn, and the histories must find that out, within the examples stated here: a safety

@@ -14,13 +14,13 @@ from multiprocessing import Pool
 from typing import NamedTuple
 
 from tests.sim.areas import all_areas, area_named
-from tests.sim.run import Plan, control_plan, find_canary, run_seed, try_canary
+from tests.sim.run import RunPlan, control_plan, find_canary, run_seed, try_canary
 
 
 class Report(NamedTuple):
     """What one run adds to the summary. Exceptions can't all be pickled, so a failure is text."""
 
-    plan: Plan
+    plan: RunPlan
     seed: int
     virtual_s: float
     cpu_s: float
@@ -55,7 +55,7 @@ def main() -> int:
         _print_hit_rates(areas, seeds)
         return 0
     print(f"seed {options.seed}, {options.count} of them", flush=True)
-    runs = [(seed, Plan(areas[seed % len(areas)], options.seconds)) for seed in seeds]
+    runs = [(seed, RunPlan(areas[seed % len(areas)], options.seconds)) for seed in seeds]
     reports = []
     began_s = time.perf_counter()
     for report in _reports(runs, options.processes, options.echo):
@@ -67,7 +67,7 @@ def main() -> int:
     return any(report.failure for report in reports)
 
 
-def _reports(runs: Sequence[tuple[int, Plan]], processes: int, echo: bool) -> Iterator[Report]:
+def _reports(runs: Sequence[tuple[int, RunPlan]], processes: int, echo: bool) -> Iterator[Report]:
     """One after the other, in order."""
     if processes == 1:
         yield from map(partial(_run, echo=echo), runs)
@@ -76,7 +76,7 @@ def _reports(runs: Sequence[tuple[int, Plan]], processes: int, echo: bool) -> It
         yield from pool.imap(_run, runs)
 
 
-def _run(run: tuple[int, Plan], echo: bool = False) -> Report:
+def _run(run: tuple[int, RunPlan], echo: bool = False) -> Report:
     seed, plan = run
     began_s = time.process_time()
     result = run_seed(seed, plan, echo=echo)
@@ -126,7 +126,7 @@ def _print_hit_rates(areas: Sequence[str], seeds: range) -> None:
             print(f"{area}: {canary.name}: {len(hits)} of {len(seeds)} {hits}, {cost_s:.1f} CPU s each", flush=True)
 
 
-def _command(plan: Plan, seed: int) -> str:
+def _command(plan: RunPlan, seed: int) -> str:
     seconds = f" ARGS=--seconds={plan.busy_s:g}" if plan.busy_s else ""
     return f"make sim AREA={plan.area} SEED={seed}{seconds}"
 

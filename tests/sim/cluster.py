@@ -529,7 +529,7 @@ class SimCluster:
         """Start a machine again."""
         machine.up = True
         self.start_all(machine)
-        self.net.look_again()
+        self.net.recheck()
 
 
 class Keeper:

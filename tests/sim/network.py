@@ -514,15 +514,15 @@ class Network:
     def mend_links(self, links: Iterable[tuple[str, str]]) -> None:
         """These links are whole again."""
         self.cut.difference_update(links)
-        self.look_again()
+        self.recheck()
 
     def mend(self) -> None:
         """All links are whole; what was held goes on."""
         self.cut.clear()
         self.slow.clear()
-        self.look_again()
+        self.recheck()
 
-    def look_again(self) -> None:
+    def recheck(self) -> None:
         """After links were mended or machines came up: try again what is stuck."""
         for end in list(self.ends.values()):
             machine, other = end.process.machine, end.peer.process.machine

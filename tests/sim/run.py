@@ -45,8 +45,8 @@ LastLook = Callable[[], Awaitable[None]]
 HEAL_S = 1800.0
 CANARY_SEEDS = 60
 OPERATOR_S = 400.0
-LOOK_S = 5.0
-CALM_LOOKS = 3
+POLL_S = 5.0
+CALM_POLLS = 3
 NAMELESS = "is an orphaned file"
 BY_ROT = ("log:", "index: a forgotten name")
 """Findings that rot may leave: dead bytes of the log, and notes of what was forgotten, which no replica has."""
@@ -72,7 +72,7 @@ class Result(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Plan:
+class RunPlan:
     """Which area, how long and how hard."""
 
     area: str = "store"
@@ -87,7 +87,7 @@ class Plan:
     focus: Focus = field(default_factory=dict)
 
 
-def run_seed(seed: int, plan: Plan = Plan(), *, echo: bool = False) -> Result:
+def run_seed(seed: int, plan: RunPlan = RunPlan(), *, echo: bool = False) -> Result:
     """One run. Never raises for what the run finds: that is in `failure`."""
     area = area_named(plan.area)
     world = World(seed, echo, plan.focus)
@@ -114,10 +114,10 @@ def run_seed(seed: int, plan: Plan = Plan(), *, echo: bool = False) -> Result:
     return Result(seed, world.trace_hash, world.now_s, world.counts, world.failure, world.trace)
 
 
-def control_plan(area: str, canary: Canary) -> Plan:
+def control_plan(area: str, canary: Canary) -> RunPlan:
     """The runs that look for a canary, without its bug."""
     usual = {"burst_gap_s": Shape.burst_gap_s} if area_named(area).main is None else {}
-    return Plan(area, kinds=canary.kinds, heal_s=canary.heal_s, focus={**usual, **canary.focus})
+    return RunPlan(area, kinds=canary.kinds, heal_s=canary.heal_s, focus={**usual, **canary.focus})
 
 
 def try_canary(area: str, canary: Canary, seed: int) -> Result | None:
@@ -150,7 +150,7 @@ async def _run(world: World, main: Callable[[], Awaitable[None]]) -> None:
         nursery.cancel_scope.cancel()
 
 
-async def _run_cluster(cluster: SimCluster, area: Area, plan: Plan, world: World) -> None:
+async def _run_cluster(cluster: SimCluster, area: Area, plan: RunPlan, world: World) -> None:
     world.note(f"seed {world.seed}: {cluster.shape}")
     plan.change(cluster)
     await cluster.start()
@@ -180,13 +180,13 @@ async def _until_healed(world: World, cluster: SimCluster, last_look: LastLook, 
     calm = 0
     given_up = False
     while True:
-        await trio.sleep(LOOK_S)
+        await trio.sleep(POLL_S)
         problem = disagreement(cluster)
         if problem and not given_up and trio.current_time() - began_s > OPERATOR_S:
             given_up = True
             give_up_rotten(world, cluster)
         calm = 0 if problem else calm + 1
-        if calm and calm % CALM_LOOKS == 0:
+        if calm and calm % CALM_POLLS == 0:
             try:
                 await check_no_pending_rows(cluster)
                 await last_look()

@@ -17,7 +17,7 @@ from storage_node.device.files.digest import BUCKET_COUNT, DigestTable
 from tests.sim.areas import all_areas
 from tests.sim.cluster import FINISH_S, whole
 from tests.sim.pending import ONE_ROUND
-from tests.sim.run import CANARY_SEEDS, Plan, run_seed
+from tests.sim.run import CANARY_SEEDS, RunPlan, run_seed
 from tests.sim.world import CLOCKS, PERF_COUNTERS, Violation, World, fold
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -36,7 +36,7 @@ MAY_ASK = {
 @pytest.mark.parametrize("seed", [3, pytest.param(6, marks=pytest.mark.slow)])
 def test_without_faults_every_answer_is_exact(seed: int) -> None:
     """Clients of a cluster in which nothing breaks see exactly what they wrote, and so does every replica."""
-    result = run_seed(seed, Plan(busy_s=30.0, faults=False))
+    result = run_seed(seed, RunPlan(busy_s=30.0, faults=False))
     if result.failure is not None:
         raise result.failure
     assert not [kind for kind in result.counts if kind.startswith("unanswered")]
@@ -46,7 +46,7 @@ def test_without_faults_every_answer_is_exact(seed: int) -> None:
 @pytest.mark.parametrize("area", AREAS)
 def test_faults_break_no_promise(area: str, seed: int) -> None:
     """Whatever breaks, no answer is wrong; and when it ends, all is as it was promised."""
-    result = run_seed(seed, Plan(area))
+    result = run_seed(seed, RunPlan(area))
     if result.failure is not None:
         raise result.failure
     assert any(kind.startswith("fault") for kind in result.counts)
@@ -57,14 +57,14 @@ def test_faults_break_no_promise(area: str, seed: int) -> None:
 def test_runs_with_versions_meet_locks() -> None:
     """Clients try to delete locked versions, so that the model's rule on locks is tested at all."""
     seeds = range(1, CANARY_SEEDS + 1)  # any change of the product gives each seed another run
-    assert any(run_seed(seed, Plan("versions")).counts["a lock keeps a version"] for seed in seeds)
+    assert any(run_seed(seed, RunPlan("versions")).counts["a lock keeps a version"] for seed in seeds)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("area", AREAS)
 def test_a_seed_is_a_run(area: str) -> None:
     """The same seed gives the same run, faults and all, to the last line of its trace."""
-    plan = Plan(area, busy_s=40.0)
+    plan = RunPlan(area, busy_s=40.0)
     first, second = run_seed(5, plan), run_seed(5, plan)
     assert first.trace_hash == second.trace_hash
     assert first.counts == second.counts

@@ -9,7 +9,7 @@ from tests.sim.area import Area
 from tests.sim.clients import Action
 from tests.sim.cluster import Lost, SimCluster
 from tests.sim.interruptions import Interruption
-from tests.sim.run import Plan, run_seed
+from tests.sim.run import RunPlan, run_seed
 from tests.sim.web import Credentials
 from tests.sim.web_clients import WebClients, must, succeeded
 
@@ -30,7 +30,7 @@ def run_script(script: Callable[[WebClients, SimCluster], Awaitable[None]]) -> N
 
     area = Area(lambda cluster, random: Scripted(cluster, clients=0, pause_s=1.0), busy_s=1.0)
     with patch("tests.sim.run.area_named", lambda name: area):
-        result = run_seed(1, Plan(faults=False))
+        result = run_seed(1, RunPlan(faults=False))
     if result.failure is not None:
         raise result.failure
 

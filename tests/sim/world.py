@@ -314,7 +314,7 @@ REPLACED_NUMBERS = (
     (storage_node.server.housekeeping, "IDLE_S", 1.0),
     (storage_node.server.server, "_WATCH_S", 5.0),
     (ringstead.rings.spread, "ASK_S", 8.0),
-    (ringstead.rings.spread, "LOOK_S", 1.0),
+    (ringstead.rings.spread, "POLL_S", 1.0),
     (storage_node.wire.client, "PROGRESS_POLL_S", 30.0),
     (proxy.store.listings.expiry_queue, "SHARD_COUNT", 2),
     (proxy.store.storage_classes.conversion_queue, "SHARD_COUNT", 1),

@@ -16,7 +16,7 @@ from tests.suites.definitions import SUITES_FILE, Definitions, Size, SuitesError
 from tests.suites.digests import digests, tree_of, working_tree
 from tests.suites.plan import (
     NEVER,
-    Plan,
+    SuitePlan,
     has_passed,
     last_pass,
     next_optional,
@@ -86,12 +86,12 @@ def _moment(text: str) -> datetime:
     return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
 
 
-def _plan(definitions: Definitions) -> Plan:
+def _plan(definitions: Definitions) -> SuitePlan:
     now, released = (digests(definitions, tree) for tree in (working_tree(), tree_of(definitions.release)))
     return plan_ci(definitions, read_record(), now, released)
 
 
-def _print_plan(definitions: Definitions, plan: Plan) -> int:
+def _print_plan(definitions: Definitions, plan: SuitePlan) -> int:
     record = read_record()
     groups = {
         "always: core": plan.core,
@@ -113,7 +113,7 @@ def _print_plan(definitions: Definitions, plan: Plan) -> int:
     return 1 if plan.overdue else 0
 
 
-def _overdue(plan: Plan) -> str:
+def _overdue(plan: SuitePlan) -> str:
     names = " ".join(suite.name for suite in plan.overdue)
     return (
         f'CI has no room for some changed suites. Run them, and commit {RECORD_FILE}:\n\n    make suite NAME="{names}"'

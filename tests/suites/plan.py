@@ -17,7 +17,7 @@ START_SECONDS = 60
 
 
 @dataclass(frozen=True)
-class Plan:
+class SuitePlan:
     """What `.ci/run` does with each suite."""
 
     core: list[Suite]
@@ -40,7 +40,7 @@ def has_passed(suite: Suite, size: Size, digest: str, record: Record, since: dat
     return any(last and last.digest == digest and last.date >= since for last in passes)
 
 
-def plan_ci(definitions: Definitions, record: Record, now: Mapping[str, str], released: Mapping[str, str]) -> Plan:
+def plan_ci(definitions: Definitions, record: Record, now: Mapping[str, str], released: Mapping[str, str]) -> SuitePlan:
     """`now` and `released` are the suites' digests in the working tree and in the last release."""
 
     def is_changed(suite: Suite) -> bool:
@@ -54,7 +54,7 @@ def plan_ci(definitions: Definitions, record: Record, now: Mapping[str, str], re
     fitting = _fitting(_with_usual_size(changed), room_seconds(definitions))
     unchanged = sorted((suite for suite in others if suite not in changed), key=lambda suite: last_pass(suite, record))
     optional = _with_usual_size(unchanged)
-    return Plan(
+    return SuitePlan(
         core=core,
         changed=fitting,
         overdue=[suite for suite in changed if suite not in fitting],

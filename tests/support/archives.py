@@ -6,10 +6,10 @@ import io
 import tarfile
 from typing import Any
 
-Entry = tuple[tarfile.TarInfo, bytes]
+ArchiveEntry = tuple[tarfile.TarInfo, bytes]
 
 
-def entry(name: str, content: bytes = b"data", **attributes: Any) -> Entry:
+def entry(name: str, content: bytes = b"data", **attributes: Any) -> ArchiveEntry:
     info = tarfile.TarInfo(name)
     info.size = len(content)
     for attribute, value in attributes.items():
@@ -17,7 +17,7 @@ def entry(name: str, content: bytes = b"data", **attributes: Any) -> Entry:
     return info, content
 
 
-def tar(*entries: Entry | str, **options: Any) -> bytes:
+def tar(*entries: ArchiveEntry | str, **options: Any) -> bytes:
     """A name stands for a file of four bytes. `options` are those of `tarfile.open`."""
     written = io.BytesIO()
     with tarfile.open(fileobj=written, mode="w", **options) as archive:

@@ -18,7 +18,7 @@ import trio
 from scheduler.claims.sql import SqlClaims
 from scheduler.database import Database
 from scheduler.drivers.hypervisor import HostFacts, PowerState, Unreachable
-from scheduler.drivers.network_plan import Plan
+from scheduler.drivers.network_plan import NetworkPlan
 from scheduler.drivers.notes import MemoryNotes
 from scheduler.libvirt.calls.host import AwaitChange, Describe
 from scheduler.libvirt.calls.marks import ReadMarks, WriteMarks
@@ -56,13 +56,13 @@ class ModelHost:
             underlay_mtu=1500, devices={"eth0": 1500, "br0": 1500}, has_node_filter=False
         )
     )
-    plan: Plan = field(default_factory=Plan)
+    plan: NetworkPlan = field(default_factory=NetworkPlan)
     vms: tuple[VmReport, ...] = ()
     boot: str = "first"
     is_silent: bool = False
     network_agent: Agent | None = None
     """A real one, which then gets the plan."""
-    calls: list[tuple[Call, Plan]] = field(default_factory=list)
+    calls: list[tuple[Call, NetworkPlan]] = field(default_factory=list)
 
     @property
     def changes(self) -> list[ApplyPlan]:
@@ -103,7 +103,7 @@ class ModelHost:
             return replace(self.status, accepted=False)
         if call.change is not None:
             assert call.serial > call.base
-            self.plan = call.change.applied_to(Plan() if call.whole else self.plan)
+            self.plan = call.change.applied_to(NetworkPlan() if call.whole else self.plan)
             self.status = replace(self.status, serial=call.serial, digest=call.digest)
             if self.status.has_node_filter is None:  # as release 0.3
                 self.plan = replace(self.plan, cluster=replace(self.plan.cluster, node_filter=None))
@@ -160,7 +160,7 @@ async def model_cloud(hosts: ModelHosts, folder: Path, may=lambda *question: Tru
     controller = Controller("one", tools, chooser, connect, ControllerSettings(), secrets=secrets)
     async with trio.open_nursery() as nursery:
         await nursery.start(controller.run)
-        await controller.refresher.look()
+        await controller.refresher.poll()
         yield ServedCloud(None, controller, CloudService(controller, shelf, secrets, connect, may), shelf)
         nursery.cancel_scope.cancel()
     engine.dispose()

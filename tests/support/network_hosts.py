@@ -46,8 +46,8 @@ from scheduler.drivers.network_plan import (
     Group,
     Metadata,
     Network,
+    NetworkPlan,
     Peer,
-    Plan,
     Port,
     Router,
     Subnet,
@@ -254,7 +254,7 @@ class NetworkHost:
         self._number = number
         self._hosts = hosts
         self._process: subprocess.Popen[bytes] | None = None
-        self._sent: tuple[int, Plan] | None = None
+        self._sent: tuple[int, NetworkPlan] | None = None
 
     @property
     def pid(self) -> int:
@@ -321,11 +321,11 @@ class NetworkHost:
         """Without confirming its plan."""
         return self.call(ApplyPlan(base=-1))
 
-    def apply(self, plan: Plan, serial: int, *, wait: bool = True) -> NetworkStatus:
+    def apply(self, plan: NetworkPlan, serial: int, *, wait: bool = True) -> NetworkStatus:
         """Send it the plan, as a difference if it still has the last one. `wait` is for changed routers and balancers."""
         base = self.status().serial
         known = self._sent[1] if self._sent is not None and self._sent[0] == base else None
-        change = difference(known or Plan(), plan)
+        change = difference(known or NetworkPlan(), plan)
         status = self.call(ApplyPlan(change, base, serial, known is None, Identity(self.name, LEASE_KEY)))
         assert status.accepted
         self._sent = status.serial, plan
@@ -387,13 +387,13 @@ class NetworkHosts:
     def __getitem__(self, index: int) -> NetworkHost:
         return self.hosts[index]
 
-    def plan(self, *parts: Any, **cluster: Any) -> Plan:
+    def plan(self, *parts: Any, **cluster: Any) -> NetworkPlan:
         """Of these networks, groups, routers, balancers and metadata. `cluster` has fields of Cluster."""
         kinds = {name: {part.id: part for part in parts if type(part) is kind} for kind, name in _KINDS.items()}
-        return Plan(replace(self.cluster, **cluster), **kinds)
+        return NetworkPlan(replace(self.cluster, **cluster), **kinds)
 
     def apply(
-        self, plan: Plan, *, check: bool = True, wait: bool = True, to: Sequence[NetworkHost] | None = None
+        self, plan: NetworkPlan, *, check: bool = True, wait: bool = True, to: Sequence[NetworkHost] | None = None
     ) -> list[NetworkStatus]:
         """Send the plan to these hosts, or to all that run. With `check`, none may have a problem.
 

@@ -30,7 +30,7 @@ from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.new_server import BlockDevice, DefaultNetwork, NewServer
 from scheduler.lifecycle.server_notes import ServerNotes
-from scheduler.networks.ports import DEFAULT_GROUP, NewCard
+from scheduler.networks.ports import DEFAULT_GROUP, NewNic
 from scheduler.requests.hosts import ListZones
 from scheduler.requests.servers import CreateServer, DeleteServer
 
@@ -132,7 +132,7 @@ def _new_server(call: Call, body: Fields) -> NewServer:
         first_boot=boot,
         config_drive=asks_for_drive or bool(metadata) or boot != FirstBoot(),
         labels=Labels(body.texts("tags"), metadata),
-        cards=_cards(call, body),
+        cards=_nics(call, body),
         default_network=DefaultNetwork.PROJECT,
         no_network=body.values.get("networks") == "none",
         security_groups=_security_groups(body),
@@ -218,13 +218,13 @@ def _volume(entry: Fields, source: str, *, boot: bool) -> BlockDevice:
     )
 
 
-def _cards(call: Call, body: Fields) -> list[NewCard]:
+def _nics(call: Call, body: Fields) -> list[NewNic]:
     if body.values.get("networks") in ("auto", "none"):
         offered(call, body, networks=37)
         return []
     entries = [entry.only("uuid", "port", "fixed_ip", "tag") for entry in body.parts("networks")]
-    cards = [new_card(each.text("uuid", ""), each.text("port", ""), [each.text("fixed_ip", "")]) for each in entries]
-    return [replace(card, tag=nic_tag(call, each)) for card, each in zip(cards, entries, strict=True)]
+    nics = [new_nic(each.text("uuid", ""), each.text("port", ""), [each.text("fixed_ip", "")]) for each in entries]
+    return [replace(nic, tag=nic_tag(call, each)) for nic, each in zip(nics, entries, strict=True)]
 
 
 def _security_groups(body: Fields) -> list[str]:
@@ -233,7 +233,7 @@ def _security_groups(body: Fields) -> list[str]:
     return [] if names == [DEFAULT_GROUP] else names
 
 
-def new_card(network: str, port: str = "", addresses: Iterable[str] = ()) -> NewCard:
+def new_nic(network: str, port: str = "", addresses: Iterable[str] = ()) -> NewNic:
     if not network and not port:
         raise ApiError(400, "an interface needs a network or a port")
-    return NewCard("" if port else network, tuple(filter(None, addresses)), port=port, default_group=True)
+    return NewNic("" if port else network, tuple(filter(None, addresses)), port=port, default_group=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from ringstead.api.compute.creation import new_card
+from ringstead.api.compute.creation import new_nic
 from ringstead.api.compute.device_tags import attachment_tag
 from ringstead.api.compute.servers import find_server
 from ringstead.api.compute.versions import PREFIX, since
@@ -60,9 +60,9 @@ async def _attach(call: Call) -> Json:
     server = (await find_server(call)).record
     body = (await call.body("interfaceAttachment")).only("net_id", "port_id", "fixed_ips", "tag")
     addresses = [each.text("ip_address") for each in body.parts("fixed_ips")]
-    card = new_card(body.text("net_id", ""), body.text("port_id", ""), addresses)
-    card = replace(card, tag=attachment_tag(call, body))
-    work = await ask_when_idle(call, AddCard(server.id, server.project, card))
+    nic = new_nic(body.text("net_id", ""), body.text("port_id", ""), addresses)
+    nic = replace(nic, tag=attachment_tag(call, body))
+    work = await ask_when_idle(call, AddCard(server.id, server.project, nic))
     await finish(call, work.task_id, server.project)
     return await _find(call, (await find_server(call)).record, "mac_addr", work.mac)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from ringstead.api.compute.creation import COUNT_MAX, USER_DATA_CHARS_MAX, create_all, new_card
+from ringstead.api.compute.creation import COUNT_MAX, USER_DATA_CHARS_MAX, create_all, new_nic
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.cloud import GIB
 from ringstead.api.core.errors import ApiError
@@ -22,7 +22,7 @@ from scheduler.drivers.replication import RING
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.new_server import BlockDevice, DefaultNetwork, NewServer
-from scheduler.networks.ports import NewCard
+from scheduler.networks.ports import NewNic
 
 _ROOT_DEVICES: Final = (ROOT_DEVICE, "/dev/vda", "/dev/sda", "/dev/sda1")
 """The pool is not chosen yet, so the first disk may be called by any pool's name for it."""
@@ -81,14 +81,14 @@ async def _new_server(call: Call, given: Fields) -> NewServer:
         zone=placement.text("AvailabilityZone", ""),
         first_boot=FirstBoot(key_pairs=tuple(keys), user_data=given.binary("UserData", USER_DATA_CHARS_MAX)),
         labels=Labels(metadata=tags),
-        cards=await _cards(call, given),
+        cards=await _nics(call, given),
         default_network=DefaultNetwork.PROJECT,
         security_groups=[group.record.id for group, _ in groups],
         any_name=True,
     )
 
 
-async def _cards(call: Call, given: Fields) -> list[NewCard]:
+async def _nics(call: Call, given: Fields) -> list[NewNic]:
     address = given.text("PrivateIpAddress", "")
     if not address and "SubnetId" not in given:
         return []
@@ -96,7 +96,7 @@ async def _cards(call: Call, given: Fields) -> list[NewCard]:
     [(subnet, _)] = SUBNETS.chosen(subnets, [given.text("SubnetId")])
     if not address and sum(each.network_id == subnet.network_id for each, _ in subnets) > 1:
         raise ApiError(400, "this subnet shares its network with others, so PrivateIpAddress is required")
-    return [new_card(subnet.network_id, addresses=[address])]
+    return [new_nic(subnet.network_id, addresses=[address])]
 
 
 async def _with_disks(call: Call, given: Fields, wanted: NewServer) -> NewServer:

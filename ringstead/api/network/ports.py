@@ -1,4 +1,4 @@
-"""Ports: the network cards of servers and routers, and those that wait for a server."""
+"""Ports: the NICs of servers and routers, and those that wait for a server."""
 
 from __future__ import annotations
 

@@ -101,7 +101,7 @@ def _is_present(gateway: Gateway, info: Json | None) -> bool:
 
 
 async def _await_boot(call: Call) -> None:
-    """A guest takes a network card only once its tools run."""
+    """A guest takes a NIC only once its tools run."""
     with trio.move_on_after(WAIT_S_MAX):
         while (await ROUTERS.find(call))["status"] == "BUILD":  # noqa: ASYNC110 (the pool is polled too)
             await trio.sleep(RETRY_S)

@@ -70,7 +70,7 @@ def recover(
         raise UsageError("say who gets the backups: either --into-project NAME or --same-projects")
     place = place.strip().rstrip("/")
 
-    async def look(sites: Sites) -> list[Found]:
+    async def fetch(sites: Sites) -> list[Found]:
         async with (open_bucket if dry_run else open_for_recovery)(sites, place) as bucket:
             await _check_projects(sites, {into_project} if into_project else set())
             chosen = _chosen(await surveyed(bucket, place), place, sources, names, of_project or "")
@@ -78,7 +78,7 @@ def recover(
             await _check_projects(sites, {each.record.project for each in chosen if each.record})
         return [_owned_by(each, into_project) for each in chosen]
 
-    found = with_replicas(data, config, look)
+    found = with_replicas(data, config, fetch)
     beside = config.with_name(f"{CONTROLLER}.toml") if config else None
     controller = Controller(data, beside if beside and beside.exists() else config)
     rows = _Recovery(controller, place, found, newest=newest, dry_run=dry_run).run()

@@ -15,7 +15,7 @@ from scheduler.requests.networks import AddCard, RemoveCard
 from scheduler.requests.servers import ShowServer
 
 if TYPE_CHECKING:
-    from scheduler.networks.ports import NewCard
+    from scheduler.networks.ports import NewNic
 
 network_option = click.option(
     "--network",
@@ -28,34 +28,34 @@ security_group_option = click.option(
 )
 
 
-def parse_card(written: str) -> dict[str, Any]:
+def parse_nic(written: str) -> dict[str, Any]:
     """`lan`, `lan=10.0.0.5` or `lan=10.0.0.5,fd00::5`. A pool's own network may be called `vlan=5`."""
     match = re.fullmatch(r"([^=]+)=([^=.:]*[.:][^=]*)", written)
     return {"network": match[1], "addresses": match[2].split(",")} if match else {"network": written}
 
 
-def with_cards(wanted: dict[str, Any]) -> dict[str, Any]:
+def with_nics(wanted: dict[str, Any]) -> dict[str, Any]:
     """Options with `--network` as `network` or `cards`. A single name may also be a pool's own network."""
-    cards = [parse_card(each) for each in wanted["network"]]
+    cards = [parse_nic(each) for each in wanted["network"]]
     if len(cards) == 1 and "addresses" not in cards[0]:
         return {**wanted, **cards[0]}
     return {**wanted, "network": None, "cards": cards}
 
 
-def new_card(card: Mapping[str, Any]) -> NewCard:
-    from scheduler.networks.ports import NewCard
+def new_nic(card: Mapping[str, Any]) -> NewNic:
+    from scheduler.networks.ports import NewNic
 
-    return NewCard(card["network"], tuple(card.get("addresses", ())))
+    return NewNic(card["network"], tuple(card.get("addresses", ())))
 
 
 def addresses_text(server: dict[str, Any]) -> str:
-    """The cell of `server list`. IPv6 link-local addresses are left out, since every card has one."""
+    """The cell of `server list`. IPv6 link-local addresses are left out, since every NIC has one."""
     addresses = [each for each in server.get("addresses", ()) if not each.startswith("fe80:")]
     return ",".join(ssh_forwards(server.get("cards", ())) or addresses)
 
 
 def status_pairs(server: dict[str, Any]) -> Sequence[tuple[str, object]]:
-    """The lines of `server show` about cards, disks and the guest."""
+    """The lines of `server show` about NICs, disks and the guest."""
     if "cards" not in server:  # a controller of an earlier version
         return ()
     runs = server["uptime_s"] is not None
@@ -65,7 +65,7 @@ def status_pairs(server: dict[str, Any]) -> Sequence[tuple[str, object]]:
     )
     return [
         ("addresses", ", ".join(server["addresses"])),
-        *(("NIC", _card_text(card, runs)) for card in server["cards"]),
+        *(("NIC", _nic_text(card, runs)) for card in server["cards"]),
         ("UNPROTECTED", server["filter_problem"]),
         *(("attached disk", each) for each in disks),
         ("guest tools", server["guest_tools"] or ("not detected" if runs else "")),
@@ -79,7 +79,7 @@ def ssh_forwards(cards: Sequence[dict[str, Any]]) -> list[str]:
     return [f"ssh 127.0.0.1:{card['ssh_port']}" for card in cards if card.get("ssh_port")]
 
 
-def _card_text(card: dict[str, Any], runs: bool) -> str:
+def _nic_text(card: dict[str, Any], runs: bool) -> str:
     allocated = {each.partition("/")[0] for each in card["addresses"]}
     parts = [
         f"{card['mac']} on {card['network']}",
@@ -112,11 +112,11 @@ def nic() -> None:
 @task_command
 def add(session: Session, network: str, **wanted: Any) -> None:
     """Add a NIC. Configure its address in the guest afterwards."""
-    answer = session.send(AddCard(card=new_card(parse_card(network)), **wanted))
+    answer = session.send(AddCard(card=new_nic(parse_nic(network)), **wanted))
     session.finish(answer, "server")
     for card in () if session.as_json else session.send(ShowServer(answer["server"]["id"]))["server"]["cards"]:
         if card["mac"] == answer["mac"]:
-            click.echo(f"NIC {_card_text(card, runs=False)}; configure it in the guest")
+            click.echo(f"NIC {_nic_text(card, runs=False)}; configure it in the guest")
 
 
 @nic.command()

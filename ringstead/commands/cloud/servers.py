@@ -15,7 +15,7 @@ from ringstead.commands.cloud.cards import (
     nic,
     security_group_option,
     status_pairs,
-    with_cards,
+    with_nics,
 )
 from ringstead.commands.cloud.changes import CHANGE_COMMANDS, firmware_option, label_options
 from ringstead.commands.cloud.first_boot import first_boot_options, take_first_boot_fields
@@ -103,7 +103,7 @@ def _leave_zone_metadata(allowed: bool | None) -> dict[str, str]:
 
 def _new_server(options: dict[str, Any], **more: Any) -> Any:
     """The fields of the `NewServer` that `spec_options` describe. RequestError."""
-    fields = {**with_cards(options), "disk_bytes": disk_size(options["disk_bytes"]), **more}
+    fields = {**with_nics(options), "disk_bytes": disk_size(options["disk_bytes"]), **more}
     return {**filled(**fields), "name": options["name"], "flavor": options["flavor"]}
 
 

@@ -226,11 +226,11 @@ def _devices(settings: ProxyConfig) -> list[DeviceStatus]:
     from ringstead.commands.access import open_cluster, run_command
     from ringstead.commands.cluster.device_status import ask_devices
 
-    async def look() -> list[DeviceStatus]:
+    async def fetch() -> list[DeviceStatus]:
         async with open_cluster(settings) as cluster:
             return await ask_devices(cluster)
 
-    return run_command(look)
+    return run_command(fetch)
 
 
 def _rates(home: RingHome, rate: str | None, device_rate: str | None) -> tuple[float, float]:

@@ -127,12 +127,12 @@ def _format_of_stopped(path: Path) -> int:
 
 
 def _devices(data: Path, config: Path | None) -> list[dict[str, Any]]:
-    async def look() -> list[dict[str, Any]]:
+    async def fetch() -> list[dict[str, Any]]:
         async with open_cluster(cluster_settings(data, config)) as cluster:
             handshakes = {r.device: r.client.agreed if r.client.connected else None for r in cluster.replicas.values()}
         return [{"node": device.node, "device": device.name, **_state(agreed)} for device, agreed in handshakes.items()]
 
-    return run_command(look)
+    return run_command(fetch)
 
 
 def _state(agreed: Agreed | None) -> dict[str, Any]:

@@ -50,7 +50,7 @@ class Copied:
     """The copy of that version was completed."""
 
 
-class Verdict(Enum):
+class KeyVerdict(Enum):
     """What to do with a key."""
 
     SAME = "there already"
@@ -78,7 +78,7 @@ class CopiedVersion:
 class Step:
     """What to do with one object or version."""
 
-    verdict: Verdict
+    verdict: KeyVerdict
     source: Listed | None
     here: Listed | None
     version: SourceRow | None = None
@@ -94,7 +94,9 @@ class Step:
     @property
     def undoes_rule(self) -> bool:
         """It restores what a lifecycle rule deleted, or removes a rule's delete marker."""
-        return bool(self.receipt) or (self.verdict is Verdict.OBSOLETE and self.here is not None and not self.here.etag)
+        return bool(self.receipt) or (
+            self.verdict is KeyVerdict.OBSOLETE and self.here is not None and not self.here.etag
+        )
 
 
 Row = TypeVar("Row", Listed, SourceRow)
@@ -116,18 +118,30 @@ def decide_versions(
         if copy is None:
             steps.append(
                 Step(
-                    Verdict.KEPT if note and not overwrite else Verdict.COPY, _listed(row), None, row, row.new_id, note
+                    KeyVerdict.KEPT if note and not overwrite else KeyVerdict.COPY,
+                    _listed(row),
+                    None,
+                    row,
+                    row.new_id,
+                    note,
                 )
             )
             continue
         equal = (copy.delete_marker, copy.size_bytes) == (row.delete_marker, row.size_bytes)
         equal = equal and (note is None or copy.etag in (row.etag, note.etag))  # an etag that is no MD5 changes
         steps.append(
-            Step(Verdict.SAME if equal else Verdict.CONFLICT, _listed(row), _listed(copy), row, copy.version_id, note)
+            Step(
+                KeyVerdict.SAME if equal else KeyVerdict.CONFLICT,
+                _listed(row),
+                _listed(copy),
+                row,
+                copy.version_id,
+                note,
+            )
         )
     gone = {note.version_id for note in noted.values()}
     return steps + [
-        Step(Verdict.GONE if name in gone else Verdict.OTHER, None, _listed(copy), None, name)
+        Step(KeyVerdict.GONE if name in gone else KeyVerdict.OTHER, None, _listed(copy), None, name)
         for name, copy in stored.items()
     ]
 
@@ -151,26 +165,28 @@ def _listed(row: SourceRow) -> Listed:
     return Listed(row.key, row.etag, row.size_bytes, row.modified_us // 1_000_000)
 
 
-def decide(source: Listed | None, here: Listed | None, copied: Copied | None, overwrite: bool = False) -> Verdict:
+def decide(source: Listed | None, here: Listed | None, copied: Copied | None, overwrite: bool = False) -> KeyVerdict:
     """What to do with a key, from what is known of it. At least one of the three is there."""
     if source is None:
-        return Verdict.GONE if here is not None and copied is not None and _is_ours(here, copied) else Verdict.OTHER
+        return (
+            KeyVerdict.GONE if here is not None and copied is not None and _is_ours(here, copied) else KeyVerdict.OTHER
+        )
     if here is None:
         unchanged = copied is not None and copied.complete and _is_version(source, copied)
-        return Verdict.KEPT if unchanged and not overwrite else Verdict.COPY
+        return KeyVerdict.KEPT if unchanged and not overwrite else KeyVerdict.COPY
     equal = here.etag == source.etag and here.size_bytes == source.size_bytes
     if copied is None:
-        return Verdict.SAME if equal else Verdict.COPY if overwrite else Verdict.CONFLICT
+        return KeyVerdict.SAME if equal else KeyVerdict.COPY if overwrite else KeyVerdict.CONFLICT
     ours = _is_ours(here, copied)
     if not _is_version(source, copied):
-        return Verdict.COPY if ours or overwrite else Verdict.CONFLICT
+        return KeyVerdict.COPY if ours or overwrite else KeyVerdict.CONFLICT
     if copied.complete:
         if here.etag == copied.etag and here.size_bytes == source.size_bytes:
-            return Verdict.SAME
-        return Verdict.COPY if overwrite else Verdict.KEPT
+            return KeyVerdict.SAME
+        return KeyVerdict.COPY if overwrite else KeyVerdict.KEPT
     if copied.etag is None and equal:
-        return Verdict.SAME  # the import ended between the copy and the note that it was complete
-    return Verdict.COPY if ours or overwrite else Verdict.CONFLICT
+        return KeyVerdict.SAME  # the import ended between the copy and the note that it was complete
+    return KeyVerdict.COPY if ours or overwrite else KeyVerdict.CONFLICT
 
 
 def _is_version(source: Listed, copied: Copied) -> bool:

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from proxy.store.version_names import NULL
-from ringstead.commands.imports.compare import Step, Verdict
+from ringstead.commands.imports.compare import KeyVerdict, Step
 from ringstead.commands.imports.endpoints import Endpoint, S3Failure
 from ringstead.commands.imports.forecast import Forecast
 from ringstead.commands.imports.memory import Memory
@@ -40,7 +40,7 @@ class Obstacle(NamedTuple):
 
 def removes_plain_copy(step: Step) -> bool:
     """Whether the step deletes data, and not a rule's delete marker."""
-    return step.verdict is Verdict.OBSOLETE and not step.undoes_rule
+    return step.verdict is KeyVerdict.OBSOLETE and not step.undoes_rule
 
 
 @dataclass(frozen=True)
@@ -62,7 +62,7 @@ class PlainCopies:
             return Obstacle("the source no longer has it; --delete replaces it with the source's versions")
         try:
             for step in steps:
-                is_needed = step.replaces_plain or (step is steps[0] and step.verdict is Verdict.COPY)
+                is_needed = step.replaces_plain or (step is steps[0] and step.verdict is KeyVerdict.COPY)
                 if is_needed and (cause := self._cause(pair, step)):
                     return Obstacle(cause)
         except S3Failure as error:

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import click
 
-from ringstead.commands.imports.compare import Verdict
+from ringstead.commands.imports.compare import KeyVerdict
 from ringstead.commands.imports.remarks import Level, Remark
 from ringstead.commands.imports.results import Failed, Result
 from ringstead.commands.imports.survey import BucketPlan
@@ -94,9 +94,9 @@ def print_remarks(plans: Sequence[BucketPlan], accepted: bool = False) -> None:
             texts = ", ".join(loss.text for loss in plan.losses if loss.option == option)
             click.echo(printable(f"  {plan.pair.source}: {texts} ({option})"))
     left = {
-        Verdict.GONE: "Deleted at the source; --delete deletes the copies:",
-        Verdict.KEPT: "Changed or deleted in Ringstead since they were copied, and not overwritten:",
-        Verdict.CONFLICT: "Other objects of the same names are in Ringstead; --overwrite replaces them:",
+        KeyVerdict.GONE: "Deleted at the source; --delete deletes the copies:",
+        KeyVerdict.KEPT: "Changed or deleted in Ringstead since they were copied, and not overwritten:",
+        KeyVerdict.CONFLICT: "Other objects of the same names are in Ringstead; --overwrite replaces them:",
     }
     for verdict, text in left.items():
         if count := sum(plan.verdicts[verdict] for plan in plans):
@@ -120,13 +120,16 @@ def print_result(result: Result, took_s: float, failed_file: Path) -> None:
     """What was copied, and what was not."""
     click.echo(
         f"\ncopied {count_text(result.copied, 'object')} ({decimal_size_text(result.copied_bytes)})"
-        f" in {duration_text(took_s)}; {count_text(result.compared[Verdict.SAME], 'object')} the same on both servers"
+        f" in {duration_text(took_s)}; {count_text(result.compared[KeyVerdict.SAME], 'object')} the same on both servers"
     )
     for count, text in (
         (result.restored, "restored, which lifecycle rules had deleted or hidden here"),
         (result.deleted, "deleted in Ringstead, as at the source"),
-        (result.compared[Verdict.KEPT], "changed or deleted in Ringstead since they were copied, and not overwritten"),
-        (result.compared[Verdict.GONE], "deleted at the source, and still in Ringstead (--delete)"),
+        (
+            result.compared[KeyVerdict.KEPT],
+            "changed or deleted in Ringstead since they were copied, and not overwritten",
+        ),
+        (result.compared[KeyVerdict.GONE], "deleted at the source, and still in Ringstead (--delete)"),
         (result.newer, "changed at the source meanwhile; run the import again to copy them"),
     ):
         if count:
@@ -169,9 +172,9 @@ def describe_result(result: Result) -> dict[str, Any]:
     return {
         "copied": result.copied,
         "copied_bytes": result.copied_bytes,
-        "same": result.compared[Verdict.SAME],
-        "kept": result.compared[Verdict.KEPT],
-        "gone": result.compared[Verdict.GONE],
+        "same": result.compared[KeyVerdict.SAME],
+        "kept": result.compared[KeyVerdict.KEPT],
+        "gone": result.compared[KeyVerdict.GONE],
         "deleted": result.deleted,
         "changed_meanwhile": result.newer,
         "failed": [vars(failure) for failure in result.failed],

@@ -6,7 +6,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Final
 
-from ringstead.commands.imports.compare import Verdict
+from ringstead.commands.imports.compare import KeyVerdict
 from ringstead.commands.imports.endpoints import Failure
 from ringstead.errors import RingsteadError
 
@@ -36,7 +36,7 @@ class Result:
     deleted: int = 0
     vanished: int = 0
     failed: list[Failed] = field(default_factory=list)
-    compared: Counter[Verdict] = field(default_factory=Counter)
+    compared: Counter[KeyVerdict] = field(default_factory=Counter)
     newer: int = 0
     """Objects that changed at the source since they were copied or listed."""
     restored: int = 0

@@ -28,7 +28,7 @@ import click
 from proxy.s3.buckets.expiration import RULES_S
 from proxy.store.listings.containers import CACHE_S
 from proxy.store.version_names import NULL
-from ringstead.commands.imports.compare import Copied, CopiedVersion, Listed, Step, Verdict
+from ringstead.commands.imports.compare import Copied, CopiedVersion, KeyVerdict, Listed, Step
 from ringstead.commands.imports.differences import NO_RECEIPTS
 from ringstead.commands.imports.endpoints import Endpoint, S3Failure
 from ringstead.commands.imports.forecast import NEW_ETAG, Tally
@@ -51,10 +51,10 @@ _PROGRESS_OBJECTS: Final = 100
 _FIRST: Final = ("object-lock", "encryption")
 """Settings without which copies would be stored wrongly."""
 _UNEQUAL: Final = {
-    Verdict.COPY: warning("changed meanwhile, and not copied yet; run the import again"),
-    Verdict.OBSOLETE: warning("hidden by a lifecycle rule meanwhile; run the import again"),
-    Verdict.KEPT: warning("changed or deleted in Ringstead, so the source's is not served (--overwrite copies it)"),
-    Verdict.GONE: warning("deleted at the source, and still in Ringstead (--delete)"),
+    KeyVerdict.COPY: warning("changed meanwhile, and not copied yet; run the import again"),
+    KeyVerdict.OBSOLETE: warning("hidden by a lifecycle rule meanwhile; run the import again"),
+    KeyVerdict.KEPT: warning("changed or deleted in Ringstead, so the source's is not served (--overwrite copies it)"),
+    KeyVerdict.GONE: warning("deleted at the source, and still in Ringstead (--delete)"),
 }
 
 
@@ -234,30 +234,30 @@ class S3Import:
         for steps in self._survey.steps(plan):
             self._copy_key(plan, transfer, steps)
             for step in steps:
-                if step.verdict is Verdict.GONE and delete:
+                if step.verdict is KeyVerdict.GONE and delete:
                     self._workers.submit(partial(self._delete, self._job(plan, step), step))
-                elif step.verdict is Verdict.SAME and tags:
+                elif step.verdict is KeyVerdict.SAME and tags:
                     self._workers.submit(partial(self._compare_tags, self._job(plan, step), step))
 
     def _copy_key(self, plan: BucketPlan, transfer: Transfer, steps: Sequence[Step]) -> None:
         if obstacle := self._survey.obstacle(plan, steps):
             for step in steps:
-                if step.verdict is Verdict.COPY:
+                if step.verdict is KeyVerdict.COPY:
                     self._report.failed(self._job(plan, step), obstacle.reason, obstacle.unreadable)
             steps = _rule_markers(steps)
         self._clear(plan, steps)
-        if jobs := deque(self._job(plan, step) for step in steps if step.verdict is Verdict.COPY):
-            newest = jobs[0] if steps[0].verdict is Verdict.COPY else self._job(plan, steps[0])
+        if jobs := deque(self._job(plan, step) for step in steps if step.verdict is KeyVerdict.COPY):
+            newest = jobs[0] if steps[0].verdict is KeyVerdict.COPY else self._job(plan, steps[0])
             self._workers.submit(partial(self._copy_next, transfer, jobs, newest))
 
     def _clear(self, plan: BucketPlan, steps: Sequence[Step]) -> None:
         """Make way for a key's copies. The notes go first, so that no crash leaves what looks like a client's deletion."""
         for step in steps:
             self._result.restored += step.undoes_rule
-            if step.verdict is Verdict.COPY and step.source and step.note and (step.receipt or step.version):
+            if step.verdict is KeyVerdict.COPY and step.source and step.note and (step.receipt or step.version):
                 identity = step.version.identity if step.version else ""
                 self._memory.reopen(plan.pair.target, step.source.key, identity, step.receipt)
-            elif step.verdict is Verdict.OBSOLETE:
+            elif step.verdict is KeyVerdict.OBSOLETE:
                 job = self._job(plan, step)
                 with self._report.failures(job):
                     self._remove(job, step)
@@ -336,7 +336,7 @@ class S3Import:
     def _last_steps(self, plan: BucketPlan, tally: Tally) -> Iterator[Step]:
         """All steps. Counts the keys whose current version is not the source's, which no single step shows."""
         for first, *rest in self._survey.steps(plan):
-            others = [step.here_id for step in rest if step.verdict is Verdict.OTHER]
+            others = [step.here_id for step in rest if step.verdict is KeyVerdict.OTHER]
             is_covered = any(first.here_id == NULL or other > first.here_id for other in others)
             if is_covered and first.source is not None and not plan.read_through:
                 tally.add(warning("a version or delete marker in Ringstead hides the source's"), first.source.key)
@@ -350,19 +350,19 @@ class S3Import:
             if not count % _PROGRESS_OBJECTS:
                 show(f"comparing {plan.pair.source}: {count:,} of {plan.objects:,}")
             listed = step.source or step.here
-            expected = step.verdict is Verdict.KEPT and plan.read_through  # clients have switched
+            expected = step.verdict is KeyVerdict.KEPT and plan.read_through  # clients have switched
             if step.verdict in _UNEQUAL and listed is not None and listed.key not in failed and not expected:
                 tally.add(_UNEQUAL[step.verdict], listed.key)
-            if step.verdict is Verdict.COPY and step.source is not None:
+            if step.verdict is KeyVerdict.COPY and step.source is not None:
                 result.newer += step.source.key not in failed
                 continue
             result.compared[step.verdict] += 1
             if step.source is None or step.here is None:
                 continue
             job = self._job(plan, step)
-            if step.verdict is Verdict.CONFLICT and step.source.key not in failed:
+            if step.verdict is KeyVerdict.CONFLICT and step.source.key not in failed:
                 self._report.failed(job, step.verdict.value + ("" if plan.versioned else "; --overwrite replaces it"))
-            elif step.verdict is Verdict.SAME:
+            elif step.verdict is KeyVerdict.SAME:
                 if step.note is None or (isinstance(step.note, Copied) and not step.note.complete):
                     transfer.note(job, step.source, step.here.etag)
                 if step.source.etag != step.here.etag:
@@ -376,7 +376,7 @@ class S3Import:
 
 
 def _rule_markers(steps: Sequence[Step]) -> list[Step]:
-    return [step for step in steps if step.verdict is Verdict.OBSOLETE and step.undoes_rule]
+    return [step for step in steps if step.verdict is KeyVerdict.OBSOLETE and step.undoes_rule]
 
 
 def _copy_of(job: Job, step: Step) -> dict[str, Any]:

@@ -30,9 +30,9 @@ from proxy.s3.xml import MalformedDocument
 from proxy.store.version_names import NULL
 from ringstead.commands.imports import differences
 from ringstead.commands.imports.compare import (
+    KeyVerdict,
     Listed,
     Step,
-    Verdict,
     decide,
     decide_versions,
     in_order,
@@ -113,7 +113,7 @@ class BucketPlan:
     size_bytes: int = 0
     copy_objects: int = 0
     copy_bytes: int = 0
-    verdicts: Counter[Verdict] = field(default_factory=Counter)
+    verdicts: Counter[KeyVerdict] = field(default_factory=Counter)
     losses: list[Loss] = field(default_factory=list)
     deleted: list[tuple[str, str]] = field(default_factory=list)
     """Key and version id of copies that were deleted in Ringstead before read-through starts."""
@@ -239,7 +239,7 @@ class Survey:
             obstacle = self.obstacle(plan, steps) if self._choices.inspect else None
             reason = obstacle.reason if obstacle and not obstacle.unreadable else ""
             for step, refusal in _with_refusals(steps):
-                yield step, refusal or (reason if step.verdict is Verdict.COPY else "")
+                yield step, refusal or (reason if step.verdict is KeyVerdict.COPY else "")
 
     def _object_steps(self, plan: BucketPlan, exists: bool) -> Iterator[list[Step]]:
         def probe(key: str) -> Iterator[Listed]:
@@ -253,8 +253,8 @@ class Survey:
         here = _objects(self._target, plan.pair.target, AS_IMPORT) if exists else ()
         for source, found, note in joined(there, here, self._memory.objects(plan.pair.target) if exists else ()):
             verdict = decide(source, found, note, self._choices.overwrite)
-            if verdict is Verdict.CONFLICT and plan.read_through:
-                verdict = Verdict.KEPT  # clients are meant to write here
+            if verdict is KeyVerdict.CONFLICT and plan.read_through:
+                verdict = KeyVerdict.KEPT  # clients are meant to write here
             yield [undo.object_step(Step(verdict, source, found, note=note))]
 
     def _version_steps(self, plan: BucketPlan, exists: bool) -> Iterator[list[Step]]:
@@ -275,7 +275,7 @@ class Survey:
             if not self._choices.latest_only:
                 yield [first, *rest]
             elif sides[1] or not (first.version and first.version.delete_marker):
-                yield [first, *(step for step in rest if step.verdict is not Verdict.COPY or step.replaces_plain)]
+                yield [first, *(step for step in rest if step.verdict is not KeyVerdict.COPY or step.replaces_plain)]
 
     def _key_steps(self, plan: BucketPlan, key: str, there: list[SourceRow], here: list[SourceRow]) -> list[Step]:
         bucket = plan.pair.target
@@ -311,7 +311,7 @@ class Survey:
         for step, refusal in self._judged_steps(plan):
             plan.undone += step.undoes_rule
             source = step.source
-            strangers = strangers or (step.here is not None and step.verdict is not Verdict.SAME)
+            strangers = strangers or (step.here is not None and step.verdict is not KeyVerdict.SAME)
             plan.verdicts[step.verdict] += source is not None or step.here is not None
             if source is None:
                 continue
@@ -320,9 +320,9 @@ class Survey:
                 tally.add(Remark(Level.FAILS, refusal), source.key)
             plan.objects += 1
             plan.size_bytes += source.size_bytes
-            if step.verdict is Verdict.KEPT and step.here is None and plan.read_through and state != READ_THROUGH:
+            if step.verdict is KeyVerdict.KEPT and step.here is None and plan.read_through and state != READ_THROUGH:
                 plan.deleted.append((source.key, step.here_id))
-            if step.verdict is not Verdict.COPY:
+            if step.verdict is not KeyVerdict.COPY:
                 continue
             plan.copy_objects += 1
             plan.copy_bytes += source.size_bytes
@@ -331,7 +331,7 @@ class Survey:
                 plan.losses += self._hidden_locks(job)
                 probe = False
             if self._choices.inspect and not job.delete_marker:
-                self._workers.submit(partial(heads.look, job))
+                self._workers.submit(partial(heads.sample, job))
         self._workers.finish()
         plan.losses += heads.losses()
         if strangers and self._memory.source_of(pair.target) != pair.source:
@@ -395,7 +395,7 @@ class Survey:
             if wanted is not None and (not plan.exists or is_new(self._memory, bucket, "lifecycle", wanted))
             else here
         )
-        old_tags = plan.verdicts[Verdict.SAME] > 0 and not self._choices.tags and state != READ_THROUGH
+        old_tags = plan.verdicts[KeyVerdict.SAME] > 0 and not self._choices.tags and state != READ_THROUGH
         yield from differences.of_rules(rules, versioned=plan.versioned, old_tags=old_tags)
         if (quota := plan.settings.get(QUOTA)) and plan.size_bytes > int(quota["Bytes"]):
             yield warning("it holds more than its quota; once that is set, Ringstead refuses writes and further copies")
@@ -471,14 +471,14 @@ class Survey:
 
 def _with_refusals(steps: Sequence[Step]) -> Iterator[tuple[Step, str]]:
     """The steps of one key, each with the reason why it will fail, if any (proxy.store.imported)."""
-    staying = {step.here_id: step.verdict for step in steps if step.here and step.verdict is not Verdict.OBSOLETE}
+    staying = {step.here_id: step.verdict for step in steps if step.here and step.verdict is not KeyVerdict.OBSOLETE}
     newest = max(staying, default="")
     for step in steps:
-        reason = step.verdict.value if step.verdict is Verdict.CONFLICT else ""
-        if step.verdict is Verdict.COPY and step.version is not None:
+        reason = step.verdict.value if step.verdict is KeyVerdict.CONFLICT else ""
+        if step.verdict is KeyVerdict.COPY and step.version is not None:
             if NULL in staying:
                 reason = "the key has a null version in Ringstead; --rename copies into another bucket"
-            elif staying.get(newest) is Verdict.OTHER and newest < step.here_id:
+            elif staying.get(newest) is KeyVerdict.OTHER and newest < step.here_id:
                 reason = "it would hide a version that a client wrote; --rename copies into another bucket"
         yield step, reason
 
@@ -494,7 +494,7 @@ class _Heads:
         self._lock = threading.Lock()
         self._encrypted = self._archived = self._forbidden = 0
 
-    def look(self, job: Job) -> None:
+    def sample(self, job: Job) -> None:
         """Count one object. Raises S3Failure where no object can be read."""
         try:
             answer = self._source.ask("head_object", **job.at_source)

@@ -18,7 +18,7 @@ from dataclasses import replace
 
 from proxy.migration.history import SourceRow
 from proxy.store.version_names import NULL
-from ringstead.commands.imports.compare import Copied, Step, Verdict
+from ringstead.commands.imports.compare import Copied, KeyVerdict, Step
 from ringstead.commands.imports.endpoints import Endpoint
 from ringstead.commands.imports.memory import Memory
 from ringstead.commands.imports.queries import query
@@ -38,14 +38,14 @@ class Undo:
         if step.source is None or step.here is not None or step.note is None:
             return step
         receipt = self._receipt(step.source.key, NULL, step.note.etag)
-        return replace(step, verdict=Verdict.COPY, receipt=receipt) if receipt else step
+        return replace(step, verdict=KeyVerdict.COPY, receipt=receipt) if receipt else step
 
     def version_steps(
         self, key: str, steps: Sequence[Step], here: Sequence[SourceRow], plain: Copied | None
     ) -> list[Step]:
         """For the versions of one key. `plain` is its note from before the bucket had versions."""
         steps = self._restored(key, steps, plain)
-        ours = {step.here_id for step in steps if step.verdict is not Verdict.OTHER or _is_plain_copy(step, plain)}
+        ours = {step.here_id for step in steps if step.verdict is not KeyVerdict.OTHER or _is_plain_copy(step, plain)}
         markers = {
             row.version_id
             for row, below in zip(here, [*here[1:], None], strict=False)
@@ -55,19 +55,19 @@ class Undo:
             and query(self._target, self._bucket, "rule-marker", key=key, version=row.version_id)
         }
         at_source = steps[0].source is not None
-        grows = any(step.verdict is Verdict.COPY for step in (steps[:1] if self._latest_only else steps))
+        grows = any(step.verdict is KeyVerdict.COPY for step in (steps[:1] if self._latest_only else steps))
         has_plain = any(_is_plain_copy(step, plain) for step in steps)
         kept, obsolete = [], []
         for step in steps:
             if (step.here_id in markers and at_source) or (_is_plain_copy(step, plain) and grows):
-                obsolete.append(Step(Verdict.OBSOLETE, None, step.here, here_id=step.here_id))
+                obsolete.append(Step(KeyVerdict.OBSOLETE, None, step.here, here_id=step.here_id))
                 if step.version is not None:
                     new_id = step.version.new_id
-                    kept.append(replace(step, verdict=Verdict.COPY, here=None, here_id=new_id, replaces_plain=True))
+                    kept.append(replace(step, verdict=KeyVerdict.COPY, here=None, here_id=new_id, replaces_plain=True))
             elif has_plain and grows and _copies_null_version(step):  # the source has overwritten the object
                 kept.append(replace(step, replaces_plain=True))
-            elif step.verdict is Verdict.OTHER and (step.here_id in markers or step.here_id in ours):
-                kept.append(replace(step, verdict=Verdict.GONE))
+            elif step.verdict is KeyVerdict.OTHER and (step.here_id in markers or step.here_id in ours):
+                kept.append(replace(step, verdict=KeyVerdict.GONE))
             else:
                 kept.append(step)
         return kept + obsolete
@@ -81,8 +81,8 @@ class Undo:
                 receipt = self._receipt(key, step.here_id, step.note.etag)
                 if not receipt and plain is not None and step.version.version_id == NULL:
                     receipt = self._receipt(key, NULL, plain.etag)
-            result.append(replace(step, verdict=Verdict.COPY, receipt=receipt) if receipt else step)
-            covered = covered or result[-1].verdict is not Verdict.KEPT
+            result.append(replace(step, verdict=KeyVerdict.COPY, receipt=receipt) if receipt else step)
+            covered = covered or result[-1].verdict is not KeyVerdict.KEPT
         return result
 
     def _receipt(self, key: str, version: str, etag: str | None) -> str:
@@ -92,7 +92,7 @@ class Undo:
 
 def _copies_null_version(step: Step) -> bool:
     row = step.version
-    return step.verdict is Verdict.COPY and row is not None and row.version_id == NULL and not row.delete_marker
+    return step.verdict is KeyVerdict.COPY and row is not None and row.version_id == NULL and not row.delete_marker
 
 
 def _is_plain_copy(step: Step, plain: Copied | None) -> bool:

@@ -40,8 +40,8 @@ from ringstead.rings.policy_advice import suggestion
 from ringstead.rings.progress_text import DEFAULT_RATES, progress_lines
 
 F = TypeVar("F", bound=Callable[..., Any])
-_LOOK_S: Final = 1.0
-_STARTING_LOOKS: Final = 10
+_POLL_S: Final = 1.0
+_STARTING_POLLS: Final = 10
 """How often a new disk is looked for: its process starts some seconds after `add-disk`."""
 _NOTHING: Final = "Nothing to change: the ring has all nodes and disks."
 _disk_option = click.option("--disk", metavar="NAME", help="Only this disk of the node.")
@@ -75,10 +75,10 @@ def apply(yes: bool, rate: str | None, wait: bool) -> None:
     """Approve changes of nodes and disks, and move data. It shows the plan first."""
     node = this_node()
     found = survey(node, removing=True)
-    for _ in range(_STARTING_LOOKS):
+    for _ in range(_STARTING_POLLS):
         if not any(member.number in found.reports for member, _ in found.missing(found.record.members)):
             break
-        threading.Event().wait(_LOOK_S)
+        threading.Event().wait(_POLL_S)
         found = survey(node, removing=True)
     change = _carry_out(node, found, found.record.members, yes, rate)
     if wait:
@@ -104,7 +104,7 @@ def drain(name: str, disk: str | None, undo: bool, yes: bool, rate: str | None, 
         _wait(node)
         while not undo and survey(node).holds_data(chosen):
             click.echo("the old copies are being removed")
-            threading.Event().wait(5 * _LOOK_S)
+            threading.Event().wait(5 * _POLL_S)
     if not undo:
         words = f"{member.name} --disk {disk}" if disk else member.name
         click.echo(f"{'Now' if wait else 'When it is drained,'} `ringstead node leave {words}` takes it out.")
@@ -275,7 +275,7 @@ def _wait(node: Node) -> None:
                 text = said
         if text != said:
             click.echo(said := text)
-        threading.Event().wait(_LOOK_S)
+        threading.Event().wait(_POLL_S)
 
 
 COMMANDS: Final = (plan, apply, drain, set_class, leave)

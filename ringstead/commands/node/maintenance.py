@@ -34,7 +34,7 @@ from ringstead.commands.options import json_option
 from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.health.loss import may_stop
 from ringstead.node.controllers.roles import ControllerState, ask_controller, list_controllers
-from ringstead.node.maintenance import CONFIRM_S, LOOK_S, Permission
+from ringstead.node.maintenance import CONFIRM_S, POLL_S, Permission
 from scheduler.requests.base import Request
 from scheduler.requests.hosts import BeginMaintenance, CheckMaintenance, EndMaintenance, ShowMaintenance
 from scheduler.requests.tasks import WaitForTask
@@ -132,7 +132,7 @@ class _Maintenance:
                 if time.monotonic() >= self._deadline_s:
                     raise RingsteadError(f"the time is up, and {reason}")
                 progress.show(f"waiting: {reason}")
-                threading.Event().wait(LOOK_S)
+                threading.Event().wait(POLL_S)
         finally:
             progress.clear()
 

@@ -34,7 +34,7 @@ WITH_HOSTS: Final = "with-hosts"
 
 
 @dataclass(frozen=True)
-class Entry:
+class ControllerEntry:
     """What a node says about its controller."""
 
     runs: bool = False
@@ -53,10 +53,10 @@ class Controllers:
     """The stored record. Without a `policy`, only each node.toml decides."""
 
     policy: str = ""
-    entries: Mapping[int, Entry] = field(default_factory=dict)
+    entries: Mapping[int, ControllerEntry] = field(default_factory=dict)
     """By node number."""
 
-    def with_entry(self, number: int, entry: Entry) -> Controllers:
+    def with_entry(self, number: int, entry: ControllerEntry) -> Controllers:
         return replace(self, entries={**self.entries, number: entry})
 
     def running(self, members: Sequence[Member]) -> list[Member]:
@@ -96,7 +96,7 @@ class Controllers:
         tables = [self.entries[member.number].settings for member in self.running(members)]
         return sorted({name for one in tables for other in tables for name in one if one[name] != other.get(name)})
 
-    def _of(self, members: Sequence[Member]) -> dict[Member, Entry]:
+    def _of(self, members: Sequence[Member]) -> dict[Member, ControllerEntry]:
         return {member: self.entries[member.number] for member in members if member.number in self.entries}
 
     def dumps(self) -> bytes:
@@ -111,7 +111,7 @@ class Controllers:
         plain = msgpack.unpackb(data)
         if plain["version"] != VERSION:
             raise RingsteadError("the list of controllers was written by a newer version; upgrade this node")
-        return cls(plain["policy"], {number: Entry(**entry) for number, entry in plain["entries"]})
+        return cls(plain["policy"], {number: ControllerEntry(**entry) for number, entry in plain["entries"]})
 
 
 def survives_a_node(ring: Ring) -> bool:

@@ -12,7 +12,7 @@ from typing import Final
 
 from ring.ring import Ring
 from ringstead.node.controllers.assignment import Assignment, Peer
-from ringstead.node.controllers.choice import Entry
+from ringstead.node.controllers.choice import ControllerEntry
 from ringstead.node.controllers.roles import local_role
 from ringstead.node.controllers.stored import StoredControllers
 from ringstead.node.record import Member
@@ -52,7 +52,7 @@ class ControllerFollower:
         return assignment
 
 
-def _entry_of(settings: NodeSettings) -> Entry:
+def _entry_of(settings: NodeSettings) -> ControllerEntry:
     digests = {
         f"{service}.{name}": hashlib.sha256(repr(value).encode()).hexdigest()[:8]
         for service in ("api", "controller")
@@ -60,11 +60,11 @@ def _entry_of(settings: NodeSettings) -> Entry:
         if not name.startswith(_MAY_DIFFER)
     }
     config = settings.config
-    return Entry(False, config.run_controller, config.standby_controller, standby_obstacle(settings), digests)
+    return ControllerEntry(False, config.run_controller, config.standby_controller, standby_obstacle(settings), digests)
 
 
 def standby_obstacle(settings: NodeSettings) -> str:
-    """See `Entry.obstacle`."""
+    """See `ControllerEntry.obstacle`."""
     table = settings.tables.get("controller", {})
     if not (table.get("database") or "sqlite").startswith("sqlite"):
         return "uses PostgreSQL"

@@ -19,7 +19,7 @@ from typing import Final
 from ringstead.processes.fork_server import become_subreaper, close_others
 from ringstead.processes.life import die_with_parent
 
-TEND_S: Final = 0.2
+MAINTAIN_S: Final = 0.2
 """libvirt takes an ended QEMU for a running one until it is reaped."""
 RESTART_EVERY: Final = 5
 """A daemon that has ended is started again after at most so many rounds."""
@@ -46,7 +46,7 @@ def keep(daemons: Sequence[str]) -> None:
         for daemon in set(daemons) - set(running.values()):
             running[_start(daemon)] = daemon
         for _ in range(RESTART_EVERY):
-            if select.select([sys.stdin], [], [], TEND_S)[0]:
+            if select.select([sys.stdin], [], [], MAINTAIN_S)[0]:
                 return
             with suppress(ChildProcessError):
                 while pid := os.waitpid(-1, os.WNOHANG)[0]:

@@ -36,7 +36,7 @@ from ringstead.processes import logs
 from ringstead.processes.control import Answer, control_path, serve_control
 from ringstead.processes.life import Stop, one_failure, run_until_stopped, take_ready_pipe, tie_to_supervisor
 
-TEND_S: Final = 1.0
+MAINTAIN_S: Final = 1.0
 ASK_AGAIN_EVERY: Final = 4
 """Rounds between presses of the power button. A guest that is still booting misses it."""
 
@@ -81,7 +81,7 @@ class Machines:
         for host in self.hosts:
             stack.callback(host.power_cut)
 
-    def tend(self) -> None:
+    def maintain(self) -> None:
         """Start whatever should run and does not."""
         if (switch := self._switch) is not None:
             if not switch.namespaces.is_alive:
@@ -125,18 +125,18 @@ async def shut_down_guests(host: LocalHost | SessionHost) -> None:
             for uuid in listed.stdout.decode().split():
                 await virsh(f"resume {uuid}; shutdown {uuid}")
         rounds += 1
-        await trio.sleep(TEND_S)
+        await trio.sleep(MAINTAIN_S)
 
 
 async def _run(folder: HostsFolder, ready: Callable[[], None], stop: Stop) -> None:
-    async def tend() -> None:
-        async with tending:
-            await trio.to_thread.run_sync(machines.tend)
+    async def maintain() -> None:
+        async with maintaining:
+            await trio.to_thread.run_sync(machines.maintain)
 
     async def power(request: Mapping[str, Any]) -> Answer:
         """Cut a host's power, or restore it, to see what the cluster does."""
         (machines.held_off.discard if request["on"] else machines.held_off.add)(str(request["host"]))
-        await tend()
+        await maintain()
         return {"on": [host.name for host in machines.hosts if host.is_on]}
 
     async def shut_down(_: Mapping[str, Any]) -> Answer:
@@ -149,18 +149,18 @@ async def _run(folder: HostsFolder, ready: Callable[[], None], stop: Stop) -> No
             log.warning("guests did not shut down, and lose their power", waited_s=SHUT_DOWN_S)
         return {}
 
-    tending = trio.Lock()
+    maintaining = trio.Lock()
     with ExitStack() as stack:
         machines = Machines(folder, stack)
         with_guests = list(machines.hosts)
-        await tend()
+        await maintain()
         async with trio.open_nursery() as nursery:
             operations = {"power": power, "shut_down_guests": shut_down}
             await nursery.start(serve_control, control_path(folder.data / "run", HOSTS), operations)
             ready()
             while not stop.asked:
-                await tend()
-                with trio.move_on_after(TEND_S):
+                await maintain()
+                with trio.move_on_after(MAINTAIN_S):
                     await stop.wait()
             nursery.cancel_scope.cancel()
         await shut_down({})

@@ -40,9 +40,9 @@ from scheduler.requests import (
 from scheduler.requests.answers.hosts import Drain, Levelling, SwitchedHost, ZoneDetails
 from scheduler.requests.answers.images import ImageDetails, ImageWork
 from scheduler.requests.answers.networks import (
-    CardWork,
     FloatingIpDetails,
     NetworkDetails,
+    NicWork,
     RouterDetails,
     RouterWork,
     SecurityGroupDetails,
@@ -335,8 +335,8 @@ def _network_work(details: NetworkDetails) -> Answer:
     return {"network": _network(details), "task": details.task_id}
 
 
-def _card_work(card: CardWork) -> Answer:
-    return {"server": server(card.server), "task": card.task_id, "mac": card.mac}
+def _nic_work(nic: NicWork) -> Answer:
+    return {"server": server(nic.server), "task": nic.task_id, "mac": nic.mac}
 
 
 def _security_group(details: SecurityGroupDetails) -> Answer:
@@ -427,7 +427,7 @@ WRITERS: Final[Writers] = {
     networks.ListSubnets: _many("subnets", _flat),
     networks.UpdateSubnet: _one("subnet"),
     networks.DeleteSubnet: _one("subnet"),
-    **_all(_card_work, networks.AddCard, networks.RemoveCard),
+    **_all(_nic_work, networks.AddCard, networks.RemoveCard),
     **_all(_one("security_group"), security_groups.CreateSecurityGroup, security_groups.DeleteSecurityGroup),
     security_groups.ListSecurityGroups: _many("security_groups", _security_group),
     security_groups.ShowSecurityGroup: _one("security_group", _security_group),

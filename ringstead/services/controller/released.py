@@ -15,7 +15,7 @@ from ringstead.services.controller.answers import plain
 from ringstead.services.controller.control_api import control_operations, may
 from ringstead.services.controller.old_messages import compute, reading
 from ringstead.services.controller.old_messages.backups import backup_readers
-from ringstead.services.controller.old_messages.networks import network_readers, new_card
+from ringstead.services.controller.old_messages.networks import network_readers, new_nic
 from ringstead.services.controller.old_messages.reading import Message, Reader, Serve
 from ringstead.services.controller.old_messages.storage import storage_readers
 from scheduler.images.library import ImageLibrary
@@ -33,7 +33,7 @@ from scheduler.service.server_details import server_details
 from scheduler.service.service import CloudService, Connect
 from scheduler.service.volumes import volume_details
 
-__all__ = ["Connect", "new_card", "plain"]
+__all__ = ["Connect", "new_nic", "plain"]
 
 Request = Message
 View = dict[str, Any]

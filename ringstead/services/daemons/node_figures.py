@@ -50,13 +50,13 @@ log = structlog.get_logger("ringstead.figures")
 
 
 async def leave_figures(
-    folder: Path, service: str, desk: DaemonControl, peers: Peers, others: Callable[[], Sequence[Family]] = tuple
+    folder: Path, service: str, control: DaemonControl, peers: Peers, others: Callable[[], Sequence[Family]] = tuple
 ) -> None:
     """Leave them, with `others`, for the proxies of this machine, again and again until cancelled; then take them away."""
     failing = False
     try:
         while True:
-            families = [*daemon_families(desk), *await device_families(peers), *others()]
+            families = [*daemon_families(control), *await device_families(peers), *others()]
             try:
                 await trio.to_thread.run_sync(leave, folder, service, families, time.time())
                 failing = False
@@ -73,19 +73,19 @@ async def leave_figures(
 # --------------------------------------------------------------------------------------------------------------- daemons
 
 
-def daemon_families(desk: DaemonControl) -> list[Family]:
+def daemon_families(control: DaemonControl) -> list[Family]:
     backlog = Family("ringstead_daemon_backlog", "Known items in the daemon's backlog.", GAUGE)
     oldest = Family("ringstead_daemon_oldest_seconds", "Age of the oldest item in the backlog.", GAUGE)
     paused = Family("ringstead_daemon_paused", "1 while an operator has paused the daemon.", GAUGE)
     rate = Family("ringstead_daemon_rate", "The daemon's rate limit, in the unit that the label names.", GAUGE)
     failures = Family("ringstead_daemon_failures", "How often the daemon failed and was restarted.", COUNTER)
     families = [backlog, oldest, paused, rate, failures]
-    for name, daemon in desk.daemons.items():
+    for name, daemon in control.daemons.items():
         statistics = daemon.statistics()
         backlog.add(statistics.backlog, daemon=name)
         oldest.add(statistics.oldest_s, daemon=name)
         paused.add(statistics.paused, daemon=name)
-        failures.add(desk.failures[name], daemon=name)
+        failures.add(control.failures[name], daemon=name)
         for one in daemon.rates:
             rate.add(one.get(), daemon=name, rate=one.name)
         families += _own_families(daemon, statistics._asdict())

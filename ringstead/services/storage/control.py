@@ -44,7 +44,7 @@ from storage_node.errors import DeviceError, DeviceFenced
 from storage_node.polling import next_poll
 from storage_node.wire.remembered import is_old_copy
 
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 TRY_AGAIN_S: Final = 5.0
 """How often it is tried to open what could not be opened: finding out may take reading a whole log."""
 READ_FAILED: Final = "the disk failed to read"
@@ -105,16 +105,16 @@ class DeviceControl:
                 device = self._devices.get(name)
                 if device is None:  # closed while an earlier one was replaced
                     continue
-                self.look(name, device)
+                self.check(name, device)
                 if self._is_gone(device) or (
                     device.fenced.startswith(NO_ROOM_TO_PUBLISH) and not device.statistics().full
                 ):
                     await self._replace(name, device)
-            await next_poll(LOOK_S)
+            await next_poll(POLL_S)
 
     # ------------------------------------------------------------------------------------------------------------ watching
 
-    def look(self, name: str, device: Device) -> None:
+    def check(self, name: str, device: Device) -> None:
         """Fence a device that must be, and say what has changed."""
         if not device.fenced and self._is_gone(device):
             device.leave(f"the directory that was opened is no longer at {device.path}")

@@ -59,7 +59,7 @@ from storage_node.wire.codec import PROTOCOL_OF_BALLOTS
 if TYPE_CHECKING:
     from ring.ring import Ring
 
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 """How often the rings are looked at."""
 EPOCH_MAX: Final = (1 << 63) - 1
 FETCH_TIMEOUT_S: Final = 20.0
@@ -213,7 +213,7 @@ class _Following:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._fetch_for_ever)
             while True:
-                await next_poll(LOOK_S)
+                await next_poll(POLL_S)
                 if self._generations.poll() or self._failed:
                     await self._follow(server, devices, listeners, turn)
 

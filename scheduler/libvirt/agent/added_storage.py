@@ -33,7 +33,7 @@ from scheduler.libvirt.calls.storage import KeepDefinitions, ProbeStorage, ReadD
 from scheduler.libvirt.definitions import Definition, in_use, lacking
 
 PROBE_S_MAX: Final = 30.0
-TEND_EVERY_S: Final = 10.0
+MAINTAIN_EVERY_S: Final = 10.0
 SIGN: Final = ".added"
 """A file in a directory with the id of the definition under which it was last added."""
 _LOCK: Final = "storage definitions"
@@ -163,16 +163,16 @@ async def read_definitions(host: Host, call: ReadDefinitions, channel: Channel) 
     return tuple(host.definitions.values())
 
 
-async def tend_added_storage(host: Host) -> None:
+async def maintain_added_storage(host: Host) -> None:
     """Notice storage that fails or recovers while nobody asks, and finish what crashes have left on it."""
     busy: set[str] = set()
     problems: dict[str, str] = {}
 
-    async def tend(storage: Storage) -> None:
+    async def maintain(storage: Storage) -> None:
         try:
             (report,) = await host.watch.reports([storage])
             if isinstance(storage, NetworkStorage) and not report.problem:
-                await storage.tend()
+                await storage.maintain()
         except (HypervisorError, OSError) as error:
             if problems.get(storage.uuid) != str(error):
                 log.warning("leftovers on a storage stay for now", storage=storage.name, reason=str(error))
@@ -184,8 +184,8 @@ async def tend_added_storage(host: Host) -> None:
         while True:
             for sr in (in_use(host.definitions.values()).keys() & host.storages.keys()) - busy:
                 busy.add(sr)
-                nursery.start_soon(tend, host.storages[sr])
-            await trio.sleep(TEND_EVERY_S)
+                nursery.start_soon(maintain, host.storages[sr])
+            await trio.sleep(MAINTAIN_EVERY_S)
 
 
 HANDLERS: Final[Handlers] = {

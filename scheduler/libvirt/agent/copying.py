@@ -33,7 +33,7 @@ from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.storage.base import Storage
 from scheduler.libvirt.agent.storage.content import copied, data_runs
 from scheduler.libvirt.agent.storage.directory import Directory, seal
-from scheduler.libvirt.agent.storage.layers import NAME, Entry, is_image
+from scheduler.libvirt.agent.storage.layers import NAME, DiskEntry, is_image
 from scheduler.libvirt.agent.volumes import make_filled, serve_disk
 from scheduler.libvirt.blocks import opened
 from scheduler.libvirt.calls.copies import DescribeOriginal, LayerFile, OpenOriginal, Original, ReadLayer
@@ -170,7 +170,7 @@ async def _receive_layers(
     async with AsyncExitStack() as stack:
         for disk, chain in zip(original.disks, original.chains, strict=True):
             top = chain[0]
-            entries.append(Entry(replace(_copy_record(host, copy, disk), size_bytes=top.size_bytes), _checked(top)))
+            entries.append(DiskEntry(replace(_copy_record(host, copy, disk), size_bytes=top.size_bytes), _checked(top)))
             to_copy = chain
             if copy.mirrored and not disk.snapshot_of:
                 to_copy = chain[1:] if shallow else ()
@@ -192,7 +192,7 @@ def _of_bytes(progress: Progress, before_bytes: int, total_bytes: int, done_byte
     progress((before_bytes + done_bytes) / total_bytes)
 
 
-def _publish(storage: Directory, entries: list[Entry], files: list[LayerFile], added: list[str]) -> None:
+def _publish(storage: Directory, entries: list[DiskEntry], files: list[LayerFile], added: list[str]) -> None:
     folder, owner = storage.folder, entries[0].disk.owner
     for entry in entries:
         storage.require_free(entry.disk.disk_id)
@@ -203,7 +203,7 @@ def _publish(storage: Directory, entries: list[Entry], files: list[LayerFile], a
             raise TryAgain(f"a cached image was just deleted from storage {storage.name}")
         if layer.image_id and folder.find(cache_id := cache_disk_id(layer.image_id, storage.uuid, owner)) is None:
             cached = Disk(cache_id, owner, str(uuid.uuid4()), storage.uuid, f"image {layer.image_id}", layer.size_bytes)
-            entries = [*entries, Entry(cached, layer.name)]
+            entries = [*entries, DiskEntry(cached, layer.name)]
     folder.commit(*entries, added=added)
     storage.has_changed = True
 

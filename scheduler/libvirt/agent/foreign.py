@@ -136,12 +136,12 @@ async def with_devices(
     uuids = {source: each.uuid for source, each in recorded.items()} | {key: each.uuid for key, each in files.items()}
 
     def vm_with(vm: VmFacts, found: Devices) -> VmFacts:
-        cards = tuple((nic.mac, network_uuid(nic.bridge)) for nic in found.nics)
+        nics = tuple((nic.mac, network_uuid(nic.bridge)) for nic in found.nics)
         disks = (
             AttachedDisk(uuids[disk.source], disk.device, vm.power is not PowerState.HALTED) for disk in found.disks
         )
-        networks = tuple(network for _, network in cards)
-        return replace(vm, name=found.name or vm.name, disks=tuple(disks), cards=cards, networks=networks)
+        networks = tuple(network for _, network in nics)
+        return replace(vm, name=found.name or vm.name, disks=tuple(disks), cards=nics, networks=networks)
 
     def sr_with(sr: SrReport) -> SrReport:
         listed = (*sr.foreign, *(each for each in files.values() if each.sr == sr.facts.uuid))

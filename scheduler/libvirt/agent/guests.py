@@ -29,7 +29,7 @@ from scheduler.libvirt.agent.leases import read_leases
 from scheduler.libvirt.agent.user_network import ssh_ports
 from scheduler.libvirt.model import Guest, Vm
 
-LOOK_EVERY_S: Final = 10.0
+POLL_EVERY_S: Final = 10.0
 SETTLE_S: Final = 0.5
 ASK_EVERY_S: Final = 30.0
 ASK_STALLED_EVERY_S: Final = 120.0
@@ -101,7 +101,7 @@ class _Watcher:
         self._told: dict[tuple[str, int], Guest] = {}
         """What the agents of the running domains said, by server id and domain id."""
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Raises HypervisorError, OSError."""
         host, vms = self._host, list(self._host.vms)
         found = await host.libvirt.call(self._running, host.libvirt.connection, vms) if vms else []
@@ -149,7 +149,7 @@ class _Watcher:
             if key in self._told:
                 self._told[key] = guest
             stall_count = stall_count + 1 if guest.has_agent and vm.uuid in daemon.workers.stalled else 0
-            wait_s = ASK_EVERY_S if guest.addresses else LOOK_EVERY_S
+            wait_s = ASK_EVERY_S if guest.addresses else POLL_EVERY_S
             await trio.sleep(min(wait_s * max(1, stall_count), ASK_STALLED_EVERY_S))
 
 
@@ -164,7 +164,7 @@ async def watch(host: Host) -> None:
         while True:
             change = host.next_change
             with suppress(HypervisorError, OSError):
-                await watcher.look()
-            with trio.move_on_after(LOOK_EVERY_S):
+                await watcher.poll()
+            with trio.move_on_after(POLL_EVERY_S):
                 await change.wait()
             await trio.sleep(SETTLE_S)

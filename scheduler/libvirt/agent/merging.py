@@ -31,11 +31,11 @@ from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.storage import bitmaps, live, pulls, qemu
 from scheduler.libvirt.agent.storage.base import Running
 from scheduler.libvirt.agent.storage.directory import FREE_BYTES_MIN, Directory
-from scheduler.libvirt.agent.storage.layers import CHAIN_MAX, Entry, Layer, Pull, chain, is_image
+from scheduler.libvirt.agent.storage.layers import CHAIN_MAX, DiskEntry, Layer, Pull, chain, is_image
 from scheduler.libvirt.wire import first_error
 
 BRIEF_S: Final = 5.0
-LOOK_EVERY_S: Final = 5.0
+POLL_EVERY_S: Final = 5.0
 RETRY_S: Final = 60.0
 WATCH_S: Final = 0.2
 _JOB_FAILED: Final = "QEMU's block job failed; see libvirt's log on the host"
@@ -46,7 +46,7 @@ log = structlog.get_logger("scheduler.agent")
 async def keep_merging(host: Host) -> None:
     retry_at, domains = 0.0, set[int]()
     while True:
-        await trio.sleep(LOOK_EVERY_S)
+        await trio.sleep(POLL_EVERY_S)
         before = domains
         if is_retry := trio.current_time() >= retry_at:
             retry_at = trio.current_time() + RETRY_S
@@ -274,7 +274,7 @@ async def _keep_room(storage: Directory) -> None:
     raise NextSr(_no_room(storage))
 
 
-async def _merge_files(storage: Directory, disk_id: str, entry: Entry | None, upper: Layer) -> None:
+async def _merge_files(storage: Directory, disk_id: str, entry: DiskEntry | None, upper: Layer) -> None:
     """Whoever wants to write to the disk changes its record first. So if that is unchanged, the lower file has it all."""
     folder = storage.folder
 
@@ -303,7 +303,7 @@ async def _merge_files(storage: Directory, disk_id: str, entry: Entry | None, up
         await storage.transact(finish)
 
 
-async def _pull(storage: Directory, entry: Entry, found: _Survey, running: Running) -> None:
+async def _pull(storage: Directory, entry: DiskEntry, found: _Survey, running: Running) -> None:
     """QEMU goes on if this agent dies, so the record says what it was told."""
     folder, disk_id, pull = storage.folder, entry.disk.disk_id, Pull(entry.top, found.in_use[1])
     await storage.transact(lambda: folder.commit(replace(folder.get(disk_id), pull=pull)))
@@ -320,7 +320,7 @@ async def _pull(storage: Directory, entry: Entry, found: _Survey, running: Runni
         raise Refused(_JOB_FAILED)
 
 
-async def _commit(storage: Directory, entry: Entry, upper: Layer, running: Running) -> None:
+async def _commit(storage: Directory, entry: DiskEntry, upper: Layer, running: Running) -> None:
     """QEMU goes on if this agent dies, so the record says what it was told."""
     folder, disk_id = storage.folder, entry.disk.disk_id
     await storage.transact(lambda: folder.commit(replace(folder.get(disk_id), merging=upper.name)))

@@ -52,7 +52,7 @@ A = TypeVar("A")
 PLUG_S_MAX: Final = 15.0
 """How long a start waits for a network agent that restarts, or for a plan that is on its way."""
 RETRY_S: Final = 0.25
-LOOK_EVERY_S: Final = 5.0
+POLL_EVERY_S: Final = 5.0
 CONNECTIONS_S_MAX: Final = 10.0
 """For each half of moving a guest's connections. The guest is paused meanwhile."""
 _ANNOUNCE: Final = {"execute": "announce-self", "arguments": {"initial": 100, "step": 400, "max": 2000, "rounds": 5}}
@@ -130,7 +130,7 @@ async def _ask_patiently(host: Host, call: Call[A]) -> A:
 
 
 async def unplug(host: Host, vm: Vm) -> None:
-    """Remove the taps of a VM whose domain has left. The caller holds its lock. After a failure, `tend_taps` does it."""
+    """Remove the taps of a VM whose domain has left. The caller holds its lock. After a failure, `maintain_taps` does it."""
     if switched_macs(vm):
         with suppress(HypervisorError):
             await ask(host, PlugPorts(vm.server_id, ()))
@@ -170,13 +170,13 @@ async def _try(host: Host, vm: Vm, call: Call[A]) -> A | None:
     return None
 
 
-async def tend_taps(host: Host) -> None:
+async def maintain_taps(host: Host) -> None:
     """Remove the taps that no domain needs. Runs until cancelled."""
     while host.settings.network_socket is not None:
         change = host.next_change
         with suppress(HypervisorError, OSError):
-            await _tend(host)
-        with trio.move_on_after(LOOK_EVERY_S):
+            await _maintain(host)
+        with trio.move_on_after(POLL_EVERY_S):
             await change.wait()
         await trio.sleep(RETRY_S)
 
@@ -190,7 +190,7 @@ async def find_network_agent(host: Host) -> None:
             host.changed()
 
 
-async def _tend(host: Host) -> None:
+async def _maintain(host: Host) -> None:
     await find_network_agent(host)
     for server_id, macs in (await ask(host, ListPlugged())).items():
         with suppress(HypervisorError):

@@ -33,7 +33,7 @@ from scheduler.libvirt.model import Vm, device_name
 from scheduler.libvirt.pausing import DiskAccess, GuestAction, decide, worst
 from scheduler.libvirt.wire import first_error
 
-LOOK_S: Final = 5.0
+WATCH_S: Final = 5.0
 """In case libvirt's event is lost."""
 POLL_S: Final = 0.25
 """While the disks do not answer."""
@@ -72,7 +72,7 @@ async def watch_stalls(host: Host) -> None:
                 for server_id in await _in_trouble(host) - host.stalls.keys():
                     host.stalls[server_id] = None
                     nursery.start_soon(follow, server_id)
-            with trio.move_on_after(LOOK_S):
+            with trio.move_on_after(WATCH_S):
                 await change.wait()
 
 

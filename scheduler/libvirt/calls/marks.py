@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from scheduler.libvirt.marks import Change, Entry
+from scheduler.libvirt.marks import Change, MarkEntry
 from scheduler.libvirt.wire import Call
 
 
 @dataclass(frozen=True)
-class ReadMarks(Call[tuple[Entry, ...]]):
+class ReadMarks(Call[tuple[MarkEntry, ...]]):
     changes = False
 
     owner: str
 
 
 @dataclass(frozen=True)
-class WriteMarks(Call[tuple[Entry, ...]]):
+class WriteMarks(Call[tuple[MarkEntry, ...]]):
     """Change them durably. Answers with the new entries."""
 
     changes = False

@@ -12,7 +12,7 @@ from typing import Any, Final
 import trio
 
 from scheduler.drivers.hypervisor import HypervisorError, NextHost, Refused, TryAgain
-from scheduler.drivers.network_plan import Change, Plan, Port, check_ids, check_macs, difference
+from scheduler.drivers.network_plan import Change, NetworkPlan, Port, check_ids, check_macs, difference
 from scheduler.libvirt.agent.channel import Channel, Handler
 from scheduler.libvirt.calls.checks import CheckFirewall, Firewall
 from scheduler.libvirt.calls.networks import (
@@ -82,8 +82,8 @@ class NetworkAgent:
             if call.change is None and not call.base:
                 return True  # there is no plan to confirm
             old = self.switch.plan
-            change = call.change or Change(Plan(old.cluster))
-            change = difference(old, change.applied_to(Plan() if call.whole else old))
+            change = call.change or Change(NetworkPlan(old.cluster))
+            change = difference(old, change.applied_to(NetworkPlan() if call.whole else old))
             head = replace(self.head, identity=call.identity, cluster=change.changed.cluster)
             if call.change is not None:  # an empty change too, so that it voids those of stalled callers
                 head = replace(head, serial=max(call.serial, call.base + 1), digest=call.digest)

@@ -23,7 +23,7 @@ import structlog
 import trio
 
 from scheduler.drivers.hypervisor import HypervisorError
-from scheduler.drivers.network_plan import Balancer, Network, Peer, Plan, Port, Router, group_members
+from scheduler.drivers.network_plan import Balancer, Network, NetworkPlan, Peer, Port, Router, group_members
 from scheduler.libvirt.network import devices, machine, sites
 from scheduler.libvirt.network.firewall.nodes import NodeGuard
 from scheduler.libvirt.network.local import LocalNetwork, local_network
@@ -67,7 +67,9 @@ class _Finishing:
 class Switch:
     """Change `plan`, `taps` or `leased`, and then call `converge`."""
 
-    def __init__(self, folder: Path, nursery: trio.Nursery, host_id: str, plan: Plan, taps: dict[str, str]) -> None:
+    def __init__(
+        self, folder: Path, nursery: trio.Nursery, host_id: str, plan: NetworkPlan, taps: dict[str, str]
+    ) -> None:
         self.host_id = host_id
         self.plan = plan
         self.taps = taps
@@ -84,7 +86,7 @@ class Switch:
         """Held while namespaces and devices are changed."""
         self._folder = folder
         self._nursery = nursery
-        self._host: Site[Plan] = Site(Place(HOST, folder, nursery), sites.HOST_GUARDS, ())
+        self._host: Site[NetworkPlan] = Site(Place(HOST, folder, nursery), sites.HOST_GUARDS, ())
         self._index = Index(plan.networks)
         self._limiter = trio.CapacityLimiter(AT_ONCE_MAX)
         self._finishing: dict[str, _Finishing] = {}
@@ -234,7 +236,7 @@ class Switch:
         plan, members = self.plan, self.index.members
         return {key: local_network(plan, plan.networks[key], here, members) for key, here in macs.items()}
 
-    async def _guard_host(self, plan: Plan, names: Mapping[str, Namespace], is_due: bool) -> None:
+    async def _guard_host(self, plan: NetworkPlan, names: Mapping[str, Namespace], is_due: bool) -> None:
         """Remove the namespaces that are not wanted, and then apply the host's guards."""
         failed: dict[str, str] = {}
         with _noting(failed, ""):

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from scheduler.drivers.network_plan import SERVICE_MAC as SERVICE_MAC
-from scheduler.drivers.network_plan import Cluster, Group, Metadata, Network, Plan, Port
+from scheduler.drivers.network_plan import Cluster, Group, Metadata, Network, NetworkPlan, Port
 
 BRIDGE: Final = "bridge0"
 UPLINK: Final = "rs-uplink"
@@ -40,7 +40,7 @@ class LocalNetwork:
 
 
 def local_network(
-    plan: Plan, network: Network, macs: Collection[str], members: Mapping[str, Sequence[tuple[str, str]]]
+    plan: NetworkPlan, network: Network, macs: Collection[str], members: Mapping[str, Sequence[tuple[str, str]]]
 ) -> LocalNetwork:
     """`macs` are those of the ports on this host, and `members` is from `group_members`."""
     ports = tuple(port for port in network.ports if port.mac in macs)

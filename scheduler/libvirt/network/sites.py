@@ -15,7 +15,7 @@ import structlog
 import trio
 
 from scheduler.drivers.hypervisor import HypervisorError
-from scheduler.drivers.network_plan import Balancer, Peer, Plan, Router
+from scheduler.drivers.network_plan import Balancer, NetworkPlan, Peer, Router
 from scheduler.libvirt.network import devices, interfaces, taps
 from scheduler.libvirt.network.balancers.balancer import LoadBalancer
 from scheduler.libvirt.network.bandwidth import BandwidthLimits
@@ -37,7 +37,7 @@ P = TypeVar("P")
 Leased: TypeAlias = Router | Balancer
 Parts: TypeAlias = Sequence[Callable[[Place], Part[W]]]
 
-HOST_GUARDS: Final[Parts[Plan]] = (HostFirewall,)
+HOST_GUARDS: Final[Parts[NetworkPlan]] = (HostFirewall,)
 """In the host's namespace, for the plan's cluster and networks. No network is set up while one of them fails."""
 NETWORK_GUARDS: Final[Parts[LocalNetwork]] = (NetworkFirewall, DepartedAddresses)
 NETWORK_PARTS: Final[Parts[LocalNetwork]] = (BandwidthLimits, ServiceAddresses, DnsRelay, MetadataService, Dnsmasq)

@@ -11,11 +11,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, get_args, get_type_hints
 
-from scheduler.drivers.network_plan import KINDS, Change, Cluster, Plan
+from scheduler.drivers.network_plan import KINDS, Change, Cluster, NetworkPlan
 from scheduler.libvirt.agent.files import Unreadable, decode_record, encode_record
 from scheduler.libvirt.calls.networks import Identity
 
-_TYPES: Final = {kind: get_args(hint)[1] for kind, hint in get_type_hints(Plan).items() if kind in KINDS}
+_TYPES: Final = {kind: get_args(hint)[1] for kind, hint in get_type_hints(NetworkPlan).items() if kind in KINDS}
 _HEAD: Final = "head"
 
 
@@ -37,7 +37,7 @@ class PlanStore:
         os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
         self._database = sqlite3.connect(path, check_same_thread=False)
 
-    def read(self) -> tuple[Head, Plan]:
+    def read(self) -> tuple[Head, NetworkPlan]:
         """Raises Unreadable."""
         head = Head(0, Identity(), Cluster())
         kinds: dict[str, Any] = {kind: {} for kind in KINDS}
@@ -53,7 +53,7 @@ class PlanStore:
             raise Unreadable(
                 f"{self._path} cannot be read; delete it, and the controller sends the plan again"
             ) from error
-        return head, Plan(head.cluster, **kinds)
+        return head, NetworkPlan(head.cluster, **kinds)
 
     def write(self, head: Head, change: Change) -> None:
         """Raises OSError."""

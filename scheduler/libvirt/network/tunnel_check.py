@@ -16,7 +16,7 @@ from typing import Final
 
 import trio
 
-from scheduler.drivers.network_plan import VNI_MAX, Network, Peer, Plan
+from scheduler.drivers.network_plan import VNI_MAX, Network, NetworkPlan, Peer
 from scheduler.libvirt.calls.networks import TunnelFaults
 from scheduler.libvirt.network import devices
 from scheduler.libvirt.network.local import BRIDGE
@@ -32,7 +32,7 @@ _PORT: Final = 9
 _IP_AND_UDP_BYTES: Final = 28
 
 
-async def check_tunnels(plan: Plan, own: Peer, mtu: int, wait_s: float) -> TunnelFaults:
+async def check_tunnels(plan: NetworkPlan, own: Peer, mtu: int, wait_s: float) -> TunnelFaults:
     """Only one may run at a time. Raises HypervisorError and OSError."""
     taken = {network.vni for network in plan.networks.values()}
     network = Network("check", mtu, next(vni for vni in range(VNI_MAX, 0, -1) if vni not in taken))

@@ -14,7 +14,7 @@ from scheduler.drivers.hypervisor import NextSr
 from scheduler.drivers.replication import COPIES, CopyFacts, CopyState, Replication
 from scheduler.libvirt.calls.ring import RingConfig, Store
 from scheduler.libvirt.model import Disk
-from scheduler.libvirt.ring_disks.layout import Entry
+from scheduler.libvirt.ring_disks.layout import LayoutEntry
 from scheduler.libvirt.ring_disks.quorum import choose_source, newest
 from scheduler.libvirt.ring_disks.record import Record, Status
 
@@ -105,14 +105,14 @@ class Catalog:
     """`problem` says why sets may be missing."""
 
     groups: Mapping[str, Group] = field(default_factory=dict)
-    entries: Mapping[str, tuple[Group, Entry]] = field(default_factory=dict)
+    entries: Mapping[str, tuple[Group, LayoutEntry]] = field(default_factory=dict)
     """By disk id."""
     problem: str = "this host has not been told about the ring yet"
     store_problems: Mapping[str, str] = field(default_factory=dict)
     answering: frozenset[str] = frozenset()
     """Stores."""
 
-    def find(self, disk_id: str) -> tuple[Group, Entry] | None:
+    def find(self, disk_id: str) -> tuple[Group, LayoutEntry] | None:
         """Raises NextSr where a majority does not say."""
         found = self.entries.get(disk_id)
         if found is None and self.problem:
@@ -121,7 +121,7 @@ class Catalog:
             raise NextSr(f"too few copies of disk {found[1].disk.name} answer; `ringstead status` says which")
         return found
 
-    def disk(self, group: Group, entry: Entry) -> Disk:
+    def disk(self, group: Group, entry: LayoutEntry) -> Disk:
         """With its copies, for reports. The disk counts for the space of its snapshots."""
         record = group.record
         members = (store for store in record.members if store != record.incoming)

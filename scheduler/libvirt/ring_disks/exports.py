@@ -15,7 +15,7 @@ import trio
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Refused, TryAgain, Unreachable
 from scheduler.libvirt.ring_disks.calls import NextDataThere, Opening, ReadThere
 from scheduler.libvirt.ring_disks.catalog import Group
-from scheduler.libvirt.ring_disks.layout import Entry, Layout
+from scheduler.libvirt.ring_disks.layout import Layout, LayoutEntry
 from scheduler.libvirt.ring_disks.node import Node, Opened
 from scheduler.libvirt.ring_disks.peers import Peer
 from scheduler.libvirt.ring_disks.spans import Buffer, Span
@@ -39,7 +39,7 @@ def opening_of(name: str, key: bytes) -> Opening | None:
     return opening if opening and hmac.compare_digest(export_name(opening, key).encode(), name.encode()) else None
 
 
-def permitted(opening: Opening, layout: Layout, host: str) -> tuple[Entry, bool]:
+def permitted(opening: Opening, layout: Layout, host: str) -> tuple[LayoutEntry, bool]:
     """The entry, and whether that host may write to it. Raises Gone, and Refused unless it may be read. Pure."""
     entry = next((each for each in layout.entries if each.disk.uuid == opening.uuid), None)
     if entry is None:

@@ -18,7 +18,7 @@ from scheduler.libvirt.ring_disks.exports import Export
 from scheduler.libvirt.ring_disks.node import Node
 from scheduler.libvirt.ring_disks.quorum import has_quorum
 from scheduler.libvirt.ring_disks.record import FULL
-from scheduler.libvirt.ring_disks.upkeep import tend_store
+from scheduler.libvirt.ring_disks.upkeep import maintain_store
 from scheduler.libvirt.wire import Call
 
 Handlers: TypeAlias = Mapping[type[Call[Any]], Callable[[Node, Any], Awaitable[Any]]]
@@ -29,7 +29,7 @@ _SETTLE_S: Final = 0.2
 async def configure(node: Node, call: ring.Configure) -> None:
     """Returns when the new stores have been read, or after a moment if their disks hang."""
     for store in (stores := node.configure(call)):
-        node.nursery.start_soon(tend_store, node, store)
+        node.nursery.start_soon(maintain_store, node, store)
     with trio.move_on_after(5.0):
         await node.changed.until(lambda: all(store.was_checked for store in stores))
 

@@ -31,7 +31,7 @@ def map_file(layer: int) -> int:
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class LayoutEntry:
     disk: Disk
     layer: int
     tracking: Tracking | None = None
@@ -41,7 +41,7 @@ class Entry:
 class Layout:
     """At most one entry is not a snapshot."""
 
-    entries: tuple[Entry, ...] = ()
+    entries: tuple[LayoutEntry, ...] = ()
     layers: tuple[tuple[int, int], ...] = ()
     """Each layer's number and its parent's, ascending. A root's parent is 0."""
     last_layer: int = 0
@@ -60,16 +60,16 @@ class Layout:
         """The only host that may write, or empty."""
         return next((entry.disk.holder for entry in self.entries if entry.disk.holder), "")
 
-    def find(self, disk_id: str) -> Entry | None:
+    def find(self, disk_id: str) -> LayoutEntry | None:
         return next((entry for entry in self.entries if entry.disk.disk_id == disk_id), None)
 
-    def get(self, disk_id: str) -> Entry:
+    def get(self, disk_id: str) -> LayoutEntry:
         """Raises Gone."""
         if (entry := self.find(disk_id)) is None:
             raise Gone(f"storage ring has no disk {disk_id}")
         return entry
 
-    def as_seen(self, seen: Disk) -> Entry:
+    def as_seen(self, seen: Disk) -> LayoutEntry:
         """Raises Gone, and TryAgain if the record is another one by now."""
         if (entry := self.get(seen.disk_id)).disk != seen:
             raise TryAgain(f"another host has just changed disk {seen.name}")
@@ -91,7 +91,7 @@ class Layout:
         named, parents = {entry.layer for entry in self.entries}, [parent for _, parent in self.layers]
         return [(up, low) for up, low in self.layers if low and low not in named and parents.count(low) == 1]
 
-    def with_entry(self, entry: Entry) -> Layout:
+    def with_entry(self, entry: LayoutEntry) -> Layout:
         others = (each for each in self.entries if each.disk.disk_id != entry.disk.disk_id)
         return replace(self, entries=(*others, replace(entry, disk=replace(entry.disk, copies=(), replication=None))))
 
@@ -101,7 +101,7 @@ class Layout:
 
     def with_top(self, disk: Disk, parent: int, tracking: Tracking | None = None) -> Layout:
         """The disk is a new, empty layer above `parent`."""
-        return self._with_layer(parent).with_entry(Entry(disk, self.last_layer + 1, tracking))
+        return self._with_layer(parent).with_entry(LayoutEntry(disk, self.last_layer + 1, tracking))
 
     def with_spare(self) -> Layout:
         """A new, empty spare takes the place of any other."""
@@ -110,18 +110,18 @@ class Layout:
     def _with_layer(self, parent: int) -> Layout:
         return replace(self, layers=(*self.layers, (self.last_layer + 1, parent)), last_layer=self.last_layer + 1)
 
-    def with_snapshot(self, entry: Entry, snapshot: Disk) -> Layout:
+    def with_snapshot(self, entry: LayoutEntry, snapshot: Disk) -> Layout:
         """The disk's top layer becomes the snapshot. Its tracking must cover all writes so far. Raises Refused."""
         if len(self.entries) > SNAPSHOTS_MAX:
             raise Refused(f"disk {entry.disk.name} has {SNAPSHOTS_MAX} snapshots, which is the limit; delete some")
-        frozen = Entry(replace(snapshot, size_bytes=entry.disk.size_bytes), entry.layer, entry.tracking)
+        frozen = LayoutEntry(replace(snapshot, size_bytes=entry.disk.size_bytes), entry.layer, entry.tracking)
         tracking = entry.tracking and entry.tracking.with_mark(snapshot.disk_id)
         return self.with_entry(frozen).with_top(entry.disk, entry.layer, tracking)
 
     def with_written(self, blocks: list[int] | None) -> Layout:
         """Add blocks to the disk's tracking. None: unknown blocks were written."""
 
-        def updated(entry: Entry) -> Entry:
+        def updated(entry: LayoutEntry) -> LayoutEntry:
             if entry.tracking is None or entry.disk.snapshot_of:
                 return entry
             tracking = entry.tracking.without_bitmap() if blocks is None else entry.tracking.with_written(blocks)

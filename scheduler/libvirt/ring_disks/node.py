@@ -21,7 +21,7 @@ from scheduler.libvirt.locks import Locks
 from scheduler.libvirt.ring_disks.catalog import Catalog, Group, Listing, Work, brief, catalog_of, copy_key
 from scheduler.libvirt.ring_disks.files import Folder
 from scheduler.libvirt.ring_disks.geometry import Geometry
-from scheduler.libvirt.ring_disks.layout import Entry, Layout
+from scheduler.libvirt.ring_disks.layout import Layout, LayoutEntry
 from scheduler.libvirt.ring_disks.link import Pipe, Signal
 from scheduler.libvirt.ring_disks.peers import Network, Peer
 from scheduler.libvirt.ring_disks.record import Record, Status
@@ -195,14 +195,14 @@ class Node:
                     nursery.start_soon(peer.refresh)
         return self.catalog
 
-    async def find(self, disk_id: str) -> tuple[Group, Entry] | None:
+    async def find(self, disk_id: str) -> tuple[Group, LayoutEntry] | None:
         """Read now. Raises NextSr."""
         try:
             return (await self.refresh()).find(disk_id)
         except NextSr:
             return (await self.refresh(silent_too=True)).find(disk_id)
 
-    async def get(self, disk_id: str) -> tuple[Group, Entry]:
+    async def get(self, disk_id: str) -> tuple[Group, LayoutEntry]:
         """Raises Gone too."""
         if (found := await self.find(disk_id)) is None:
             raise Gone(f"storage ring has no disk {disk_id}")

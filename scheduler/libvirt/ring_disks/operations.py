@@ -23,7 +23,7 @@ from scheduler.libvirt.ring_disks.calls import Forwarded, Opening
 from scheduler.libvirt.ring_disks.catalog import Group, checked_stores, choose_stores
 from scheduler.libvirt.ring_disks.exports import TOOL_S_MAX, Export
 from scheduler.libvirt.ring_disks.geometry import Geometry
-from scheduler.libvirt.ring_disks.layout import Entry, Layout
+from scheduler.libvirt.ring_disks.layout import Layout, LayoutEntry
 from scheduler.libvirt.ring_disks.node import Node, Opened
 from scheduler.libvirt.ring_disks.record import Record
 from scheduler.libvirt.ring_disks.spans import data_runs
@@ -137,7 +137,7 @@ async def _replace(step: Step, call: ring.ReplaceRingDisk) -> None:
         await _take_content(step, call.seen or old, disk, group, other)
 
 
-async def _take_content(step: Step, seen: Disk, disk: Disk, group: Group, source: Entry) -> None:
+async def _take_content(step: Step, seen: Disk, disk: Disk, group: Group, source: LayoutEntry) -> None:
     """Fill a spare layer from another set, and make it the disk."""
     node = step.node
     volume = await step.change(Layout.with_spare)
@@ -145,7 +145,7 @@ async def _take_content(step: Step, seen: Disk, disk: Disk, group: Group, source
 
     def switched(layout: Layout) -> Layout:
         layout.as_seen(seen)
-        return replace(layout.with_entry(Entry(disk, spare)), spare=0)
+        return replace(layout.with_entry(LayoutEntry(disk, spare)), spare=0)
 
     try:
         with closing(Export(node, Opening(group.id, source.disk.uuid))) as export:
@@ -191,7 +191,7 @@ class Rename(Call[None]):
 
 
 async def _rename(step: Step, call: Rename) -> None:
-    def renamed(entry: Entry) -> Entry:
+    def renamed(entry: LayoutEntry) -> LayoutEntry:
         if entry.disk.snapshot_of == call.disk_id:
             return replace(entry, disk=replace(entry.disk, snapshot_of=call.new_id))
         return (

@@ -128,14 +128,14 @@ class Session:
             copy.accept(unpack(bytes(body), Record), joins=kind == JOIN)
         elif kind != messages.PING:
             try:
-                self._reply(OK, _look(copy, kind, file, offset, length, tag))
+                self._reply(OK, _query(copy, kind, file, offset, length, tag))
             except OSError:
                 self._reply(messages.UNREADABLE)
             return
         self._replies.append(_DONE)
 
 
-def _look(copy: Copy, kind: int, file: int, offset: int, length: int, tag: int) -> bytes:
+def _query(copy: Copy, kind: int, file: int, offset: int, length: int, tag: int) -> bytes:
     if kind == READ:
         return copy.files.read(file_name(file), offset, length)
     if kind == messages.EXTENTS:

@@ -33,7 +33,7 @@ _AGAIN_S: Final = 5.0, 300.0
 log = structlog.get_logger("scheduler.disks")
 
 
-async def tend_store(node: Node, store: LocalStore) -> None:
+async def maintain_store(node: Node, store: LocalStore) -> None:
     """For as long as the host has it. Each store has a task of its own, since its disk may hang."""
     count = 0
     async with node.store_locks[store.sr]:  # until an earlier object for the same directory has let go
@@ -61,7 +61,7 @@ class Upkeep:
             await trio.sleep(EVERY_S[0])
             generation, catalog = node.catalog_generation, node.catalog
             for opened in list(node.opened.values()):
-                self._tend(opened, catalog.groups.get(opened.writer.group))
+                self._maintain(opened, catalog.groups.get(opened.writer.group))
             for group in catalog.groups.values():
                 if group.id not in node.opened:
                     self._begin(group)
@@ -97,7 +97,7 @@ class Upkeep:
             opened = node.open(group.id, group.record)
             if is_empty:
                 self._start(opened, partial(opened.writer.change, _deleted_if_empty))
-            self._tend(opened, group)
+            self._maintain(opened, group)
 
     def _keeper(self, group: Group) -> str:
         node, holder = self._node, group.record.layout.holder
@@ -109,7 +109,7 @@ class Upkeep:
             default=node.host,
         )
 
-    def _tend(self, opened: Opened, group: Group | None) -> None:
+    def _maintain(self, opened: Opened, group: Group | None) -> None:
         node, writer, now_s = self._node, opened.writer, trio.current_time()
         if group is not None and any(
             group.answers.get(each, Status("", "")).writer != node.host for each in writer.current

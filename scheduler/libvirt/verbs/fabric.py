@@ -26,7 +26,7 @@ import trio
 
 from scheduler.drivers.fabric import BalancerStatus, Fabric, FabricStatus, PlanSource, Repeat
 from scheduler.drivers.hypervisor import HypervisorError, NetworkFacts, PowerState, TryAgain, Unreachable
-from scheduler.drivers.network_plan import Peer, Plan, difference
+from scheduler.drivers.network_plan import NetworkPlan, Peer, difference
 from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, NetworkStatus
 from scheduler.libvirt.carriers import is_switched, largest_mtu, peer_of, stale_macs, why_not_carried
 from scheduler.libvirt.hosts import Hosts
@@ -57,7 +57,7 @@ class _Recipient:
 
     uuid: str
     status: NetworkStatus | None = None
-    plan: Plan | None = None
+    plan: NetworkPlan | None = None
     """What it has under `status.serial`, if that is known."""
     learnt_at: int = 0
     """When a serial was last seen that this process did not send."""
@@ -287,7 +287,7 @@ class HostFabric(Fabric):
             if wanted.serial <= recipient.status.serial:
                 self._renumber()
             plan, is_whole = wanted.plan, recipient.plan is None
-            change = difference(recipient.plan or Plan(), plan)
+            change = difference(recipient.plan or NetworkPlan(), plan)
             call = ApplyPlan(change, recipient.status.serial, wanted.serial, is_whole, digest=wanted.digest)
             if (status := await self._call(recipient, call)).accepted:
                 recipient.status, recipient.plan, recipient.boot = status, plan, boot

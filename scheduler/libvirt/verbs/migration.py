@@ -29,7 +29,7 @@ from scheduler.libvirt.view import POOL_UUID, Placed, View, is_on_ring
 
 CANCEL_S_MAX: Final = 30.0
 """How long a cancelled move is waited for, so that whoever looks next sees where the server has stayed."""
-LOOK_S: Final = 0.25
+POLL_S: Final = 0.25
 
 
 def disks_to_copy(view: View, vm: Vm, target: str, wanted: Mapping[str, str]) -> tuple[tuple[str, str, str], ...]:
@@ -103,15 +103,15 @@ class Migrations:
                 await here.call(MoveVm(vm.server_id, move), progress)
         except trio.Cancelled:
             with trio.move_on_after(CANCEL_S_MAX, shield=True), suppress(HypervisorError):
-                while self._is_open(await self._look(move), move):  # noqa: ASYNC110
-                    await trio.sleep(LOOK_S)
+                while self._is_open(await self._refresh(move), move):  # noqa: ASYNC110
+                    await trio.sleep(POLL_S)
             raise
         except HypervisorError:
-            await self._look(move)
+            await self._refresh(move)
             raise
-        await self._look(move)
+        await self._refresh(move)
 
-    async def _look(self, move: Move) -> View:
+    async def _refresh(self, move: Move) -> View:
         return await self._hosts.refresh([move.source, move.target])
 
     @staticmethod

@@ -9,7 +9,7 @@ import trio
 
 from scheduler.drivers.capabilities import Unsupported
 from scheduler.drivers.hypervisor import Gone, PowerState
-from scheduler.drivers.networking import Card, CardFacts, GuestDisk, GuestFacts, Networking
+from scheduler.drivers.networking import GuestDisk, GuestFacts, Networking, NicFacts, WantedNic
 from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.libvirt.calls.nics import SetNics
 from scheduler.libvirt.hosts import Hosts
@@ -29,8 +29,8 @@ def guest_facts(view: View, placed: Placed) -> GuestFacts:
     vm, report = placed.vm, placed.report
     is_up = report.power in (PowerState.RUNNING, PowerState.PAUSED)
     hypervisor = view.hosts[placed.host].report.host.hypervisor
-    cards = (
-        CardFacts(
+    nics = (
+        NicFacts(
             nic.mac,
             nic.bridge,
             is_up,
@@ -45,13 +45,13 @@ def guest_facts(view: View, placed: Placed) -> GuestFacts:
         if (disk := view.disks.get(slot.disk_id)) is not None
     )
     if not is_up:
-        return GuestFacts(tuple(cards), tuple(disks))
+        return GuestFacts(tuple(nics), tuple(disks))
     guest = report.guest
-    return GuestFacts(tuple(cards), tuple(disks), "qemu-guest-agent" * guest.has_agent, guest.system, guest.started_s)
+    return GuestFacts(tuple(nics), tuple(disks), "qemu-guest-agent" * guest.has_agent, guest.system, guest.started_s)
 
 
-def _refuse_protection(cards: Iterable[Card]) -> None:
-    if any(card.locked_to or card.flows for card in cards):
+def _refuse_protection(nics: Iterable[WantedNic]) -> None:
+    if any(wanted_nic.locked_to or wanted_nic.flows for wanted_nic in nics):
         raise Unsupported(f"the NIC cannot be protected: {NO_FILTER}")
 
 
@@ -82,25 +82,25 @@ class BridgeNetworking(Networking):
             for uuid, seen in self._hosts.view.hosts.items()
         }
 
-    async def set_cards(self, server_id: str, cards: Sequence[tuple[str, Card]], remove: str = "") -> None:
-        _refuse_protection(card for _, card in cards)
+    async def set_cards(self, server_id: str, nics: Sequence[tuple[str, WantedNic]], remove: str = "") -> None:
+        _refuse_protection(wanted_nic for _, wanted_nic in nics)
         placed = await self._hosts.vm(server_id)
-        if not (cards or remove or any(nic.managed for nic in placed.vm.nics)):
+        if not (nics or remove or any(nic.managed for nic in placed.vm.nics)):
             return
         bridges = {**self._hosts.view.bridges(), self._fabric.network.uuid: SWITCHED}
-        for network, _ in cards:
+        for network, _ in nics:
             if network not in bridges:
                 raise Gone(f"the pool has no network {network}")
-        wanted = tuple((card.mac, bridges[network]) for network, card in cards)
+        wanted = tuple((wanted_nic.mac, bridges[network]) for network, wanted_nic in nics)
         if placed.report.power is not PowerState.HALTED and any(bridge == SWITCHED for _, bridge in wanted):
             await self._fabric.confirm(placed.host)
         await self._hosts.call(placed.host, SetNics(server_id, wanted, remove, self.release_s))
 
-    async def update_cards(self, server_cards: Mapping[str, Sequence[Card]]) -> None:
-        _refuse_protection(card for cards in server_cards.values() for card in cards)
+    async def update_cards(self, server_nics: Mapping[str, Sequence[WantedNic]]) -> None:
+        _refuse_protection(wanted_nic for nics in server_nics.values() for wanted_nic in nics)
 
     async def enforce(self) -> None:
-        """No card here has flows."""
+        """No NIC here has flows."""
 
     async def set_guest_data(self, server_id: str, data: Mapping[str, str]) -> None:
         raise Unsupported("libvirt hosts pass no data to a running guest, so they cannot run routers")

@@ -26,7 +26,7 @@ class TaskMarks:
 
     def __init__(self, hosts: Hosts) -> None:
         self._hosts = hosts
-        self._seen: dict[str, tuple[marks.Entry, ...]] = {}
+        self._seen: dict[str, tuple[marks.MarkEntry, ...]] = {}
         """By the names of the hosts that answered the last call."""
         self._read_at = -math.inf
         self._turn = trio.Lock()
@@ -60,7 +60,7 @@ class TaskMarks:
             if not self._seen or (errors and 2 * len(self._seen) <= len(names)):
                 raise Unreachable(f"too few hosts have recorded the task: {errors[0] if errors else 'none answers'}")
 
-    async def _ask(self, names: Iterable[str], call: Call[tuple[marks.Entry, ...]]) -> list[HypervisorError]:
+    async def _ask(self, names: Iterable[str], call: Call[tuple[marks.MarkEntry, ...]]) -> list[HypervisorError]:
         seen, errors = {}, []
 
         async def ask(name: str) -> None:

@@ -12,7 +12,7 @@ from sqlalchemy import Connection
 
 from scheduler.drivers.hypervisor import Gone
 from scheduler.errors import Conflict
-from scheduler.lifecycle.actions.networks import put_cards
+from scheduler.lifecycle.actions.networks import put_nics
 from scheduler.lifecycle.actions.servers import read_server
 from scheduler.lifecycle.actions.volumes import read_volume
 from scheduler.lifecycle.machine import DONE, Event, claiming, step
@@ -27,7 +27,7 @@ from scheduler.networks.ports import ports_of
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, VolumeRecord, VolumeState
 
-LOOKS_MAX: Final = 5
+POLLS_MAX: Final = 5
 """How often a claim is tried for a VM that the host's limit still counts as somebody else's."""
 
 
@@ -35,7 +35,7 @@ async def adopt_server(job: Job) -> Outcome:
     """The VM that the task names is the server's."""
     server, volumes, _ = await read_server(job)
     pool_id, uuid = job.task.data.pool, job.data(AdoptData).vm
-    inventory = await job.tools.pools.look(pool_id, fresh=True)
+    inventory = await job.tools.pools.poll(pool_id, fresh=True)
     found = next((vm for vm in inventory.vms if vm.uuid == uuid), None)
     if found is None:
         raise Gone(f"VM {uuid} no longer exists")
@@ -62,14 +62,14 @@ async def adopt_volume(job: Job) -> Outcome:
 
 
 async def claim_adopted(job: Job) -> Outcome:
-    """What it takes, where it is; and a server's network cards."""
+    """What it takes, where it is; and a server's NICs."""
     try:
         await claim_where_it_is(job.tools, job.task.subject)
     except Conflict as error:
-        return Outcome(Event.AGAIN if job.task.attempt < LOOKS_MAX else Event.NO_ROOM, str(error))
+        return Outcome(Event.AGAIN if job.task.attempt < POLLS_MAX else Event.NO_ROOM, str(error))
     if await job.tools.database.transact(lambda c: ports_of(c, job.task.subject)):
         # A restored VM has other MACs than the server's ports, so their locks and flows would not apply to it.
-        await put_cards(job.tools, job.task.subject, job.task.data.pool)
+        await put_nics(job.tools, job.task.subject, job.task.data.pool)
     return Outcome()
 
 

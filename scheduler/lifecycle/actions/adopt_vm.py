@@ -1,7 +1,7 @@
-"""Actions that adopt any VM with its disks and cards, and that disown a server. None of them stops the guest.
+"""Actions that adopt any VM with its disks and NICs, and that disown a server. None of them stops the guest.
 
-A card becomes a port only if the guest stays online: a network's protection needs its addresses, and security groups
-let nothing in that no rule names. Other cards stay as they are, and the task says why.
+A NIC becomes a port only if the guest stays online: a network's protection needs its addresses, and security groups
+let nothing in that no rule names. Other NICs stay as they are, and the task says why.
 """
 
 from __future__ import annotations
@@ -55,9 +55,9 @@ async def tag_vm(job: Job) -> Outcome:
 
 
 async def claim_vm(job: Job) -> Outcome:
-    """The server and its volumes, where they are. Limits count them as foreign until the next look: it is retried."""
+    """The server and its volumes, where they are. Limits count them as foreign until the next poll: it is retried."""
     server, volumes, _ = await read_server(job)
-    await job.tools.pools.look(server.pool_id, fresh=True)
+    await job.tools.pools.poll(server.pool_id, fresh=True)
     for owner in (server.id, *(volume.id for volume in volumes)):
         await claim_where_it_is(job.tools, owner, fresh=False)
         if (await job.holds(owner))[0] is None:
@@ -65,16 +65,16 @@ async def claim_vm(job: Job) -> Outcome:
     return Outcome()
 
 
-async def adopt_cards(job: Job) -> Outcome:
-    """Record a port for each card on one of Ringstead's networks, and have its host protect it."""
+async def adopt_nics(job: Job) -> Outcome:
+    """Record a port for each NIC on one of Ringstead's networks, and have its host protect it."""
     server, _, _ = await read_server(job)
-    cards = vm_of(server, await job.tools.pools.look(server.pool_id)).cards
+    nics = vm_of(server, await job.tools.pools.poll(server.pool_id)).cards
     link = job.tools.pools.links[server.pool_id]
     guest = hosts.networking(link).guests().get(server.id)
-    reported = {card.mac: card.addresses for card in guest.cards} if guest else {}
+    reported = {nic.mac: nic.addresses for nic in guest.cards} if guest else {}
     known = await job.tools.database.transact(lambda c: store.all_of(c, NetworkRecord))
     networks = {facts.uuid: each for each in known for facts in hosts.candidates(link, each.pool_network)}
-    ours = [(mac, networks[uuid]) for mac, uuid in cards if uuid in networks]
+    ours = [(mac, networks[uuid]) for mac, uuid in nics if uuid in networks]
     unfit = {each.id: (await hosts.unfit_hosts(job.tools.pools, [each])).get(server.host_id) for _, each in ours}
     unfit |= {each.id: _ON_THE_BRIDGE for _, each in ours if hosts.is_switched(link, each)}
 
@@ -135,7 +135,7 @@ def _add_port(
 async def adopt_boot_settings(job: Job) -> Outcome:
     """Record its firmware, and what its config drive says if it was ours before: rebuilds, rescues and backups use both."""
     server, _, _ = await read_server(job)
-    firmware = vm_of(server, await job.tools.pools.look(server.pool_id)).firmware
+    firmware = vm_of(server, await job.tools.pools.poll(server.pool_id)).firmware
     if firmware is None:
         firmware = firmware_of(await backup_verbs(job.tools.pools.hypervisor(server.pool_id)).boot_settings(server.id))
     elif firmware is Firmware.BIOS:
@@ -197,7 +197,7 @@ KINDS: Final = (
     TaskKind("adopt-vm", "adopt VM", AdoptVmData, destructive=False).with_stages(
         tag=step(tag_vm, "registering the VM", "claim", "undo", exhausted=Event.NEXT),
         claim=step(claim_vm, "reserving capacity", "cards", "undo", exhausted=Event.NEXT),
-        cards=step(adopt_cards, "registering NICs", "boot", "undo", exhausted=Event.NEXT),
+        cards=step(adopt_nics, "registering NICs", "boot", "undo", exhausted=Event.NEXT),
         boot=step(adopt_boot_settings, "taking over boot settings", DONE, "undo", exhausted=Event.NEXT),
         undo=until_done(disown_vm, "rolling back", FAILED),
     ),

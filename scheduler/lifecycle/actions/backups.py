@@ -81,7 +81,7 @@ async def snapshot_for_backup(job: Job) -> Outcome:
         return Outcome(data=TaskData(pool=source.pool_id))
     hypervisor = job.tools.pools.hypervisor(source.pool_id)
     verbs = backup_verbs(hypervisor)
-    inventory = await job.tools.pools.look(source.pool_id, fresh=True)
+    inventory = await job.tools.pools.poll(source.pool_id, fresh=True)
     disks, notes = _disks_of(source, volumes, inventory)
     described: dict[str, Any] = {}
     if isinstance(source, ServerRecord):
@@ -112,7 +112,7 @@ async def snapshot_for_backup(job: Job) -> Outcome:
 async def find_snapshot_for_backup(job: Job) -> Outcome:
     """Note the size of the volume's snapshot that is backed up. No changes are tracked for it, so it is read whole."""
     backup, data = await read_backup(job), job.data(NewBackupData)
-    for disk in (await job.tools.pools.look(data.pool, fresh=True)).disks:
+    for disk in (await job.tools.pools.poll(data.pool, fresh=True)).disks:
         if disk.disk_id == data.snapshot:
             found = replace(backup.disks[0], size_bytes=disk.size_bytes, uuid=disk.uuid)
             return Outcome(data=BackupProgress(untracked=(0,)), changes=[_change(backup.id, contents=[asdict(found)])])
@@ -182,7 +182,7 @@ async def _instant_of(job: Job, backup: BackupRecord) -> set[str]:
     if instant_verbs(job.tools.pools.hypervisor(job.task.data.pool)) is None:
         return set()
     ids = {_read_disk_id(job, backup, index) for index in range(len(backup.disks))}
-    inventory = await job.tools.pools.look(job.task.data.pool, fresh=True)
+    inventory = await job.tools.pools.poll(job.task.data.pool, fresh=True)
     if len(uuids := {disk.uuid for disk in inventory.disks if disk.disk_id in ids}) < len(ids):
         raise TryAgain(f"a snapshot of backup {backup.name} is missing")
     return uuids

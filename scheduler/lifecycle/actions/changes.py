@@ -70,13 +70,13 @@ class Subject:
 
     async def root(self) -> DiskFacts:
         """Its root disk. Its other own disks lie beside it."""
-        for disk in (await self.job.tools.pools.look(self.server.pool_id, fresh=True)).disks:
+        for disk in (await self.job.tools.pools.poll(self.server.pool_id, fresh=True)).disks:
             if disk.disk_id == self.server.disk_id:
                 return disk
         raise Gone(f"server {self.server.name} has no root disk; `ringstead reconcile` says why")
 
     async def vm(self) -> VmFacts:
-        return vm_of(self.server, await self.job.tools.pools.look(self.server.pool_id, fresh=True))
+        return vm_of(self.server, await self.job.tools.pools.poll(self.server.pool_id, fresh=True))
 
     async def hardware_changes(self, hardware: VirtualHardware, chosen: VirtualHardware) -> list[Change]:
         """Record the hardware that its VM has been given. Another bus renames its volumes."""
@@ -200,7 +200,7 @@ async def configure_rebuilt(job: Job) -> Outcome:
 async def configure_restored(job: Job) -> Outcome:
     """The config drive for a root disk from a backup. User data has run on that disk already, and might format volumes.
 
-    With the network cards of the backup, the server is that instance again. With other cards cloud-init has to see another
+    With the NICs of the backup, the server is that instance again. With other NICs cloud-init has to see another
     instance, or it would not configure them; then the drive has no user data.
     """
     if not job.data(RestoreData).fields:  # the root disk has stayed
@@ -209,12 +209,12 @@ async def configure_restored(job: Job) -> Outcome:
     saved = saved_first_boot(manifest, subject.server.id)
     if saved is None and not await subject.has_drive():
         return Outcome()
-    same_cards = {card["mac"] for card in manifest.server["cards"]} == {mac for mac, _ in (await subject.vm()).cards}
+    same_nics = {nic["mac"] for nic in manifest.server["cards"]} == {mac for mac, _ in (await subject.vm()).cards}
 
     def record(connection: Connection) -> None:
         job.fenced(connection)
         present = first_boot.first_boot_of(connection, subject.server)
-        first_boot.put_first_boot(connection, saved if saved and same_cards else present)
+        first_boot.put_first_boot(connection, saved if saved and same_nics else present)
 
     await transact(record)
     guest = await subject.guest()

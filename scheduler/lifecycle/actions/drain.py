@@ -9,7 +9,7 @@ for that. A copy may stay if no other host can take it and its disk has a majori
 
 A hard affinity group moves as one: where its members go is claimed for all of them at once, before the first is asked to
 move, since no member may be claimed elsewhere alone. Then each has a task of its own, which finds its target claimed. All
-of them move in one wave, whatever the caps. Targets that nobody works on at two looks in a row are those of a controller
+of them move in one wave, whatever the caps. Targets that nobody works on at two polls in a row are those of a controller
 that died in between, with another plan: they are let go of.
 
 Maintenance and the return from it are drains too. `maintenance/moves.py` chooses their servers, and copies stay.
@@ -66,7 +66,7 @@ async def plan_drain(job: Job) -> Outcome:
             stranded[server] = reason
         failed.append(server)
     for pool_id in {job.tools.pools.pool_of_host(host) for host in job.data(HostsData).hosts}:
-        await job.tools.pools.look(pool_id, fresh=True)  # whether a host lives decides how its servers leave it
+        await job.tools.pools.poll(pool_id, fresh=True)  # whether a host lives decides how its servers leave it
     goal = job.data(HostsData)
     arriving = goal.temporary and not goal.returns_to and await servers_arriving(job.tools, set(goal.hosts))
     hosts, requests, optional = await _goal(job)  # read second, so that a server that arrives now is in one of both
@@ -291,7 +291,7 @@ def together(moves: Sequence[Move]) -> dict[str, list[Move]]:
 async def _claim_groups(job: Job, plan: MovePlan, looks: int) -> tuple[list[Move], dict[str, str], list[str]]:
     """Claim where the groups of the first wave go; -> the moves of those that could; for those that cannot move as one why
     not, by server; the groups that are claimed elsewhere without a task. A group that somebody works on, or that found its
-    room taken, waits for the next look."""
+    room taken, waits for the next poll."""
     groups = together(plan.moves)
     first = {id(move) for move in (plan.waves[0] if plan.waves else ())}
     ready: list[Move] = []

@@ -23,9 +23,9 @@ async def present_guest(job: Job, server: ServerRecord, vm: VmFacts, *, pending:
     transact = job.tools.database.transact
     services = await transact(read_services)
     managed = [port.guest_interface(services) for port in await transact(lambda c: read_ports(c, server.id))]
-    macs = {card.mac for card in managed}
-    cards = [GuestInterface(mac) for mac, _ in vm.cards if mac not in macs] + managed
-    guest = await transact(lambda c: guest_of(c, server, cards, pending=pending, secrets=job.tools.secrets))
+    macs = {nic.mac for nic in managed}
+    nics = [GuestInterface(mac) for mac, _ in vm.cards if mac not in macs] + managed
+    guest = await transact(lambda c: guest_of(c, server, nics, pending=pending, secrets=job.tools.secrets))
     return guest and replace(guest, devices=guest_devices(server.device_tags, places_in(vm, server.device_tags)))
 
 
@@ -39,7 +39,7 @@ async def refresh_after_move(job: Job, server: ServerRecord) -> None:
 async def refresh_drive(job: Job, server: ServerRecord) -> None:
     """Write the drive anew, if the server has one and is halted."""
     hypervisor, drive_id = job.tools.pools.hypervisor(server.pool_id), Companion.CONFIG_DRIVE.of(server.disk_id)
-    inventory = await job.tools.pools.look(server.pool_id, fresh=True)
+    inventory = await job.tools.pools.poll(server.pool_id, fresh=True)
     vm = next((vm for vm in inventory.vms if vm.server_id == server.id and not vm.snapshot_id), None)
     lies = {disk.disk_id: disk for disk in inventory.disks}
     if vm is None or vm.power is not PowerState.HALTED or not can_change(hypervisor):

@@ -33,7 +33,7 @@ from scheduler.drivers.replication import RING_SR
 from scheduler.drivers.stalls import Ending
 from scheduler.errors import NoValidHost
 from scheduler.lifecycle import tasks
-from scheduler.lifecycle.actions.networks import enforce_after_move, match_cards, unfit_for
+from scheduler.lifecycle.actions.networks import enforce_after_move, match_nics, unfit_for
 from scheduler.lifecycle.actions.servers import read_server
 from scheduler.lifecycle.machine import DECIDE, DONE, MOVE_ROUNDS_MAX, Event, Go, claiming, on_host, step, until_done
 from scheduler.lifecycle.maintenance.away import after_move
@@ -53,7 +53,7 @@ from scheduler.placement.resources import Zone
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, ServerState, SnapshotRecord, VolumeRecord
 
-ARRIVAL_LOOKS: Final = 5
+ARRIVAL_POLLS: Final = 5
 """How often the new pool is looked at, ever more slowly, before a move is over without the server having been seen there."""
 OTHER_KIND: Final = "a server cannot migrate to another kind of pool; back it up, and restore the backup there"
 
@@ -150,7 +150,7 @@ async def _cut_off(
     """The hosts that lack a network of the server. Refused, naming the network, if that is all hosts that it may go to."""
     pools = job.tools.pools
     pool_id = pools.pool_of_host(host_id)
-    inventory = await pools.look(pool_id)
+    inventory = await pools.poll(pool_id)
     vm = next((vm for vm in inventory.vms if vm.server_id == server.id and not vm.snapshot_id), None)
     if vm is None:
         return ()
@@ -230,7 +230,7 @@ async def locate(job: Job, server_id: str) -> tuple[str, PoolInventory, VmFacts]
     """The pool that the server is in now, of the two of its move; the target is asked first."""
     data = job.task.data
     for pool_id in dict.fromkeys((data.pool, data.from_pool)):
-        inventory = await job.tools.pools.look(pool_id, fresh=True)
+        inventory = await job.tools.pools.poll(pool_id, fresh=True)
         for vm in inventory.vms:
             if vm.server_id == server_id and not vm.snapshot_id and not vm.unfinished:
                 return pool_id, inventory, vm
@@ -262,7 +262,7 @@ async def disks_to_move(
 async def settle_move(job: Job) -> Outcome:
     """The target is what it holds from now on."""
     server, volumes, _ = await read_server(job)
-    if not await _has_arrived(job) and job.task.attempt < ARRIVAL_LOOKS:
+    if not await _has_arrived(job) and job.task.attempt < ARRIVAL_POLLS:
         return Outcome(Event.AGAIN, f"server {server.name} is still arriving in its pool")
     warning = await enforce_after_move(job)
     owners = [server.id, *[volume.id for volume in volumes if (await job.holds(volume.id))[0] is not None]]
@@ -293,11 +293,11 @@ async def settle_move(job: Job) -> Outcome:
 
 
 async def _has_arrived(job: Job) -> bool:
-    """Whether its new pool knows it as the server, so that the next order finds it: a look lets in who has come from another
+    """Whether its new pool knows it as the server, so that the next order finds it: a poll lets in who has come from another
     pool. A pool that is silent now is not waited for: the move is over all the same."""
     data = job.task.data
     try:
-        inventory = await job.tools.pools.look(data.pool, fresh=data.pool != data.from_pool)
+        inventory = await job.tools.pools.poll(data.pool, fresh=data.pool != data.from_pool)
     except HypervisorError:
         return True
     return any(vm.server_id == job.task.subject and not vm.snapshot_id for vm in inventory.vms)
@@ -358,7 +358,7 @@ async def declare_dead(job: Job) -> Outcome:
     if fencing_verbs(pools.hypervisor(data.from_pool)) is None:
         await pools.hypervisor(data.from_pool).declare_dead(data.from_host)
     else:  # only fencing declares such a host dead; the takeover is refused if it has returned
-        await pools.look(data.from_pool, fresh=True)
+        await pools.poll(data.from_pool, fresh=True)
         require_fenced(pools, data.from_host, [job.task.subject])
     return Outcome()
 
@@ -374,7 +374,7 @@ async def restart_server(job: Job) -> Outcome:
     taken = await verbs.take_over(server.id, data.host) if verbs else None
     if server.state in (ServerState.STOPPED, ServerState.SUSPENDED) or server.options.importing:
         return Outcome(data=MoveData(power=taken.power)) if taken else Outcome()
-    await match_cards(job.tools, server.id, data.pool)
+    await match_nics(job.tools, server.id, data.pool)
     vm = await hypervisor.power(server.id, PowerAction.START, data.host)
     return Outcome(data=MoveData(power=vm.power))
 

@@ -1,6 +1,6 @@
-"""Actions on network cards and VLANs, and what other actions ask about a server's networks.
+"""Actions on NICs and VLANs, and what other actions ask about a server's networks.
 
-Invariant: a port is recorded before its card exists and released after the card is gone, so no card has an address that
+Invariant: a port is recorded before its NIC exists and released after the NIC is gone, so no NIC has an address that
 is free.
 """
 
@@ -14,12 +14,12 @@ from sqlalchemy import Connection
 
 from scheduler.drivers.fabric import fabric_of
 from scheduler.drivers.hypervisor import HypervisorError, NextHost, PowerState, VmFacts
-from scheduler.drivers.networking import Card, networking_of
+from scheduler.drivers.networking import WantedNic, networking_of
 from scheduler.lifecycle.hardware_choice import hosts_without_hardware
 from scheduler.lifecycle.machine import DONE, FAILED, step, until_done
 from scheduler.lifecycle.networking import hosts, router_kinds
 from scheduler.lifecycle.networking.subnets import forget_network
-from scheduler.lifecycle.task_data.networks import CardData, VlanData
+from scheduler.lifecycle.task_data.networks import NicData, VlanData
 from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Job, Outcome, Tools
 from scheduler.networks import ports, xcp_limits
@@ -33,7 +33,7 @@ log = structlog.get_logger("scheduler.networks")
 
 
 async def unfit_for(tools: Tools, server_ids: Iterable[str]) -> dict[str, dict[str, str]]:
-    """For each server, the hosts that cannot take its cards or provide its hardware, with the reasons."""
+    """For each server, the hosts that cannot take its NICs or provide its hardware, with the reasons."""
     server_ids = list(server_ids)
     read = tools.database.look_up if len(server_ids) == 1 else tools.database.transact
 
@@ -71,8 +71,8 @@ def read_ports_to_build(connection: Connection, server_id: str) -> list[Port]:
     return found
 
 
-async def put_cards(tools: Tools, server_id: str, pool_id: str, remove: str = "") -> None:
-    """Give a server's VM the cards of its ports, except the one with the MAC `remove`."""
+async def put_nics(tools: Tools, server_id: str, pool_id: str, remove: str = "") -> None:
+    """Give a server's VM the NICs of its ports, except the one with the MAC `remove`."""
     layout = await tools.database.look_up(lambda connection: read_own_layout(connection, server_id))
     if layout.depends_on_others:
         layout = await tools.database.transact(lambda connection: read_layout_for(connection, server_id))
@@ -81,17 +81,17 @@ async def put_cards(tools: Tools, server_id: str, pool_id: str, remove: str = ""
     link = tools.pools.links[pool_id]
     if kept or remove or networking_of(link.hypervisor):
         in_plan = fabric_of(link.hypervisor) is not None
-        cards = [
-            (hosts.pool_network(link, port.network).uuid, Card(port.record.mac) if in_plan else layout.card(port))
+        nics = [
+            (hosts.pool_network(link, port.network).uuid, WantedNic(port.record.mac) if in_plan else layout.nic(port))
             for port in kept
         ]
-        await hosts.networking(link).set_cards(server_id, cards, remove)
+        await hosts.networking(link).set_cards(server_id, nics, remove)
 
 
-async def match_cards(tools: Tools, server_id: str, pool_id: str) -> None:
-    """Before a start on a libvirt host, which refuses a card on a project network that has no port.
+async def match_nics(tools: Tools, server_id: str, pool_id: str) -> None:
+    """Before a start on a libvirt host, which refuses a NIC on a project network that has no port.
 
-    Cards and ports differ after a card was removed on a fenced host, after a takeover from a host's last report, and after
+    NICs and ports differ after a NIC was removed on a fenced host, after a takeover from a host's last report, and after
     the database was restored.
     """
     hypervisor = tools.pools.hypervisor(pool_id)
@@ -104,7 +104,7 @@ async def match_cards(tools: Tools, server_id: str, pool_id: str) -> None:
     stale = {mac for mac, network in vm.cards if network == fabric.network.uuid} - {port.record.mac for port in own}
     missing = {port.record.mac for port in own if hosts.is_switched(link, port.network)} - dict(vm.cards).keys()
     if (stale or missing) and not tools.pools.host(vm.home).fenced:
-        await put_cards(tools, server_id, pool_id)
+        await put_nics(tools, server_id, pool_id)
         log.warning("a server's NICs now match its ports", server=vm.name, removed=sorted(stale), added=sorted(missing))
 
 
@@ -123,18 +123,18 @@ async def _pool_of(job: Job) -> str:
     return (await job.tools.database.transact(lambda c: store.get(c, ServerRecord, job.task.subject))).pool_id
 
 
-async def add_card(job: Job) -> Outcome:
-    """Create the card of a new port, and plug it in if the server runs."""
-    await put_cards(job.tools, job.task.subject, await _pool_of(job))
+async def add_nic(job: Job) -> Outcome:
+    """Create the NIC of a new port, and plug it in if the server runs."""
+    await put_nics(job.tools, job.task.subject, await _pool_of(job))
     return Outcome()
 
 
-async def remove_card(job: Job) -> Outcome:
-    """Remove a card, then release its port if it has one."""
-    mac, pool_id = job.data(CardData).mac, await _pool_of(job)
+async def remove_nic(job: Job) -> Outcome:
+    """Remove a NIC, then release its port if it has one."""
+    mac, pool_id = job.data(NicData).mac, await _pool_of(job)
     vm = await job.tools.pools.hypervisor(pool_id).find_server(job.task.subject)
     if vm is not None and not await _can_stay(job, vm, pool_id, mac):
-        await put_cards(job.tools, job.task.subject, pool_id, remove=mac)
+        await put_nics(job.tools, job.task.subject, pool_id, remove=mac)
 
     def release(connection: Connection) -> None:
         store.find(connection, ServerRecord, job.task.subject, lock=True)
@@ -146,14 +146,14 @@ async def remove_card(job: Job) -> Outcome:
 
 
 async def _can_stay(job: Job, vm: VmFacts, pool_id: str, mac: str) -> bool:
-    """Whether the card is on a fenced host, and passes nothing without its port. `match_cards` removes it later.
+    """Whether the NIC is on a fenced host, and passes nothing without its port. `match_nics` removes it later.
 
     Waiting for that host would keep the task open, and the server from restarting elsewhere.
     """
     link = job.tools.pools.links[pool_id]
     if fabric_of(link.hypervisor) is None:
         return False
-    is_fenced = any(each.uuid == vm.home and each.fenced for each in (await job.tools.pools.look(pool_id)).hosts)
+    is_fenced = any(each.uuid == vm.home and each.fenced for each in (await job.tools.pools.poll(pool_id)).hosts)
     own = await job.tools.database.transact(lambda connection: read_ports(connection, job.task.subject))
     return is_fenced and any(port.record.mac == mac and hosts.is_switched(link, port.network) for port in own)
 
@@ -162,10 +162,10 @@ async def create_vlan(job: Job) -> Outcome:
     pools = job.tools.pools
     network = await job.tools.database.transact(lambda c: store.get(c, NetworkRecord, job.task.subject))
     for pool_id in job.data(VlanData).pools or ():
-        await pools.look(pool_id)
+        await pools.poll(pool_id)
         backend = hosts.networking(pools.links[pool_id])
         await backend.create_vlan(network.id, network.pool_network, network.device, network.vlan)
-        await pools.look(pool_id, fresh=True)
+        await pools.poll(pool_id, fresh=True)
     return Outcome(changes=[lambda c: store.change(c, NetworkRecord, network.id, state=NetworkState.ACTIVE)])
 
 
@@ -176,7 +176,7 @@ async def delete_vlan(job: Job) -> Outcome:
         backend = networking_of(link.hypervisor)
         if backend is not None and (only is None or pool_id in only):
             await backend.delete_vlan(job.task.subject)
-            await job.tools.pools.look(pool_id, fresh=True)
+            await job.tools.pools.poll(pool_id, fresh=True)
     return Outcome(changes=[lambda connection: forget_network(connection, job.task.subject)])
 
 
@@ -185,12 +185,12 @@ def _keep_network(connection: Connection, task: TaskRecord) -> None:
 
 
 KINDS: Final = (
-    TaskKind("nic-add", "add network card", CardData, destructive=False, title="add NIC").with_stages(
-        do=step(add_card, "working", DONE, "undo"),
-        undo=until_done(remove_card, "rolling back", FAILED),
+    TaskKind("nic-add", "add network card", NicData, destructive=False, title="add NIC").with_stages(
+        do=step(add_nic, "working", DONE, "undo"),
+        undo=until_done(remove_nic, "rolling back", FAILED),
     ),
-    TaskKind("nic-remove", "remove network card", CardData, destructive=False, title="remove NIC").with_stages(
-        do=step(remove_card)
+    TaskKind("nic-remove", "remove network card", NicData, destructive=False, title="remove NIC").with_stages(
+        do=step(remove_nic)
     ),
     TaskKind("network-create", "create network", VlanData, destructive=False).with_stages(
         do=step(create_vlan, "working", DONE, "undo"),

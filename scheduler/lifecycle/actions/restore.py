@@ -63,7 +63,7 @@ from scheduler.records.types import (
 async def fill_disks(job: Job) -> Outcome:
     """A scratch disk with the backup's content beside each disk that is to be replaced, of that disk's size."""
     manifest, pool_id = await read_manifest(job), job.task.data.pool
-    present = {disk.disk_id: disk for disk in (await job.tools.pools.look(pool_id, fresh=True)).disks}
+    present = {disk.disk_id: disk for disk in (await job.tools.pools.poll(pool_id, fresh=True)).disks}
     hypervisor = job.tools.pools.hypervisor(pool_id)
     with_root = manifest.record.source_kind is SourceKind.SERVER and 0 in job.data(RestoreData).targets.values()
     if with_root and can_change(hypervisor):
@@ -154,15 +154,15 @@ async def restore_volumes(job: Job) -> Outcome:
 
     def submit(connection: Connection) -> None:
         job.fenced(connection)
-        desk = TransactionContext(connection, job.tools.now_s(), job.tools.new_id)
+        transaction = TransactionContext(connection, job.tools.now_s(), job.tools.new_id)
         for index, volume_id, name in wanted:
             if store.find(connection, VolumeRecord, volume_id) is None:
                 disk = backup.disks[index]
                 kind = disk.volume_type if disk.volume_type in offered else ""
                 volume = VolumeRecord(
-                    volume_id, name, server.project, VolumeState.CREATING, disk.size_bytes, desk.now_s, kind
+                    volume_id, name, server.project, VolumeState.CREATING, disk.size_bytes, transaction.now_s, kind
                 )
-                to_new_volume(desk, backup, index, volume, server.host_id)
+                to_new_volume(transaction, backup, index, volume, server.host_id)
 
     def unfinished(connection: Connection) -> list[float]:
         for _, volume_id, name in wanted:
@@ -185,7 +185,7 @@ async def assemble_server(job: Job) -> Outcome:
     saved, drive = (await read_manifest(job)).server, config_drive_id(server)
     notices = await restore_boot_settings(hypervisor, server.id, saved["boot"])
     order, place = [key for _, key, _ in job.data(RestoreNewData).volumes], saved.get("disks_before_drive", 0)
-    if place and any(disk.disk_id == drive for disk in (await job.tools.pools.look(server.pool_id, fresh=True)).disks):
+    if place and any(disk.disk_id == drive for disk in (await job.tools.pools.poll(server.pool_id, fresh=True)).disks):
         await hypervisor.detach_disk(server.id, drive)  # the build has given it a volume's device name
         order.insert(place, drive)
     await apply_limits(job.tools, server.pool_id, order)
@@ -205,14 +205,14 @@ async def undo_restore(job: Job) -> Outcome:
     """Have the new server and its volumes deleted. One whose build failed stays in error, like any other."""
 
     def submit(connection: Connection) -> None:
-        desk = TransactionContext(connection, job.tools.now_s(), job.tools.new_id)
+        transaction = TransactionContext(connection, job.tools.now_s(), job.tools.new_id)
         server = store.find(connection, ServerRecord, job.task.subject, lock=True)
         if server is not None and server.state not in (ServerState.ERROR, ServerState.DELETING):
             store.change(connection, ServerRecord, server.id, state=ServerState.DELETING)
-            desk.submit("delete", server.id, server.project, **DeleteData(vm=server.vm_uuid))
+            transaction.submit("delete", server.id, server.project, **DeleteData(vm=server.vm_uuid))
         for _, volume_id, _ in job.data(RestoreNewData).volumes:
             if (volume := store.find(connection, VolumeRecord, volume_id)) is not None and not volume.server_id:
-                delete_volume(desk, volume.id, volume.project)
+                delete_volume(transaction, volume.id, volume.project)
 
     return Outcome(changes=[submit])
 

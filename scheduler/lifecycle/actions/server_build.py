@@ -23,7 +23,7 @@ from scheduler.first_boot.servers import drive_spec, guest_of
 from scheduler.lifecycle import from_image, server_volumes
 from scheduler.lifecycle.actions.backups import part_of
 from scheduler.lifecycle.actions.drive import refresh_drive
-from scheduler.lifecycle.actions.networks import put_cards, read_ports_to_build, unfit_for
+from scheduler.lifecycle.actions.networks import put_nics, read_ports_to_build, unfit_for
 from scheduler.lifecycle.actions.server_delete import destroy_server, free_volumes, release_server
 from scheduler.lifecycle.actions.servers import read_server, state_change
 from scheduler.lifecycle.backups.restores import restored_image
@@ -183,7 +183,7 @@ async def create_server(job: Job) -> Outcome:
     if cloned:
         await clones.configure(job, server, volumes, has_drive=bool(drive))
     if managed:
-        await put_cards(job.tools, server.id, pool_id)
+        await put_nics(job.tools, server.id, pool_id)
     # Without volumes the attach stage is skipped, because even an empty stage writes a task mark to the pool.
     event = Event.OK if volumes else Event.ARRIVED
     fields = {"vm_uuid": vm.uuid, "firmware": firmware, "options": replace(server.options, hardware=hardware)}
@@ -202,7 +202,7 @@ async def _new_disk(job: Job, volume: VolumeRecord) -> DiskSpec:
 
 
 def _unmanaged_nics(job: Job, server: ServerRecord, pool_id: str, host: str, *, has_ports: bool) -> tuple[NicSpec, ...]:
-    """The card of a server without ports: on the pool's network that it names, or on the first. A restore lists its own."""
+    """The NIC of a server without ports: on the pool's network that it names, or on the first. A restore lists its own."""
     pools, wanted = job.tools.pools, job.data(BuildData).plain_cards
     if wanted is None:
         wanted = () if has_ports else ((server.network, ""),)

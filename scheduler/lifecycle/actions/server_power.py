@@ -21,7 +21,7 @@ from scheduler.drivers.hypervisor import (
 from scheduler.drivers.stalls import Ending
 from scheduler.errors import RequestError
 from scheduler.lifecycle import tasks
-from scheduler.lifecycle.actions.networks import match_cards
+from scheduler.lifecycle.actions.networks import match_nics
 from scheduler.lifecycle.actions.server_snapshots import finish_failed_revert
 from scheduler.lifecycle.actions.servers import read_server, state_change
 from scheduler.lifecycle.machine import DONE, Event, step
@@ -117,7 +117,7 @@ async def _prepare_start(job: Job, server: ServerRecord) -> None:
     if held is not None and held.is_empty:  # its offloading was broken off, or an earlier release asked for this start
         await claim_host(job.tools, server, job.fenced)
     await finish_failed_revert(job, server)
-    await match_cards(job.tools, server.id, server.pool_id)
+    await match_nics(job.tools, server.id, server.pool_id)
 
 
 def _describe(task: TaskRecord) -> str:

@@ -10,7 +10,7 @@ from scheduler.drivers.hypervisor import (
     PowerAction,
     VmFacts,
 )
-from scheduler.lifecycle.actions.networks import put_cards
+from scheduler.lifecycle.actions.networks import put_nics
 from scheduler.lifecycle.actions.servers import apply_size, read_server, state_change
 from scheduler.lifecycle.machine import Event, step
 from scheduler.lifecycle.observed.changes import STATES
@@ -55,7 +55,7 @@ async def revert_server(job: Job) -> Outcome:
             await verbs.revert(server.id, data.snapshot, lambda: job.tools.database.transact(job.fenced))
         returned = tuple(sorted({*await _macs_of(job, server)} - {*(data.cards or ())}))
         return Outcome(Event.ARRIVED, data=replace(data, reverted=True, returned=returned))
-    await _put_cards_after_revert(job, server, data)
+    await _put_nics_after_revert(job, server, data)
     # The pool has brought back the snapshot's name and size, too.
     await hypervisor.set_name(server.id, server.name)
     await apply_size(job, server)
@@ -71,23 +71,23 @@ async def _macs_of(job: Job, server: ServerRecord) -> tuple[str, ...]:
     return () if vm is None else tuple(mac for mac, _ in vm.cards)
 
 
-async def _put_cards_after_revert(job: Job, server: ServerRecord, revert: RevertData) -> None:
-    """The snapshot's cards may be on networks that the server has left, with addresses that others have by now."""
-    await put_cards(job.tools, server.id, server.pool_id)
+async def _put_nics_after_revert(job: Job, server: ServerRecord, revert: RevertData) -> None:
+    """The snapshot's NICs may be on networks that the server has left, with addresses that others have by now."""
+    await put_nics(job.tools, server.id, server.pool_id)
     if revert.cards is None:
         return
     own = await job.tools.database.transact(lambda c: ports.ports_of(c, server.id))
     for mac in sorted({*await _macs_of(job, server)} - {*revert.cards, *(port.mac for port in own)}):
         if revert.returned is None or mac in revert.returned:
-            await put_cards(job.tools, server.id, server.pool_id, remove=mac)
+            await put_nics(job.tools, server.id, server.pool_id, remove=mac)
 
 
 async def finish_failed_revert(job: Job, server: ServerRecord) -> None:
-    """Before a start: a revert that failed may have left the snapshot's cards in the VM."""
+    """Before a start: a revert that failed may have left the snapshot's NICs in the VM."""
     earlier = await job.tools.database.transact(lambda c: store.all_of(c, TaskRecord, subject=server.id))
     reverts = [task for task in earlier if task.kind == "revert"]
     if reverts and reverts[-1].state is TaskState.FAILED:
-        await _put_cards_after_revert(job, server, RevertData.of(reverts[-1].data))
+        await _put_nics_after_revert(job, server, RevertData.of(reverts[-1].data))
 
 
 async def delete_snapshot(job: Job) -> Outcome:

@@ -76,7 +76,7 @@ async def apply_size(job: Job, server: ServerRecord) -> None:
     hypervisor = job.tools.pools.hypervisor(server.pool_id)
     if can_change(hypervisor):
         await change_verbs(hypervisor).resize(server.id, server.memory_mib * MIB, server.vcpus)
-    for disk in (await job.tools.pools.look(server.pool_id, fresh=True)).disks:
+    for disk in (await job.tools.pools.poll(server.pool_id, fresh=True)).disks:
         if disk.disk_id == server.disk_id and disk.size_bytes < server.disk_bytes:
             await hypervisor.resize_disk(server.disk_id, server.disk_bytes)
 

@@ -141,7 +141,7 @@ async def copy_volume(job: Job) -> Outcome:
 
 
 async def _assert_detached(job: Job, volume: VolumeRecord) -> None:
-    for vm in (await job.tools.pools.look(volume.pool_id, fresh=True)).vms:
+    for vm in (await job.tools.pools.poll(volume.pool_id, fresh=True)).vms:
         if any(disk.disk_id == volume.id for disk in vm.disks):
             raise WrongState(f"volume {volume.name} is in the VM {vm.name!r}; detach it first")
 

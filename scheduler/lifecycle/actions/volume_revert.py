@@ -25,7 +25,7 @@ from scheduler.lifecycle.volume_limits import apply_limits
 async def copy_snapshot(job: Job) -> Outcome:
     """The copy has the volume's present size."""
     volume, data = await read_volume(job), job.data(VolumeRevertData)
-    inventory = await job.tools.pools.look(data.pool, fresh=True)
+    inventory = await job.tools.pools.poll(data.pool, fresh=True)
     present = {disk.disk_id: disk for disk in inventory.disks}
     if (old := present.get(volume.id)) is None:
         raise Gone(f"the pool does not have the disk of volume {volume.name}; make a new volume from the snapshot")

@@ -51,7 +51,7 @@ BOOT_S_MAX: Final = 600.0
 """For a guest that is expected to give a sign. Without a network, many wait two minutes for one."""
 SILENT_BOOT_S: Final = 120.0
 """How long any other guest is watched."""
-LOOK_S_MAX: Final = 2.0
+POLL_S_MAX: Final = 2.0
 SIGN: Final = "sign_of_life"
 """In `Manifest.server`. Backups of earlier releases lack it."""
 
@@ -66,10 +66,10 @@ class NoPlace(Exception):
 
 
 async def sign_of_life(hypervisor: Hypervisor, server_id: str) -> str:
-    return signs.sign_of_life(*await _look(hypervisor, server_id))
+    return signs.sign_of_life(*await _poll(hypervisor, server_id))
 
 
-async def _look(hypervisor: Hypervisor, server_id: str) -> tuple[str, bytes]:
+async def _poll(hypervisor: Hypervisor, server_id: str) -> tuple[str, bytes]:
     networking, serial, console = networking_of(hypervisor), serial_verbs(hypervisor), b""
     if serial is not None:
         with suppress(HypervisorError):
@@ -164,14 +164,14 @@ async def _await_sign(hypervisor: Hypervisor, server_id: str) -> str:
     pause_s = 0.1
     while True:
         vm = await hypervisor.find_server(server_id)
-        tools, console = await _look(hypervisor, server_id)
+        tools, console = await _poll(hypervisor, server_id)
         is_off = vm is None or vm.power is PowerState.HALTED
         if failure := signs.sign_of_failure(console) or ("it switched itself off" if is_off else ""):
             raise Refused(f"the restored server did not boot: {failure}")
         if sign := signs.sign_of_life(tools, console):
             return sign
         await trio.sleep(pause_s)
-        pause_s = min(LOOK_S_MAX, pause_s * 2)
+        pause_s = min(POLL_S_MAX, pause_s * 2)
 
 
 def _server_id(job: Job) -> str:

@@ -3,7 +3,7 @@
 Networks and security groups are described by name, so a restore works after they were created anew.
 
 A new server *replaces* the original if no record and no VM has its identity any more. It then gets the same MACs, addresses
-and instance id, and the guest notices nothing. Otherwise it is a copy: new cards, and a new instance id, so that cloud-init
+and instance id, and the guest notices nothing. Otherwise it is a copy: new NICs, and a new instance id, so that cloud-init
 configures them; but no user data, which has run on these disks already.
 """
 
@@ -32,7 +32,7 @@ from scheduler.lifecycle.task_data.servers import BuildData
 from scheduler.networks import ports
 from scheduler.networks.errors import AddressTaken
 from scheduler.networks.layout import read_ports
-from scheduler.networks.ports import NewCard
+from scheduler.networks.ports import NewNic
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.networks import NetworkRecord, PortRecord
@@ -50,8 +50,8 @@ _FIELDS: Final = ("memory_mib", "vcpus", "flavor", "firmware", "start_order", "t
 
 
 @dataclass(frozen=True, slots=True)
-class SavedCard:
-    """A network card. With `has_port` the network is one of Ringstead's, else a pool's."""
+class SavedNic:
+    """A NIC. With `has_port` the network is one of Ringstead's, else a pool's."""
 
     mac: str
     network: str
@@ -66,7 +66,7 @@ class RestoredServer:
 
     network         its only network, instead of those that it was on
     disks           names of the disks that are restored beside the root disk; empty for all
-    pool_networks   it may have cards on the pools' own networks; otherwise those are left out, with a notice
+    pool_networks   it may have NICs on the pools' own networks; otherwise those are left out, with a notice
     """
 
     name: str
@@ -100,12 +100,12 @@ def describe(connection: Connection, server: ServerRecord, inventory: PoolInvent
     vm = vm_of(server, inventory)
     common = {called: name for name, called in store.named(connection, PoolRecord, server.pool_id).networks.items()}
     names = {each.uuid: common.get(each.uuid) or common.get(each.name, each.name) for each in inventory.networks}
-    cards = {mac: SavedCard(mac, names.get(network, "")) for mac, network in vm.cards}
+    nics = {mac: SavedNic(mac, names.get(network, "")) for mac, network in vm.cards}
     own_ports = read_ports(connection, server.id)
     for port in own_ports:
         addresses, groups = [each.address for each in port.fixed], [each.name for each in port.groups]
-        cards[port.record.mac] = SavedCard(port.record.mac, port.network.name, True, addresses, groups)
-    cards = {mac: card for mac, card in cards.items() if card.network}  # an overlay is reached only through a port
+        nics[port.record.mac] = SavedNic(port.record.mac, port.network.name, True, addresses, groups)
+    nics = {mac: nic for mac, nic in nics.items() if nic.network}  # an overlay is reached only through a port
     first_boot = first_boot_of(connection, server)
     has_drive = any(each.disk_id == config_drive_id(server) for each in vm.disks)
     before_drive = takewhile(lambda each: each.disk_id != config_drive_id(server), vm.disks)
@@ -121,8 +121,8 @@ def describe(connection: Connection, server: ServerRecord, inventory: PoolInvent
         "fields": {name: getattr(server, name) for name in _FIELDS},
         "options": dict(options),
         "restart": server.restart.value,
-        "cards": [asdict(card) for card in cards.values()],
-        # Not in the cards, because earlier releases fail on other fields there.
+        "cards": [asdict(nic) for nic in nics.values()],
+        # Not in the NICs, because earlier releases fail on other fields there.
         "on_own_networks": [port.record.mac for port in own_ports if port.network.project == server.project],
         "member_macs": [port.record.mac for port in own_ports if port.record.member_mac],
         "first_boot": _first_boot_fields(first_boot) if has_drive else None,
@@ -131,31 +131,29 @@ def describe(connection: Connection, server: ServerRecord, inventory: PoolInvent
 
 
 def add_server(
-    desk: TransactionContext, manifest: Manifest, wanted: RestoredServer, macs_in_pools: Collection[str]
+    transaction: TransactionContext, manifest: Manifest, wanted: RestoredServer, macs_in_pools: Collection[str]
 ) -> tuple[ServerRecord, list[tuple[str, str]], list[str]]:
-    """Record the server with its ports. Returns it, (network, MAC) of its cards without a port, and notices."""
-    connection, backup, saved = desk.connection, manifest.record, manifest.server
+    """Record the server with its ports. Returns it, (network, MAC) of its NICs without a port, and notices."""
+    connection, backup, saved = transaction.connection, manifest.record, manifest.server
     ports.lock(connection)
-    cards = [SavedCard(**card) for card in saved["cards"]]
-    replaces = not wanted.network and _is_gone(
-        connection, backup.source_id, {card.mac for card in cards}, macs_in_pools
-    )
+    nics = [SavedNic(**nic) for nic in saved["cards"]]
+    replaces = not wanted.network and _is_gone(connection, backup.source_id, {nic.mac for nic in nics}, macs_in_pools)
     if wanted.network:
-        cards = [_card_on(connection, wanted.network, backup.project, cards)]
-    left_out = [card for card in cards if not (card.has_port or wanted.pool_networks)]
-    cards = [card for card in cards if card not in left_out]
-    plain = [(card.network, card.mac if replaces else "") for card in cards if not card.has_port]
-    options, zone = ServerOptions.of(saved["options"]), check_zone(desk, wanted.zone)
+        nics = [_nic_on(connection, wanted.network, backup.project, nics)]
+    left_out = [nic for nic in nics if not (nic.has_port or wanted.pool_networks)]
+    nics = [nic for nic in nics if nic not in left_out]
+    plain = [(nic.network, nic.mac if replaces else "") for nic in nics if not nic.has_port]
+    options, zone = ServerOptions.of(saved["options"]), check_zone(transaction, wanted.zone)
     if backup.disks[0].volume_type == RING or options.storage == RING:
         options = replace(options, storage=RING if has_ring_in(connection, zone) else "")
     server = ServerRecord(
-        wanted.id or desk.new_id(),
+        wanted.id or transaction.new_id(),
         check_name("server", wanted.name),
         backup.project,
         ServerState.BUILDING,
         disk_bytes=backup.disks[0].size_bytes,
-        disk_id=desk.new_id(),
-        created_s=desk.now_s,
+        disk_id=transaction.new_id(),
+        created_s=transaction.now_s,
         zone=zone,
         network=plain[0][0] if plain else "",
         options=options,
@@ -163,8 +161,8 @@ def add_server(
         **saved["fields"],
     )
     store.add(connection, server)
-    with_port = (card for card in cards if card.has_port)
-    notices = [notice for card in with_port if (notice := _add_port(desk, server, card, saved, same=replaces))]
+    with_port = (nic for nic in nics if nic.has_port)
+    notices = [notice for nic in with_port if (notice := _add_port(transaction, server, nic, saved, same=replaces))]
     if first_boot := saved_first_boot(manifest, server.id):
         if notices or not replaces:
             first_boot = replace(first_boot, instance_id=server.id, hostname=hostname_for(server.name), user_data=b"")
@@ -174,7 +172,7 @@ def add_server(
             f"server {server.name} lacks its NIC on a network that is not offered to project {server.project}; add a "
             "NIC on one of the project's networks"
         )
-    if cards and not replaces:
+    if nics and not replaces:
         notices.append(f"server {server.name} is a copy of {backup.source_name}, with new MAC and IP addresses")
     return server, plain, notices
 
@@ -201,14 +199,14 @@ def saved_first_boot(manifest: Manifest, server_id: str) -> FirstBootRecord | No
     )
 
 
-def _card_on(connection: Connection, network: str, project: str, old: Sequence[SavedCard]) -> SavedCard:
-    """One card instead of the old ones. If the network filters, it has their security groups, or else the default one."""
+def _nic_on(connection: Connection, network: str, project: str, old: Sequence[SavedNic]) -> SavedNic:
+    """One NIC instead of the old ones. If the network filters, it has their security groups, or else the default one."""
     managed = references.named_network(connection, network, project, pools_too=True)
     if managed is None:
-        return SavedCard("", network)
+        return SavedNic("", network)
     default = ports.default_groups(managed)
-    return SavedCard(
-        "", managed.id, True, groups=default and ([group for card in old for group in card.groups] or default)
+    return SavedNic(
+        "", managed.id, True, groups=default and ([group for nic in old for group in nic.groups] or default)
     )
 
 
@@ -225,30 +223,30 @@ def macs_in_use(connection: Connection, macs_in_pools: Collection[str]) -> set[s
 
 
 def _add_port(
-    desk: TransactionContext, server: ServerRecord, card: SavedCard, saved: Mapping[str, Any], *, same: bool
+    transaction: TransactionContext, server: ServerRecord, nic: SavedNic, saved: Mapping[str, Any], *, same: bool
 ) -> str:
     """With `same`, it gets its old MAC and addresses; returns a notice if the addresses cannot be had."""
-    connection, notice = desk.connection, ""
+    connection, notice = transaction.connection, ""
     if same:
         try:
             with connection.begin_nested():
                 # An address that is made from the MAC (SLAAC) can be had only once the port has the old MAC.
-                chosen = [each for each in card.addresses if ":" not in each or each != autoconfigured(each, card.mac)]
-                wanted = NewCard(card.network, tuple({":" in each: each for each in chosen}.values()))
-                (port,) = ports.add_cards(connection, desk.new_id, server, [wanted], card.groups)
+                chosen = [each for each in nic.addresses if ":" not in each or each != autoconfigured(each, nic.mac)]
+                wanted = NewNic(nic.network, tuple({":" in each: each for each in chosen}.values()))
+                (port,) = ports.add_nics(connection, transaction.new_id, server, [wanted], nic.groups)
                 network = store.get(connection, NetworkRecord, port.network_id)
                 # On its own network, the project could choose any MAC and any address.
-                if network.project != server.project and card.mac in saved.get("on_own_networks", ()):
+                if network.project != server.project and nic.mac in saved.get("on_own_networks", ()):
                     raise RequestError("that is now the name of another project's network")
-                member_mac = card.mac in saved.get("member_macs", ())
-                store.change(connection, PortRecord, port.id, mac=card.mac, member_mac=member_mac)
+                member_mac = nic.mac in saved.get("member_macs", ())
+                store.change(connection, PortRecord, port.id, mac=nic.mac, member_mac=member_mac)
                 ports.release_addresses(connection, port.id)
-                for address in card.addresses:
+                for address in nic.addresses:
                     ports.assign(connection, network, port.id, [ports.WantedAddress(address=address)])
-                held = {6 if ":" in each else 4 for each in card.addresses}
+                held = {6 if ":" in each else 4 for each in nic.addresses}
                 ports.allocate(connection, network, port.id, versions=sorted({4, 6} - held))
             return ""
         except (AddressTaken, RequestError) as error:
-            notice = f"the server has a new address on network {card.network}: {error}"
-    ports.add_cards(connection, desk.new_id, server, [NewCard(card.network)], card.groups)
+            notice = f"the server has a new address on network {nic.network}: {error}"
+    ports.add_nics(connection, transaction.new_id, server, [NewNic(nic.network)], nic.groups)
     return notice

@@ -84,7 +84,7 @@ def check_lock(lock_s: int) -> None:
 
 
 def create_backup(
-    desk: TransactionContext,
+    transaction: TransactionContext,
     source: Source,
     *,
     name: str = "",
@@ -100,19 +100,19 @@ def create_backup(
     if not has_disks(source):
         raise WrongStateForThis(f"{kind.value} {source.name} is {source.state.value}: there is nothing to back up")
     check_lock(lock_s)
-    called = check_name("backup", name) if name else f"{source.name[:38]}-{_time(desk.now_s):%Y%m%d-%H%M%S}"
+    called = check_name("backup", name) if name else f"{source.name[:38]}-{_time(transaction.now_s):%Y%m%d-%H%M%S}"
     backup = BackupRecord(
-        id_ or desk.new_id(),
+        id_ or transaction.new_id(),
         called,
         source.project,
         kind,
         source.id,
         source.name,
         BackupState.CREATING,
-        desk.now_s,
+        transaction.now_s,
         schedule_id,
     )
-    backup = backup if name else with_free_name(desk.connection, backup)
+    backup = backup if name else with_free_name(transaction.connection, backup)
     task_kind, data = "backup", NewBackupData(backup=backup.id, lock_s=lock_s, full=full)
     if snapshot is not None:
         assert isinstance(source, VolumeRecord)
@@ -121,8 +121,8 @@ def create_backup(
         disk = BackupDisk(source.id, source.name, snapshot.size_bytes, snapshot.disk_uuid, volume_type)
         backup = replace(backup, created_s=snapshot.created_s, contents=(asdict(disk),))
         task_kind, data = "snapshot-backup", replace(data, snapshot=snapshot.id, pool=snapshot.pool_id)
-    store.add(desk.connection, backup)
-    return backup, desk.submit(task_kind, queue_of(source.id), source.project, **data)
+    store.add(transaction.connection, backup)
+    return backup, transaction.submit(task_kind, queue_of(source.id), source.project, **data)
 
 
 def with_free_name(connection: Connection, backup: BackupRecord) -> BackupRecord:
@@ -148,27 +148,27 @@ def complete_backup(connection: Connection, name: str, project: str) -> BackupRe
 
 
 def verify_backup(
-    desk: TransactionContext, name: str, project: str, *, restore: bool
+    transaction: TransactionContext, name: str, project: str, *, restore: bool
 ) -> tuple[BackupRecord, TaskRecord]:
     """Read all its blocks; with `restore`, write them to a pool and compare what that holds then."""
-    backup = complete_backup(desk.connection, name, project)
+    backup = complete_backup(transaction.connection, name, project)
     kind = "backup-test" if restore else "backup-verify"
-    running = store.all_of(desk.connection, TaskRecord, state=TaskState.OPEN, project=backup.project)
+    running = store.all_of(transaction.connection, TaskRecord, state=TaskState.OPEN, project=backup.project)
     if restore and sum(task.kind == kind for task in running) >= TESTS_MAX:
         raise Busy(f"project {backup.project} runs {TESTS_MAX} test restores already; wait for one to end")
-    return backup, desk.submit(
-        kind, queue_of(backup.source_id), backup.project, **VerifyData(backup=backup.id, scratch=desk.new_id())
+    return backup, transaction.submit(
+        kind, queue_of(backup.source_id), backup.project, **VerifyData(backup=backup.id, scratch=transaction.new_id())
     )
 
 
-def delete_backup(desk: TransactionContext, name: str, project: str) -> tuple[BackupRecord, TaskRecord]:
+def delete_backup(transaction: TransactionContext, name: str, project: str) -> tuple[BackupRecord, TaskRecord]:
     """Remove a backup that is neither locked nor being read or written. InUse, Busy."""
-    backup = named_backup(desk.connection, name, project)
-    if backup.locked_until_s > desk.now_s:
+    backup = named_backup(transaction.connection, name, project)
+    if backup.locked_until_s > transaction.now_s:
         raise InUse(f"backup {backup.name} is locked until {_time(backup.locked_until_s):%F %T} UTC")
-    if not mark_for_deletion(desk.connection, backup):
+    if not mark_for_deletion(transaction.connection, backup):
         raise Busy(f"backup {backup.name} is being read or written; wait until that is done")
-    return replace(backup, state=BackupState.DELETING), prune(desk, backup)
+    return replace(backup, state=BackupState.DELETING), prune(transaction, backup)
 
 
 def mark_for_deletion(connection: Connection, backup: BackupRecord) -> bool:
@@ -181,9 +181,11 @@ def mark_for_deletion(connection: Connection, backup: BackupRecord) -> bool:
     return store.change(connection, BackupRecord, backup.id, state=BackupState.DELETING)
 
 
-def prune(desk: TransactionContext, backup: BackupRecord) -> TaskRecord:
+def prune(transaction: TransactionContext, backup: BackupRecord) -> TaskRecord:
     """Have all backups of this one's source removed that are marked for deletion."""
-    return desk.submit("backup-prune", queue_of(backup.source_id), backup.project, **PruneData(source=backup.source_id))
+    return transaction.submit(
+        "backup-prune", queue_of(backup.source_id), backup.project, **PruneData(source=backup.source_id)
+    )
 
 
 def _time(time_s: float) -> datetime:

@@ -57,37 +57,37 @@ async def run_planner(tools: Tools, may_expire: Callable[[], bool] = lambda: Tru
     await tools.jobs.repeat("backup-schedules", run_once, ROUND_S)
 
 
-def plan(desk: TransactionContext, *, expire: bool = True) -> None:
+def plan(transaction: TransactionContext, *, expire: bool = True) -> None:
     """One round. Sources that have waited longest go first, and backups before tests."""
-    connection = desk.connection
+    connection = transaction.connection
     locked = [store.find(connection, ScheduleRecord, s.id, lock=True) for s in store.all_of(connection, ScheduleRecord)]
     due: list[tuple[float, ScheduleRecord, Source]] = []
     untested: list[BackupRecord] = []
     for schedule in (each for each in locked if each is not None and not each.paused):
         made = by_source(store.all_of(connection, BackupRecord, schedule_id=schedule.id))
         for backups in made.values() if expire else ():
-            _expire(desk, schedule, backups)
+            _expire(transaction, schedule, backups)
         for source in filter(operations.has_disks, sources_of(connection, schedule)):
             backups = made.get(source.id, [])
-            if policy.is_due(schedule, backups, desk.now_s):
+            if policy.is_due(schedule, backups, transaction.now_s):
                 due.append((max((each.created_s for each in backups), default=0.0), schedule, source))
-            elif (candidate := policy.to_test(schedule, backups, desk.now_s)) is not None:
+            elif (candidate := policy.to_test(schedule, backups, transaction.now_s)) is not None:
                 untested.append(candidate)
-    _prune(desk)
+    _prune(transaction)
     for _, schedule, source in sorted(due, key=lambda each: each[0]):
         if _may_start(connection, source.id):
-            operations.create_backup(desk, source, lock_s=schedule.lock_s, schedule_id=schedule.id)
+            operations.create_backup(transaction, source, lock_s=schedule.lock_s, schedule_id=schedule.id)
     for backup in untested:
         if _may_start(connection, backup.source_id):
-            operations.verify_backup(desk, backup.id, backup.project, restore=True)
+            operations.verify_backup(transaction, backup.id, backup.project, restore=True)
 
 
-def _expire(desk: TransactionContext, schedule: ScheduleRecord, backups: list[BackupRecord]) -> None:
-    if policy.expired(schedule, backups, desk.now_s):  # most rounds need not read the tasks
-        made = store.all_of(desk.connection, TaskRecord, subject=queue_of(backups[0].source_id))
+def _expire(transaction: TransactionContext, schedule: ScheduleRecord, backups: list[BackupRecord]) -> None:
+    if policy.expired(schedule, backups, transaction.now_s):  # most rounds need not read the tasks
+        made = store.all_of(transaction.connection, TaskRecord, subject=queue_of(backups[0].source_id))
         order = {BackupData.of(task.data).backup: task.id for task in made if task.kind == "backup"}
-        for backup in policy.expired(schedule, backups, desk.now_s, order):
-            operations.mark_for_deletion(desk.connection, backup)
+        for backup in policy.expired(schedule, backups, transaction.now_s, order):
+            operations.mark_for_deletion(transaction.connection, backup)
 
 
 def by_source(backups: Iterable[BackupRecord]) -> dict[str, list[BackupRecord]]:
@@ -104,12 +104,12 @@ def _may_start(connection: Connection, source_id: str) -> bool:
     return transfers < TRANSFERS_MAX and all(task.subject != queue_of(source_id) for task in running)
 
 
-def _prune(desk: TransactionContext) -> None:
-    waiting = store.all_of(desk.connection, BackupRecord, state=BackupState.DELETED)
-    unlocked = [each for each in waiting if each.blocks_locked_until_s <= desk.now_s]
-    for backup in (*store.all_of(desk.connection, BackupRecord, state=BackupState.DELETING), *unlocked):
-        if tasks.open_task(desk.connection, queue_of(backup.source_id)) is None:
-            operations.prune(desk, backup)
+def _prune(transaction: TransactionContext) -> None:
+    waiting = store.all_of(transaction.connection, BackupRecord, state=BackupState.DELETED)
+    unlocked = [each for each in waiting if each.blocks_locked_until_s <= transaction.now_s]
+    for backup in (*store.all_of(transaction.connection, BackupRecord, state=BackupState.DELETING), *unlocked):
+        if tasks.open_task(transaction.connection, queue_of(backup.source_id)) is None:
+            operations.prune(transaction, backup)
 
 
 async def sweep(tools: Tools) -> None:

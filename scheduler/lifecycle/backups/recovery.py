@@ -44,10 +44,10 @@ NEIGHBOURS_MAX: Final = 32
 
 
 def begin_recovery(
-    desk: TransactionContext, wanted: BackupRecord, bucket: str, stored: Manifest | None
+    transaction: TransactionContext, wanted: BackupRecord, bucket: str, stored: Manifest | None
 ) -> tuple[BackupRecord, TaskRecord | None]:
     """`stored` is its manifest in this cluster. No task is needed if it is available already. InUse, Busy, RequestError."""
-    connection = desk.connection
+    connection = transaction.connection
     store.lock_name(connection, wanted.source_id)
     known = store.find(connection, BackupRecord, wanted.id, lock=True)
     queue = store.all_of(connection, TaskRecord, subject=queue_of(wanted.source_id), state=TaskState.OPEN)
@@ -73,7 +73,7 @@ def begin_recovery(
         known = replace(known, state=BackupState.DAMAGED if known.state in COMPLETE else BackupState.CREATING)
         store.change(connection, BackupRecord, known.id, state=known.state)
     data = RecoverData(backup=known.id, bucket=bucket)
-    return known, desk.submit(KIND, queue_of(known.source_id), known.project, **data)
+    return known, transaction.submit(KIND, queue_of(known.source_id), known.project, **data)
 
 
 def _as_new(backup: BackupRecord) -> BackupRecord:

@@ -88,7 +88,7 @@ def check_networks(pools: Pools, manifest: Manifest, zone: str) -> None:
     ]
     if not links or not all(link.inventory for link in links):
         return
-    for name in (card["network"] for card in manifest.server.get("cards", ()) if not card["has_port"]):
+    for name in (nic["network"] for nic in manifest.server.get("cards", ()) if not nic["has_port"]):
         if not any(candidates(link, name) for link in links):
             there = sorted({each.name for link in links if link.inventory for each in link.inventory.networks})
             listed = f" ({', '.join(there[:5])})" if there else ""
@@ -100,46 +100,49 @@ def check_networks(pools: Pools, manifest: Manifest, zone: str) -> None:
 
 
 def to_new_server(
-    desk: TransactionContext, manifest: Manifest, wanted: description.RestoredServer, macs_in_pools: Collection[str]
+    transaction: TransactionContext,
+    manifest: Manifest,
+    wanted: description.RestoredServer,
+    macs_in_pools: Collection[str],
 ) -> tuple[ServerRecord, TaskRecord, TaskRecord]:
     """The server, its build, and the task that ends the restore. RequestError, NameTaken."""
-    backup = complete_backup(desk.connection, manifest.record.id, manifest.record.project)
+    backup = complete_backup(transaction.connection, manifest.record.id, manifest.record.project)
     if backup.source_kind is not SourceKind.SERVER:
         raise RequestError(f"backup {backup.name} is of a volume; restore it as a volume")
     volumes: list[tuple[int, str, str]] = []
     for index in sorted(set(disk_indexes(backup, wanted.disks)) - {0}):
         name = f"{wanted.name[:40]}-{backup.disks[index].name}"[: NAME_CHARACTERS_MAX - 9].strip()
-        volume_id = desk.new_id()
-        taken = store.count_of(desk.connection, VolumeRecord, project=backup.project, name=name)
+        volume_id = transaction.new_id()
+        taken = store.count_of(transaction.connection, VolumeRecord, project=backup.project, name=name)
         if taken or any(name == other for _, _, other in volumes):
             name += f"-{volume_id[-8:]}"
         volumes.append((index, volume_id, name))
-    server, plain_cards, notices = description.add_server(desk, manifest, wanted, macs_in_pools)
-    root = BuildData(backup=backup.id, plain_cards=tuple(plain_cards), stopped=True)
-    build = desk.submit("build", server.id, server.project, **root)
+    server, plain_nics, notices = description.add_server(transaction, manifest, wanted, macs_in_pools)
+    root = BuildData(backup=backup.id, plain_cards=tuple(plain_nics), stopped=True)
+    build = transaction.submit("build", server.id, server.project, **root)
     data = RestoreNewData(backup=backup.id, volumes=tuple(volumes), start=not wanted.stopped, notices=tuple(notices))
-    return server, build, desk.submit("restore-new", server.id, server.project, **data)
+    return server, build, transaction.submit("restore-new", server.id, server.project, **data)
 
 
 def to_new_volume(
-    desk: TransactionContext, backup: BackupRecord, index: int, volume: VolumeRecord, near_host: str = ""
+    transaction: TransactionContext, backup: BackupRecord, index: int, volume: VolumeRecord, near_host: str = ""
 ) -> TaskRecord:
     """Record the volume and have it made from that disk. RequestError, NameTaken."""
     check_name("volume", volume.name)
-    store.add(desk.connection, replace(volume, type_id=type_id_of(desk, volume.type)))
+    store.add(transaction.connection, replace(volume, type_id=type_id_of(transaction, volume.type)))
     data = VolumeCreateData(near_host=near_host, backup=backup.id, disk_index=index)
-    return desk.submit("volume-create", volume.id, volume.project, **data)
+    return transaction.submit("volume-create", volume.id, volume.project, **data)
 
 
 def into_server(
-    desk: TransactionContext, backup: BackupRecord, name: str, disks: Sequence[str]
+    transaction: TransactionContext, backup: BackupRecord, name: str, disks: Sequence[str]
 ) -> tuple[ServerRecord, TaskRecord]:
     """The root disk replaces that of any server; each other disk replaces itself, and must be in that server."""
-    server = idle_server(desk, name, backup.project, [ServerState.ACTIVE, ServerState.STOPPED])
+    server = idle_server(transaction, name, backup.project, [ServerState.ACTIVE, ServerState.STOPPED])
     check_not_offloaded(server)
-    volumes = {volume.id: volume for volume in store.all_of(desk.connection, VolumeRecord, server_id=server.id)}
+    volumes = {volume.id: volume for volume in store.all_of(transaction.connection, VolumeRecord, server_id=server.id)}
     for volume in volumes.values():
-        desk.not_busy("volume", volume.name, volume.id)
+        transaction.not_busy("volume", volume.name, volume.id)
     targets: dict[str, int] = {}
     for index in disk_indexes(backup, disks):
         disk = backup.disks[index]
@@ -152,20 +155,22 @@ def into_server(
                 f"disk {disk.name} of backup {backup.name} is not attached to server {server.name}; attach it, name "
                 "the other disks only, or restore to a new server"
             )
-    check_no_backup_waits(desk.connection, server)
+    check_no_backup_waits(transaction.connection, server)
     for volume_id in sorted(targets.keys() & volumes.keys()):
-        check_overwritable(desk.connection, volumes[volume_id])
+        check_overwritable(transaction.connection, volumes[volume_id])
     runs = server.state is ServerState.ACTIVE
-    data = RestoreServerData(backup=backup.id, targets=targets, pool=server.pool_id, start=runs, scratch=desk.new_id())
-    return server, desk.submit("restore", server.id, server.project, **data)
+    data = RestoreServerData(
+        backup=backup.id, targets=targets, pool=server.pool_id, start=runs, scratch=transaction.new_id()
+    )
+    return server, transaction.submit("restore", server.id, server.project, **data)
 
 
 def into_volume(
-    desk: TransactionContext, backup: BackupRecord, name: str, disk: str
+    transaction: TransactionContext, backup: BackupRecord, name: str, disk: str
 ) -> tuple[VolumeRecord, TaskRecord]:
     """One disk replaces the content of a detached volume."""
-    volume = idle_volume(desk, name, backup.project, VolumeState.AVAILABLE)
-    check_overwritable(desk.connection, volume)
+    volume = idle_volume(transaction, name, backup.project, VolumeState.AVAILABLE)
+    check_overwritable(transaction.connection, volume)
     targets = {volume.id: one_disk(backup, disk)}
-    data = RestoreData(backup=backup.id, targets=targets, pool=volume.pool_id, scratch=desk.new_id())
-    return volume, desk.submit("volume-restore", volume.id, volume.project, **data)
+    data = RestoreData(backup=backup.id, targets=targets, pool=volume.pool_id, scratch=transaction.new_id())
+    return volume, transaction.submit("volume-restore", volume.id, volume.project, **data)

@@ -42,19 +42,21 @@ class ScheduleSettings:
 
 
 def create_schedule(
-    desk: TransactionContext, name: str, project: str, wanted: ScheduleSettings, *, id_: str = ""
+    transaction: TransactionContext, name: str, project: str, wanted: ScheduleSettings, *, id_: str = ""
 ) -> ScheduleRecord:
     """Raises RequestError, NoSuchRecord, NameTaken."""
     blank = ScheduleRecord(id_, check_name("backup schedule", name), check_name("project", project))
-    return add_record(desk, _changed(desk.connection, blank, wanted))
+    return add_record(transaction, _changed(transaction.connection, blank, wanted))
 
 
-def set_schedule(desk: TransactionContext, name: str, project: str, wanted: ScheduleSettings) -> ScheduleRecord:
+def set_schedule(transaction: TransactionContext, name: str, project: str, wanted: ScheduleSettings) -> ScheduleRecord:
     """Raises RequestError, NoSuchRecord."""
     schedule = _changed(
-        desk.connection, references.owned(desk.connection, ScheduleRecord, name, project, lock=True), wanted
+        transaction.connection,
+        references.owned(transaction.connection, ScheduleRecord, name, project, lock=True),
+        wanted,
     )
-    store.change(desk.connection, ScheduleRecord, schedule.id, **asdict(schedule))
+    store.change(transaction.connection, ScheduleRecord, schedule.id, **asdict(schedule))
     return schedule
 
 

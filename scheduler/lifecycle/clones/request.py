@@ -43,28 +43,33 @@ class NewClone:
 
 
 def clone_server(
-    desk: TransactionContext, source: ServerRecord, wanted: NewClone, inventory: PoolInventory, *, by_operator: bool
+    transaction: TransactionContext,
+    source: ServerRecord,
+    wanted: NewClone,
+    inventory: PoolInventory,
+    *,
+    by_operator: bool,
 ) -> tuple[ServerRecord, TaskRecord]:
     """Record the clone and have it built. Only an operator's clone gets NICs on the pool's own networks.
 
     Raises Busy, WrongStateForThis, NameTaken, NoSuchRecord, RequestError, Gone.
     """
-    connection = desk.connection
-    source = idle_server(desk, source.id, source.project, cloned_too=True)
-    snapshot = snapshot_of(desk, source.id, wanted.snapshot).id if wanted.snapshot else ""
+    connection = transaction.connection
+    source = idle_server(transaction, source.id, source.project, cloned_too=True)
+    snapshot = snapshot_of(transaction, source.id, wanted.snapshot).id if wanted.snapshot else ""
     volumes = {each.id: each for each in store.all_of(connection, VolumeRecord, server_id=source.id)}
     left_out = volumes.keys() - {source.disk_id} if snapshot or wanted.no_volumes else set()
     disks = {key: disk for key, disk in _disks_of(source, snapshot, inventory).items() if key not in left_out}
     if absent := volumes.keys() - left_out - disks.keys():
         raise Busy(f"the pool does not show volume {volumes[min(absent)].name} in server {source.name} yet; try again")
-    server, new_ids = _add_server(desk, source, wanted, disks, volumes)
-    tagged = new_ids | _add_ports(desk, source, server, by_operator=by_operator)
+    server, new_ids = _add_server(transaction, source, wanted, disks, volumes)
+    tagged = new_ids | _add_ports(transaction, source, server, by_operator=by_operator)
     tag_devices(connection, server, {tagged[key]: tag for key, tag in source.device_tags.items() if key in tagged})
     described, inside = describe(connection, source, inventory), vm_of(source, inventory).disks
     if described["first_boot"]:  # the user data has run on these disks already
         identity = replace(first_boot_of(connection, source), id=server.id, instance_id=server.id)
         store.add(connection, replace(identity, hostname=hostname_for(server.name), user_data=b""))
-    plain = tuple((card["network"], "") for card in described["cards"] if not card["has_port"])
+    plain = tuple((nic["network"], "") for nic in described["cards"] if not nic["has_port"])
     missing = [f"volume {volumes[key].name}, which is not in the snapshot" for key in sorted(left_out) if snapshot]
     missing += [f"the CD {name}" for name in (source.iso, source.options.drivers_iso) if name]
     missing += [f"disk {each.disk}, which is not Ringstead's" for each in inside if not each.disk_id]
@@ -75,15 +80,15 @@ def clone_server(
         clone_of=source.id,
         from_snapshot=snapshot,
         originals=tuple((new_ids[key], disk.disk_id) for key, disk in disks.items()),
-        scratch=desk.new_id(),
-        backup=desk.new_id(),
+        scratch=transaction.new_id(),
+        backup=transaction.new_id(),
         stopped=not wanted.start,
         volume_order=tuple(ordered[each.disk_id] for each in inside if each.disk_id in ordered),
         only_hosts=tuple(host.id for host in store.all_of(connection, HostRecord, pool_id=source.pool_id)),
         plain_cards=plain if by_operator else (),
         notices=tuple(f"server {server.name} lacks {each}" for each in missing),
     )
-    return server, desk.submit("build", server.id, server.project, **data)
+    return server, transaction.submit("build", server.id, server.project, **data)
 
 
 def _disks_of(source: ServerRecord, snapshot: str, inventory: PoolInventory) -> dict[str, DiskFacts]:
@@ -100,15 +105,15 @@ def _disks_of(source: ServerRecord, snapshot: str, inventory: PoolInventory) -> 
 
 
 def _add_server(
-    desk: TransactionContext,
+    transaction: TransactionContext,
     source: ServerRecord,
     wanted: NewClone,
     disks: Mapping[str, DiskFacts],
     volumes: Mapping[str, VolumeRecord],
 ) -> tuple[ServerRecord, dict[str, str]]:
     """Record the clone and its volumes. Also returns the ids of its disks, by those of the source's."""
-    wanted = replace(wanted, id=wanted.id or desk.new_id(), name=check_name("server", wanted.name))
-    copies = {key: _add_volume(desk, volumes[key], wanted) for key in disks if key in volumes}
+    wanted = replace(wanted, id=wanted.id or transaction.new_id(), name=check_name("server", wanted.name))
+    copies = {key: _add_volume(transaction, volumes[key], wanted) for key in disks if key in volumes}
     root, boot = disks[source.disk_id], copies.get(source.disk_id)
     further = [key for key in disks if key != source.disk_id and key not in volumes]
     options = replace(
@@ -117,7 +122,7 @@ def _add_server(
         same_host_as=(),
         different_host_from=(),
         boot_volume=boot.name if boot else "",
-        storage=desk.checked_storage(wanted.storage) or (RING if root.sr == RING_SR else source.options.storage),
+        storage=transaction.checked_storage(wanted.storage) or (RING if root.sr == RING_SR else source.options.storage),
         data_disk_bytes=tuple(disks[key].size_bytes for key in further),
     )
     server = ServerRecord(
@@ -128,10 +133,10 @@ def _add_server(
         source.memory_mib,
         source.vcpus,
         root.size_bytes,
-        boot.id if boot else desk.new_id(),
+        boot.id if boot else transaction.new_id(),
         source.flavor,
-        desk.now_s,
-        zone=check_zone(desk, wanted.zone) or _zone_of(desk, source),
+        transaction.now_s,
+        zone=check_zone(transaction, wanted.zone) or _zone_of(transaction, source),
         network=source.network,
         options=options,
         restart=source.restart,
@@ -140,34 +145,34 @@ def _add_server(
         metadata=source.metadata,
         firmware=source.firmware,
         description=source.description,
-        creator=desk.user,
+        creator=transaction.user,
     )
-    store.add(desk.connection, server)
+    store.add(transaction.connection, server)
     new_ids = {key: data_disk_id(server.disk_id, number) for number, key in enumerate(further, 1)}
     return server, {source.disk_id: server.disk_id, **new_ids, **{key: each.id for key, each in copies.items()}}
 
 
-def _zone_of(desk: TransactionContext, source: ServerRecord) -> str:
+def _zone_of(transaction: TransactionContext, source: ServerRecord) -> str:
     """The zone that it was asked to be in, unless it has moved out of it."""
-    here = RecordedZones(desk.connection).of_host(source.pool_id, source.host_id)
+    here = RecordedZones(transaction.connection).of_host(source.pool_id, source.host_id)
     return source.zone if source.zone == here else ""
 
 
-def _add_volume(desk: TransactionContext, original: VolumeRecord, wanted: NewClone) -> VolumeRecord:
+def _add_volume(transaction: TransactionContext, original: VolumeRecord, wanted: NewClone) -> VolumeRecord:
     """A volume that the clone's build creates (`scheduler.lifecycle.server_volumes`)."""
-    desk.not_busy("volume", original.name, original.id)
-    connection, key, project = desk.connection, desk.new_id(), original.project
+    transaction.not_busy("volume", original.name, original.id)
+    connection, key, project = transaction.connection, transaction.new_id(), original.project
     volume = VolumeRecord(
         key,
         names_for(connection, VolumeRecord, key, f"{wanted.name}-{original.name}", project=project)["name"],
         project,
         VolumeState.CREATING,
         original.size_bytes,
-        desk.now_s,
+        transaction.now_s,
         type="" if wanted.storage else saved_type(original.type, original.sr_id),
         type_id="" if wanted.storage else original.type_id,
         server_id=wanted.id,
-        creator=desk.user,
+        creator=transaction.user,
         bootable=original.bootable,
         delete_with_server=original.delete_with_server,
         source_volume_id=original.id,
@@ -179,17 +184,21 @@ def _add_volume(desk: TransactionContext, original: VolumeRecord, wanted: NewClo
 
 
 def _add_ports(
-    desk: TransactionContext, source: ServerRecord, server: ServerRecord, *, by_operator: bool
+    transaction: TransactionContext, source: ServerRecord, server: ServerRecord, *, by_operator: bool
 ) -> dict[str, str]:
     """Ports like the source's, with new addresses. Returns their MACs, by the source's.
 
     Only an operator may switch port security off on another project's network, so a member's clone has it on there.
     """
     macs = {}
-    for old in ports.ports_of(desk.connection, source.id):
-        (new,) = ports.add_cards(desk.connection, desk.new_id, server, [ports.NewCard(old.network_id)], old.group_ids)
-        may_loosen = by_operator or store.get(desk.connection, NetworkRecord, old.network_id).project == server.project
+    for old in ports.ports_of(transaction.connection, source.id):
+        (new,) = ports.add_nics(
+            transaction.connection, transaction.new_id, server, [ports.NewNic(old.network_id)], old.group_ids
+        )
+        may_loosen = (
+            by_operator or store.get(transaction.connection, NetworkRecord, old.network_id).project == server.project
+        )
         same = {"port_security": old.port_security or not may_loosen, "qos_policy_id": old.qos_policy_id, "up": old.up}
-        store.change(desk.connection, PortRecord, new.id, **same)
+        store.change(transaction.connection, PortRecord, new.id, **same)
         macs[old.mac] = new.mac
     return macs

@@ -64,7 +64,7 @@ class FailoverKeeper:
         before, lost = self._lost, self._confirmed_losses()
         self._lost, self._due_s = lost, trio.current_time() + CALM_POLL_S
         if lost.keys() - before.keys():
-            await self._refresher.look()
+            await self._refresher.poll()
         await self._follow_hosts(lost)
         if await self._restart_servers(lost):
             self._due_s = 0.0

@@ -1,6 +1,6 @@
-"""Which hosts can take a server's cards: those that have the networks and can enforce their protection.
+"""Which hosts can take a server's NICs: those that have the networks and can enforce their protection.
 
-Creating, moving, draining and adding a card all ask here, so a server never reaches a host where it would be unprotected.
+Creating, moving, draining and adding a NIC all ask here, so a server never reaches a host where it would be unprotected.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ def check_apart_from_hosts(pools: Pools, network: NetworkRecord) -> None:
 
 
 async def unfit_in_pool(link: PoolLink, network: NetworkRecord) -> dict[str, str]:
-    """The hosts of one pool that cannot take a card on this network: uuid -> reason."""
+    """The hosts of one pool that cannot take a NIC on this network: uuid -> reason."""
     hosts = link.inventory.hosts if link.inventory else ()
     try:
         here, backend = pool_network(link, network), networking(link)
@@ -117,7 +117,7 @@ async def unfit_in_pool(link: PoolLink, network: NetworkRecord) -> dict[str, str
 
 
 async def unfit_hosts(pools: Pools, networks: Iterable[NetworkRecord]) -> dict[str, str]:
-    """The hosts that cannot take cards on all of these networks: uuid -> reason."""
+    """The hosts that cannot take NICs on all of these networks: uuid -> reason."""
     unfit: dict[str, str] = {}
     for network in dict.fromkeys(networks):
         for link in list(pools.links.values()):
@@ -147,7 +147,7 @@ def offering(pools: Pools, template: str, network: str, zone: str, unfit: Mappin
 
 
 def check_unmanaged(connection: Connection, pools: Pools, name: str, project: str) -> None:
-    """RequestError if this is a pool's name or uuid for a managed network: a card there would bypass its protection."""
+    """RequestError if this is a pool's name or uuid for a managed network: a NIC there would bypass its protection."""
     if any(same_network(pools, name, each.pool_network) for each in store.all_of(connection, NetworkRecord)):
         raise RequestError(
             f"the pools' network {name!r} is managed by Ringstead: name one from"

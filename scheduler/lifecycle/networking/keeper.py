@@ -7,7 +7,7 @@ every few seconds, and a request does so before it answers.
 
 libvirt hosts get the whole plan instead: their driver's `Fabric` does the comparing, and this module gives it the records.
 
-It never adds or removes a card: it runs beside the tasks that do, and its records may be a moment old.
+It never adds or removes a NIC: it runs beside the tasks that do, and its records may be a moment old.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ async def apply(tools: Tools, backend: Networking) -> None:
         async with backend.updating:
             await _update(backend, await tools.database.read_cached(read_layout))
     except (HypervisorError, DBAPIError):
-        await backend.enforce()  # the cards still carry their last flows
+        await backend.enforce()  # the NICs still carry their last flows
         raise
     await backend.enforce()
 
@@ -55,7 +55,7 @@ async def _update(backend: Networking, layout: Layout) -> None:
     guests = backend.guests() if layout.ports else {}
     here = {server_id: ports for server_id, ports in layout.ports.items() if server_id in guests}
     if here:
-        await backend.update_cards({key: [layout.card(port) for port in ports] for key, ports in here.items()})
+        await backend.update_cards({key: [layout.nic(port) for port in ports] for key, ports in here.items()})
     for router_id in layout.routers.keys() & here.keys():
         data = router_config.guest_data(router_config.plan_of(layout, router_id))
         if not data.items() <= guests[router_id].data.items():

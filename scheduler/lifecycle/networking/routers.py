@@ -167,8 +167,8 @@ def add_port(connection: Connection, router: RouterRecord, port: PortRecord) -> 
         )
         if len(addresses) > 1 or version_of(subnet) != 4:
             raise RequestError(f"router {router.name} is a VM, and takes only ports with a single IPv4 address")
-        if len(own) >= ports.CARDS_MAX:
-            raise RequestError(f"a server has at most {ports.CARDS_MAX} NICs")
+        if len(own) >= ports.NICS_MAX:
+            raise RequestError(f"a server has at most {ports.NICS_MAX} NICs")
         _check_apart(subnet, own)
         xcp_limits.check_ports(connection, [replace(port, server_id=router.id)])
     take_port(connection, router, port)
@@ -205,7 +205,7 @@ def create_floating(
 def attach_floating(
     transaction: TransactionContext, floating: FloatingIpRecord, server: ServerRecord, fixed: str
 ) -> None:
-    """Point a floating address at the server's first card that a router reaches, or at the one with the `fixed` address."""
+    """Point a floating address at the server's first NIC that a router reaches, or at the one with the `fixed` address."""
     layout = read_layout(transaction.connection)
     if server.id in layout.routers:
         raise RequestError(f"{server.name} is a router; attach the address to a server behind it")

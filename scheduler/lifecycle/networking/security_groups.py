@@ -156,7 +156,7 @@ def remove_rule(connection: Connection, name: str, project: str, rule_id: str) -
 
 
 def change_groups(connection: Connection, server: ServerRecord, add: Sequence[str], remove: Sequence[str]) -> None:
-    """Change the groups of all cards of a server that can have groups. RequestError, Unenforceable."""
+    """Change the groups of all NICs of a server that can have groups. RequestError, Unenforceable."""
     layout = read_own_layout(connection, server.id)
     ports = [each for each in layout.all_ports() if layout.protection(each) is Protection.SECURITY_GROUPS]
     if add and not ports and not all(each.record.port_security for each in layout.all_ports()):

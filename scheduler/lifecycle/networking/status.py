@@ -1,11 +1,11 @@
-"""A server's cards and guest as `server show` has them: the records, joined with what its pool last said."""
+"""A server's NICs and guest as `server show` has them: the records, joined with what its pool last said."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from scheduler.drivers.networking import CardFacts, GuestDisk, GuestFacts, networking_of
+from scheduler.drivers.networking import GuestDisk, GuestFacts, NicFacts, networking_of
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.pools import Pools
 from scheduler.networks.layout import Layout, Port
@@ -13,8 +13,8 @@ from scheduler.records.networks import Protection
 
 
 @dataclass(frozen=True, slots=True)
-class CardStatus:
-    """A card. `addresses` are allocated, with their prefix length; `reported` is what the guest says. A card on a pool's
+class NicStatus:
+    """A NIC. `addresses` are allocated, with their prefix length; `reported` is what the guest says. A NIC on a pool's
     network that has no record has no `port_id`."""
 
     mac: str
@@ -28,14 +28,14 @@ class CardStatus:
     protection: str = Protection.NONE.value
     security_groups: tuple[str, ...] = ()
     ssh_port: int = 0
-    """See `CardFacts.ssh_port`."""
+    """See `NicFacts.ssh_port`."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServerStatus:
     """`uptime_s` is None unless it is known to run. `filter_problem` says why its security groups may not be in effect."""
 
-    cards: tuple[CardStatus, ...] = ()
+    cards: tuple[NicStatus, ...] = ()
     disks: tuple[GuestDisk, ...] = ()
     guest_tools: str = ""
     guest_system: str = ""
@@ -44,7 +44,7 @@ class ServerStatus:
 
     @property
     def addresses(self) -> list[str]:
-        """Where it is reached. The guest's word counts only for cards without an allocated address."""
+        """Where it is reached. The guest's word counts only for NICs without an allocated address."""
         return [each.partition("/")[0] for c in self.cards for each in (*(c.addresses or c.reported), *c.floating)]
 
 
@@ -58,15 +58,14 @@ def status_of(layout: Layout, server_id: str, guest: GuestFacts | None, now_s: f
     """One server. `now_s` is None while its host does not answer."""
     guest = guest or GuestFacts()
     ports: Sequence[Port] = layout.ports.get(server_id, ())
-    seen = {card.mac: card for card in guest.cards}
-    cards = {
-        mac: CardStatus(mac, card.network, card.plugged, card.addresses, ssh_port=card.ssh_port)
-        for mac, card in seen.items()
+    seen = {nic.mac: nic for nic in guest.cards}
+    nics = {
+        mac: NicStatus(mac, nic.network, nic.plugged, nic.addresses, ssh_port=nic.ssh_port) for mac, nic in seen.items()
     }
-    cards |= {port.record.mac: _card(layout, port, seen.get(port.record.mac)) for port in ports}
+    nics |= {port.record.mac: _nic(layout, port, seen.get(port.record.mac)) for port in ports}
     filtered = any(layout.protection(port) is Protection.SECURITY_GROUPS for port in ports)
     return ServerStatus(
-        tuple(cards.values()),
+        tuple(nics.values()),
         guest.disks,
         guest.tools,
         guest.system,
@@ -75,8 +74,8 @@ def status_of(layout: Layout, server_id: str, guest: GuestFacts | None, now_s: f
     )
 
 
-def _card(layout: Layout, port: Port, seen: CardFacts | None) -> CardStatus:
-    return CardStatus(
+def _nic(layout: Layout, port: Port, seen: NicFacts | None) -> NicStatus:
+    return NicStatus(
         port.record.mac,
         port.network.name,
         plugged=seen is not None and seen.plugged,

@@ -50,7 +50,7 @@ async def sweep(tools: Tools) -> None:
         image_ids, idle = await tools.database.transact(_read)
         for uuid in sorted(needless(before, image_ids, idle=idle)):
             try:
-                if uuid in needless((await tools.pools.look(pool_id, fresh=True)).disks, image_ids, idle=idle):
+                if uuid in needless((await tools.pools.poll(pool_id, fresh=True)).disks, image_ids, idle=idle):
                     await link.hypervisor.remove_disk(uuid)
             except HypervisorError as error:
                 log.warning("a cached image could not be removed", disk=uuid, reason=str(error))

@@ -4,7 +4,7 @@ Problem: VMs are started, moved and deleted with other tools, a controller that 
 a call that another one has repeated, disks are left by a power cut. Each of these is a difference between what we
 believe and what is, and believing wrongly books a host twice or forgets a disk.
 
-Idea: a pure comparison of one picture of everything (`Picture` -> `Difference`s). Each difference names what it is
+Idea: a pure comparison of one state of everything (`CloudState` -> `Difference`s). Each difference names what it is
 about, what is the matter, and what would repair it: another pure value, that `repair` carries out. Nothing is repaired
 that a task is at work on, and nothing that was first seen this minute: a difference must be seen twice, some time apart,
 before `--fix` touches it.
@@ -92,7 +92,7 @@ class Difference:
 
 
 @dataclass(frozen=True)
-class Picture:
+class CloudState:
     """Everything at one moment.
 
     pools        inventory by pool id, of the pools that answer
@@ -121,15 +121,15 @@ class Picture:
     deleted: frozenset[str] = frozenset()
 
 
-def differences(picture: Picture) -> list[Difference]:
+def differences(state: CloudState) -> list[Difference]:
     """All that does not fit, in a fixed order."""
     found = [
-        *_vms(picture),
-        *_servers(picture),
-        *_volumes(picture),
-        *_disks(picture),
-        *_claims(picture),
-        *_unclear(picture),
+        *_vms(state),
+        *_servers(state),
+        *_volumes(state),
+        *_disks(state),
+        *_claims(state),
+        *_unclear(state),
     ]
     return sorted(found, key=lambda difference: difference.key)
 
@@ -145,34 +145,34 @@ class Foreign:
     copy_of: str
 
 
-def foreign(picture: Picture) -> list[Foreign]:
+def foreign(state: CloudState) -> list[Foreign]:
     """Everything in the pools that is left alone: VMs, and disks that are in none of them nor in ours."""
     found = []
-    for pool_id, inventory in picture.pools.items():
+    for pool_id, inventory in state.pools.items():
         found += [
-            Foreign("VM", vm.uuid, vm.name, pool_id, _called(picture, vm.copy_of or vm.server_id))
+            Foreign("VM", vm.uuid, vm.name, pool_id, _called(state, vm.copy_of or vm.server_id))
             for vm in inventory.vms
-            if not vm.server_id or (vm.uuid in picture.removed and vm.server_id not in picture.servers)
+            if not vm.server_id or (vm.uuid in state.removed and vm.server_id not in state.servers)
         ]
         in_vms = {attached.disk for vm in inventory.vms for attached in vm.disks}
         found += [
-            Foreign("disk", disk.uuid, disk.name, pool_id, _called(picture, disk.copy_of))
+            Foreign("disk", disk.uuid, disk.name, pool_id, _called(state, disk.copy_of))
             for disk in inventory.disks
             if not disk.disk_id and not disk.server_id and not disk.internal and disk.uuid not in in_vms
         ]
     return sorted(found, key=lambda each: (each.pool, each.noun, not each.copy_of, each.name, each.uuid))
 
 
-def _called(picture: Picture, id_: str) -> str:
+def _called(state: CloudState, id_: str) -> str:
     """The name that people know a server or disk by; its id where it has no record any more."""
-    if id_ in picture.servers or id_ in picture.volumes:
-        return (picture.servers.get(id_) or picture.volumes[id_]).name
-    return next((f"{server.name} root" for server in picture.servers.values() if server.disk_id == id_), id_)
+    if id_ in state.servers or id_ in state.volumes:
+        return (state.servers.get(id_) or state.volumes[id_]).name
+    return next((f"{server.name} root" for server in state.servers.values() if server.disk_id == id_), id_)
 
 
-def _unclear(picture: Picture) -> Iterable[Difference]:
-    for each in picture.unclear:
-        if each.id in picture.busy:
+def _unclear(state: CloudState) -> Iterable[Difference]:
+    for each in state.unclear:
+        if each.id in state.busy:
             continue
         where = ", ".join(f"{uuid} ({name})" for _, uuid, name in each.claimants)
         text = f"{each.noun} {each.name} may be any of {where}; `ringstead {_ADOPT[each.noun == 'server']}` names it"
@@ -190,16 +190,16 @@ def held_claims(claims: Iterable[Claim]) -> dict[str, Claim]:
 # ------------------------------------------------------------------------------------------------------------------- VMs
 
 
-def _vms(picture: Picture) -> Iterable[Difference]:
-    whole = vms_of_servers(picture)
-    for pool_id, inventory in picture.pools.items():
+def _vms(state: CloudState) -> Iterable[Difference]:
+    whole = vms_of_servers(state)
+    for pool_id, inventory in state.pools.items():
         for vm in inventory.vms:
-            if not vm.server_id or vm.server_id in picture.busy or vm.snapshot_id or is_temporary(vm.server_id):
+            if not vm.server_id or vm.server_id in state.busy or vm.snapshot_id or is_temporary(vm.server_id):
                 continue
-            server = picture.servers.get(vm.server_id)
-            if server is None and vm.uuid in picture.removed:
+            server = state.servers.get(vm.server_id)
+            if server is None and vm.uuid in state.removed:
                 continue  # restored under its old UUID: `foreign` has it
-            if server is None and vm.server_id in whole and vm.server_id not in picture.worked_on:
+            if server is None and vm.server_id in whole and vm.server_id not in state.worked_on:
                 text = (
                     f"VM {vm.name} ({vm.uuid}) has this cluster's mark, but server {vm.server_id} was never recorded; "
                     f"`ringstead server adopt NAME {vm.uuid}` records it"
@@ -215,8 +215,8 @@ def _vms(picture: Picture) -> Iterable[Difference]:
                 text = f"server {server.name} failed, but its VM {vm.uuid} exists; inspect or delete the server"
                 yield Difference(Kind.VM_WITHOUT_SERVER, vm.server_id, pool_id, text, Remedy.LOOK)
     for server_id, places in whole.items():
-        if len(places) > 1 and server_id in picture.servers and server_id not in picture.busy:
-            yield _twins(picture.servers[server_id], places)
+        if len(places) > 1 and server_id in state.servers and server_id not in state.busy:
+            yield _twins(state.servers[server_id], places)
 
 
 def _twins(server: ServerRecord, places: list[tuple[str, PoolInventory, VmFacts]]) -> Difference:
@@ -235,10 +235,10 @@ def _twins(server: ServerRecord, places: list[tuple[str, PoolInventory, VmFacts]
     return Difference(Kind.TWIN_VM, server.id, places[0][0], text, Remedy.LOOK)
 
 
-def vms_of_servers(picture: Picture) -> dict[str, list[tuple[str, PoolInventory, VmFacts]]]:
+def vms_of_servers(state: CloudState) -> dict[str, list[tuple[str, PoolInventory, VmFacts]]]:
     """The whole VMs of each server, wherever they are."""
     found: dict[str, list[tuple[str, PoolInventory, VmFacts]]] = {}
-    for pool_id, inventory in picture.pools.items():
+    for pool_id, inventory in state.pools.items():
         for vm in inventory.vms:
             if vm.server_id and not vm.snapshot_id and not vm.unfinished:
                 found.setdefault(vm.server_id, []).append((pool_id, inventory, vm))
@@ -248,19 +248,19 @@ def vms_of_servers(picture: Picture) -> dict[str, list[tuple[str, PoolInventory,
 # --------------------------------------------------------------------------------------------------------------- servers
 
 
-def _servers(picture: Picture) -> Iterable[Difference]:
-    vms, held = vms_of_servers(picture), held_claims(picture.claims)
-    for server in picture.servers.values():
-        if server.id in picture.busy or server.state in (ServerState.ERROR, ServerState.BUILDING):
+def _servers(state: CloudState) -> Iterable[Difference]:
+    vms, held = vms_of_servers(state), held_claims(state.claims)
+    for server in state.servers.values():
+        if server.id in state.busy or server.state in (ServerState.ERROR, ServerState.BUILDING):
             continue
         places = vms.get(server.id, [])
         claim = held.get(server.id)
         if not places:
-            if server.pool_id not in picture.silent and not picture.silent:
-                if any(each.id == server.id for each in picture.unclear):
+            if server.pool_id not in state.silent and not state.silent:
+                if any(each.id == server.id for each in state.unclear):
                     continue
                 text = (
-                    f"server {server.name} is {server.state.value}, and no pool has its VM{_copies(picture, server.id)}"
+                    f"server {server.name} is {server.state.value}, and no pool has its VM{_copies(state, server.id)}"
                 )
                 yield Difference(Kind.SERVER_WITHOUT_VM, server.id, server.pool_id, text, Remedy.MARK_LOST)
             continue
@@ -292,9 +292,9 @@ def _waits(server: ServerRecord, vm: VmFacts) -> bool:
     return server.state is ServerState.ACTIVE and (vm.stall is not None or vm.ending is Ending.FAILURE)
 
 
-def _copies(picture: Picture, server_id: str) -> str:
+def _copies(state: CloudState, server_id: str) -> str:
     """What could be taken over in the place of a VM that is gone."""
-    copies = [vm for inventory in picture.pools.values() for vm in inventory.vms if vm.copy_of == server_id]
+    copies = [vm for inventory in state.pools.values() for vm in inventory.vms if vm.copy_of == server_id]
     if not copies:
         return ""
     return f"; copies exist ({', '.join(vm.uuid for vm in copies)}), and `ringstead server adopt` takes one over"
@@ -332,29 +332,29 @@ def _is_on_dead_host(inventory: PoolInventory, vm: VmFacts) -> bool:
 # --------------------------------------------------------------------------------------------------------------- volumes
 
 
-def _volumes(picture: Picture) -> Iterable[Difference]:
-    held = held_claims(picture.claims)
+def _volumes(state: CloudState) -> Iterable[Difference]:
+    held = held_claims(state.claims)
     disks = {
         disk.disk_id: (pool_id, disk)
-        for pool_id, inventory in picture.pools.items()
+        for pool_id, inventory in state.pools.items()
         for disk in inventory.disks
         if disk.disk_id and not disk.server_id
     }
     attached = {
         entry.disk_id: vm
-        for inventory in picture.pools.values()
+        for inventory in state.pools.values()
         for vm in inventory.vms
         for entry in vm.disks
         if vm.server_id and not vm.snapshot_id and entry.disk_id
     }
-    for volume in picture.volumes.values():
-        if volume.id in picture.busy or volume.server_id in picture.busy:
+    for volume in state.volumes.values():
+        if volume.id in state.busy or volume.server_id in state.busy:
             continue
         if volume.state in (VolumeState.ERROR, VolumeState.CREATING):
             continue
         if volume.id not in disks:
-            if not picture.silent:
-                if any(each.id == volume.id for each in picture.unclear):
+            if not state.silent:
+                if any(each.id == volume.id for each in state.unclear):
                     continue
                 text = f"volume {volume.name} is {volume.state.value}, and no pool has its disk"
                 yield Difference(Kind.VOLUME_WITHOUT_DISK, volume.id, volume.pool_id, text, Remedy.MARK_LOST)
@@ -380,11 +380,11 @@ def _srs(claim: Claim | None) -> str:
 # ------------------------------------------------------------------------------------------------------- disks and claims
 
 
-def _disks(picture: Picture) -> Iterable[Difference]:
-    known = {server.disk_id for server in picture.servers.values()} | set(picture.volumes) | picture.snapshots
-    known |= {Companion.ISO.of(server.disk_id) for server in picture.servers.values() if server.iso}
-    known |= {Companion.DRIVERS.of(each.disk_id) for each in picture.servers.values() if each.options.drivers_iso}
-    for pool_id, inventory in picture.pools.items():
+def _disks(state: CloudState) -> Iterable[Difference]:
+    known = {server.disk_id for server in state.servers.values()} | set(state.volumes) | state.snapshots
+    known |= {Companion.ISO.of(server.disk_id) for server in state.servers.values() if server.iso}
+    known |= {Companion.DRIVERS.of(each.disk_id) for each in state.servers.values() if each.options.drivers_iso}
+    for pool_id, inventory in state.pools.items():
         in_vms = {attached.disk for vm in inventory.vms for attached in vm.disks}
         for disk in inventory.disks:
             if (
@@ -392,15 +392,15 @@ def _disks(picture: Picture) -> Iterable[Difference]:
                 or cached_image(disk.disk_id)
                 or disk.uuid in in_vms
                 or is_temporary(disk.disk_id)
-                or _is_busy(picture, disk)
+                or _is_busy(state, disk)
             ):
                 continue
-            if disk.disk_id not in known and not disk.unfinished and {disk.disk_id, disk.server_id} & picture.deleted:
+            if disk.disk_id not in known and not disk.unfinished and {disk.disk_id, disk.server_id} & state.deleted:
                 text = (
                     f"disk {disk.name} ({disk.uuid}) has reappeared after its deletion; somebody may have restored it"
                 )
                 yield Difference(Kind.DISK_WITHOUT_VOLUME, disk.disk_id, pool_id, text, Remedy.LOOK, disk.uuid)
-            elif disk.disk_id not in known and not _is_leftover(picture, disk):
+            elif disk.disk_id not in known and not _is_leftover(state, disk):
                 text = f"disk {disk.name} ({disk.uuid}) has this cluster's mark, but {disk.disk_id} was never recorded"
                 if not disk.server_id and not disk.snapshot_of:
                     text += f"; `ringstead volume adopt NAME {disk.uuid}` records it"
@@ -415,30 +415,30 @@ def _disks(picture: Picture) -> Iterable[Difference]:
                 yield Difference(Kind.UNFINISHED, disk.disk_id, pool_id, text, Remedy.DELETE_DISK, disk.uuid)
 
 
-def _is_leftover(picture: Picture, disk: DiskFacts) -> bool:
+def _is_leftover(state: CloudState, disk: DiskFacts) -> bool:
     """Whether a disk without a record is proven to hold nobody's data. The missing record alone proves nothing."""
-    if disk.unfinished or disk.disk_id in picture.worked_on:
+    if disk.unfinished or disk.disk_id in state.worked_on:
         return True
-    return disk.server_id in picture.worked_on and (is_companion(disk.disk_id) or disk.server_id not in picture.servers)
+    return disk.server_id in state.worked_on and (is_companion(disk.disk_id) or disk.server_id not in state.servers)
 
 
-def _is_busy(picture: Picture, disk: DiskFacts) -> bool:
-    volume = picture.volumes.get(disk.disk_id)
-    return bool({disk.disk_id, disk.server_id, disk.snapshot_of, volume.server_id if volume else ""} & picture.busy)
+def _is_busy(state: CloudState, disk: DiskFacts) -> bool:
+    volume = state.volumes.get(disk.disk_id)
+    return bool({disk.disk_id, disk.server_id, disk.snapshot_of, volume.server_id if volume else ""} & state.busy)
 
 
-def _claims(picture: Picture) -> Iterable[Difference]:
-    for claim in picture.claims:
-        if claim.owner in picture.busy:
+def _claims(state: CloudState) -> Iterable[Difference]:
+    for claim in state.claims:
+        if claim.owner in state.busy:
             continue
-        owner: ServerRecord | VolumeRecord | None = picture.servers.get(claim.owner) or picture.volumes.get(claim.owner)
+        owner: ServerRecord | VolumeRecord | None = state.servers.get(claim.owner) or state.volumes.get(claim.owner)
         pool = ""
         if claim.host is not None:
-            pool = picture.pool_of_host.get(claim.host.host_id, "")
+            pool = state.pool_of_host.get(claim.host.host_id, "")
         elif claim.disks:
-            pool = picture.pool_of_sr.get(claim.disks[0].sr_id, "")
+            pool = state.pool_of_sr.get(claim.disks[0].sr_id, "")
         failed = owner is not None and owner.state in (ServerState.ERROR, VolumeState.ERROR)
-        if pool in picture.silent:
+        if pool in state.silent:
             continue
         if owner is None:
             text = f"{claim.owner} holds a claim, but is neither a server nor a volume"

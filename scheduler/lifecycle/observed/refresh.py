@@ -50,8 +50,8 @@ from scheduler.records.volume_types import VolumeTypeRecord, offered_types
 
 log = structlog.get_logger("scheduler.refresh")
 
-LOOK_TIMEOUT_S: Final = 20.0
-LOOK_AGAIN_TIMEOUT_S: Final = 4.0
+POLL_TIMEOUT_S: Final = 20.0
+REPOLL_TIMEOUT_S: Final = 4.0
 """For a pool that did not answer the last time, since the other pools wait for it. Its connection goes on trying in the
 background; once that works the pool answers quickly."""
 DEVICE_ID_FIRST: Final = 1 << 16
@@ -80,11 +80,11 @@ class Refresher:
     _entered: list[Device] = field(default_factory=list)
     _claimed_mib: Mapping[str, int] = field(default_factory=dict)
 
-    async def look(self, *, fresh: bool = False) -> None:
+    async def poll(self, *, fresh: bool = False) -> None:
         """Look at every pool at once; one that does not answer in time keeps what it had, with its problem."""
         async with trio.open_nursery() as nursery:
             for pool_id in list(self.pools.links):
-                nursery.start_soon(self._look_at, pool_id, fresh)
+                nursery.start_soon(self._poll_pool, pool_id, fresh)
         await self.settle()
 
     async def settle(self) -> None:
@@ -156,13 +156,13 @@ class Refresher:
         await self.database.transact(lambda c: _renumber(c, hosts, srs, numbers))
         self._entered = [replace(device, id=numbers.get(device.name, device.id)) for device in found]
 
-    async def _look_at(self, pool_id: str, fresh: bool) -> None:
+    async def _poll_pool(self, pool_id: str, fresh: bool) -> None:
         link = self.pools.links[pool_id]
         before = link.problem
-        within_s = LOOK_AGAIN_TIMEOUT_S if before and link.inventory is not None else LOOK_TIMEOUT_S
+        within_s = REPOLL_TIMEOUT_S if before and link.inventory is not None else POLL_TIMEOUT_S
         try:
             with trio.fail_after(within_s):
-                await self.pools.look(pool_id, fresh=fresh)
+                await self.pools.poll(pool_id, fresh=fresh)
         except HypervisorError as error:
             if str(error) != before:
                 log.warning("a pool cannot be used", pool=link.record.name, reason=str(error))

@@ -1,4 +1,4 @@
-"""Takes the picture that the reconciler compares, and repairs differences.
+"""Takes the state that the reconciler compares, and repairs differences.
 
 Records and claims are read before the pools and again after them. What changed in between is being worked on, and is left
 alone: half of it would be seen before the change and half after it.
@@ -21,7 +21,15 @@ from scheduler.drivers.replication import RING_SR
 from scheduler.errors import SchedulerError
 from scheduler.lifecycle.observed.adoption import adoptions
 from scheduler.lifecycle.observed.changes import STATES, home
-from scheduler.lifecycle.observed.reconcile import LOST, Difference, Kind, Picture, Remedy, differences, vms_of_servers
+from scheduler.lifecycle.observed.reconcile import (
+    LOST,
+    CloudState,
+    Difference,
+    Kind,
+    Remedy,
+    differences,
+    vms_of_servers,
+)
 from scheduler.lifecycle.observed.recorded import identities, read_records
 from scheduler.lifecycle.offloading import claim_host
 from scheduler.lifecycle.requests import memory_claim_mib
@@ -44,11 +52,11 @@ from scheduler.records.types import (
 log = structlog.get_logger("scheduler.reconcile")
 
 PAUSE_S: Final = 1.0
-"""Between the two looks that a difference must be seen in."""
-LOOK_TIMEOUT_S: Final = 60.0
+"""Between the two polls that a difference must be seen in."""
+POLL_TIMEOUT_S: Final = 60.0
 
 
-async def take_picture(tools: Tools, *, fresh: bool = True) -> Picture:
+async def read_state(tools: Tools, *, fresh: bool = True) -> CloudState:
     """Everything as it is now; without `fresh` as the pools told last, and no pool that does not answer is waited for."""
     before = await tools.database.transact(_read)
     claims_before = await tools.database.block(lambda: tuple(tools.claims.all()))
@@ -58,8 +66,8 @@ async def take_picture(tools: Tools, *, fresh: bool = True) -> Picture:
             silent.add(pool_id)
             continue
         try:
-            with trio.fail_after(LOOK_TIMEOUT_S):
-                found[pool_id] = await tools.pools.look(pool_id, fresh=fresh)
+            with trio.fail_after(POLL_TIMEOUT_S):
+                found[pool_id] = await tools.pools.poll(pool_id, fresh=fresh)
         except (HypervisorError, trio.TooSlowError):
             silent.add(pool_id)
     claims = await tools.database.block(lambda: tuple(tools.claims.all()))
@@ -73,7 +81,7 @@ async def take_picture(tools: Tools, *, fresh: bool = True) -> Picture:
     }
     inventories = [link.inventory for link in tools.pools.links.values() if link.inventory is not None]
     pool_ids = [pool_id for pool_id, link in tools.pools.links.items() if link.inventory is not None]
-    return Picture(
+    return CloudState(
         found,
         frozenset(silent),
         servers,
@@ -125,19 +133,19 @@ def _read(
 
 
 async def compare(tools: Tools, *, pause_s: float = PAUSE_S) -> list[Difference]:
-    """The differences that two looks, some time apart, have in common."""
+    """The differences that two polls, some time apart, have in common."""
     return (await compare_all(tools, pause_s=pause_s))[0]
 
 
-async def compare_all(tools: Tools, *, pause_s: float = PAUSE_S) -> tuple[list[Difference], Picture]:
-    """The same, with the picture that was taken last."""
-    picture = await take_picture(tools)
-    first = {difference.key for difference in differences(picture)}
+async def compare_all(tools: Tools, *, pause_s: float = PAUSE_S) -> tuple[list[Difference], CloudState]:
+    """The same, with the state that was taken last."""
+    state = await read_state(tools)
+    first = {difference.key for difference in differences(state)}
     if not first:
-        return [], picture
+        return [], state
     await trio.sleep(pause_s)
-    picture = await take_picture(tools)
-    return [difference for difference in differences(picture) if difference.key in first], picture
+    state = await read_state(tools)
+    return [difference for difference in differences(state) if difference.key in first], state
 
 
 async def repair(tools: Tools, found: Iterable[Difference]) -> list[tuple[Difference, str]]:
@@ -203,7 +211,7 @@ def _mark_lost(connection: Connection, difference: Difference) -> None:
 
 async def _adopt(tools: Tools, difference: Difference) -> None:
     """Record the power state, or what a volume is in, as the pool has it."""
-    inventory = await tools.pools.look(difference.pool, fresh=True)
+    inventory = await tools.pools.poll(difference.pool, fresh=True)
 
     def adopt(connection: Connection) -> None:
         if difference.kind is Kind.POWER:
@@ -238,18 +246,18 @@ async def claim_where_it_is(tools: Tools, subject: str, *, fresh: bool = True) -
     A conflict (the place is full, or a group's policy is broken there) is reported and nothing is changed: what was claimed
     stays claimed, so that no third party is given it.
     """
-    picture = await take_picture(tools, fresh=fresh)
-    await _claim_place(tools, picture, subject)
-    server = picture.servers.get(subject)
-    was_offloaded = any(claim.owner == subject and claim.is_empty for claim in picture.claims)
-    if server and (was_offloaded or server.offloaded) and not server.is_offloaded and subject not in picture.busy:
+    state = await read_state(tools, fresh=fresh)
+    await _claim_place(tools, state, subject)
+    server = state.servers.get(subject)
+    was_offloaded = any(claim.owner == subject and claim.is_empty for claim in state.claims)
+    if server and (was_offloaded or server.offloaded) and not server.is_offloaded and subject not in state.busy:
         await claim_host(tools, server)
 
 
-async def _claim_place(tools: Tools, picture: Picture, subject: str) -> None:
+async def _claim_place(tools: Tools, state: CloudState, subject: str) -> None:
     claims = await tools.database.block(lambda: tools.claims.of(subject))
     held = next((claim for claim in claims if claim.role is Role.HELD), None)
-    wanted = await _claim_of(tools, picture, subject, held)
+    wanted = await _claim_of(tools, state, subject, held)
     if wanted is not None and held is not None:
         # A disk's claim grows before its record does: what is held says how large it is.
         sizes = {disk.disk_id: disk.size_bytes for disk in held.disks}
@@ -261,12 +269,12 @@ async def _claim_place(tools: Tools, picture: Picture, subject: str) -> None:
     if held is not None and len(claims) == 1 and with_copies(held, copies) != held:
         (held,) = (await tools.database.block(lambda: tools.claims.set_copies(subject, copies))).claims
     if wanted == held:
-        await _note_place(tools, picture, wanted)
+        await _note_place(tools, state, wanted)
         return
     key = f"reconcile.{subject}.{int(tools.now_s() * 1000)}.{tools.new_id()}"
     if held is None:
         await tools.database.block(lambda: tools.claims.commit(Batch(key, (wanted,))))
-        await _note_place(tools, picture, wanted)
+        await _note_place(tools, state, wanted)
         return
     if any(claim.role is Role.TARGET for claim in claims):
         await tools.database.block(lambda: tools.claims.abort_move([subject]))
@@ -276,19 +284,19 @@ async def _claim_place(tools: Tools, picture: Picture, subject: str) -> None:
     target = Claim(wanted.owner, wanted.project, wanted.host, moved, wanted.membership, Role.TARGET)
     await tools.database.block(lambda: tools.claims.commit(Batch(key, (target,))))
     await tools.database.block(lambda: tools.claims.finish_move([subject]))
-    await _note_place(tools, picture, wanted)
+    await _note_place(tools, state, wanted)
 
 
-async def _claim_of(tools: Tools, picture: Picture, subject: str, held: Claim | None) -> Claim | None:
-    lies = {disk.disk_id: disk for seen in picture.pools.values() for disk in seen.disks if disk.disk_id}
-    volume = picture.volumes.get(subject)
+async def _claim_of(tools: Tools, state: CloudState, subject: str, held: Claim | None) -> Claim | None:
+    lies = {disk.disk_id: disk for seen in state.pools.values() for disk in seen.disks if disk.disk_id}
+    volume = state.volumes.get(subject)
     if volume is not None:
         if subject not in lies:
             return None
         disk = DiskShare(subject, lies[subject].sr, volume.size_bytes, lies[subject].stores)
         return Claim(subject, volume.project, None, (disk,))
-    server = picture.servers.get(subject)
-    places = vms_of_servers(picture).get(subject, [])
+    server = state.servers.get(subject)
+    places = vms_of_servers(state).get(subject, [])
     if server is None or len(places) != 1:
         return None
     _, inventory, vm = places[0]
@@ -310,15 +318,15 @@ async def _claim_of(tools: Tools, picture: Picture, subject: str, held: Claim | 
     return Claim(server.id, server.project, share, (*disks, *moved), member)
 
 
-async def _note_place(tools: Tools, picture: Picture, claim: Claim) -> None:
+async def _note_place(tools: Tools, state: CloudState, claim: Claim) -> None:
     def note(connection: Connection) -> None:
         if claim.host is not None:
             host = claim.host.host_id
-            pool = picture.pool_of_host.get(host, "")
+            pool = state.pool_of_host.get(host, "")
             store.change(connection, ServerRecord, claim.owner, host_id=host, pool_id=pool)
         elif claim.disks:
             sr = claim.disks[0].sr_id
-            pool = picture.pool_of_sr.get(sr, "")
+            pool = state.pool_of_sr.get(sr, "")
             store.change(connection, VolumeRecord, claim.owner, sr_id=sr, pool_id=pool)
 
     await tools.database.transact(note)

@@ -59,15 +59,15 @@ class Watcher:
         self._tools = tools
         self._unclear: set[str] = set()
         self._seen: dict[str, tuple[ServerRecord, ServerChange]] = {}
-        """What differed at the last look."""
+        """What differed at the last poll."""
         self._seen_volumes: dict[str, tuple[VolumeRecord, str]] = {}
         self._without_vm: dict[str, str] = {}
         self._unclaimed: set[str] = set()
         self._booted: dict[str, float] = {}
         """When the boot of a host was noticed whose servers have not all been dealt with."""
 
-    async def look(self) -> None:
-        """Take in what the last look at the pools has shown."""
+    async def poll(self) -> None:
+        """Take in what the last poll of the pools has shown."""
         tools = self._tools
         records = await tools.database.read_cached(read_records, self._servers)
         known = identities(tools, records)
@@ -103,7 +103,7 @@ class Watcher:
         for disk in (disk for inventory in pools.values() for disk in inventory.disks) if claimed else ():
             if disk.stores and not disk.unfinished and claimed.get(disk.disk_id, disk.stores) != disk.stores:
                 owner, copies = disk.server_id or disk.disk_id, {disk.disk_id: disk.stores}
-                with suppress(ClaimStateError, Conflict):  # it is being moved or deleted; the next look tries again
+                with suppress(ClaimStateError, Conflict):  # it is being moved or deleted; the next poll tries again
                     await self._tools.database.block(partial(self._tools.claims.set_copies, owner, copies))
 
     async def _follow_offloaded(self, records: Records) -> None:
@@ -119,14 +119,14 @@ class Watcher:
                         log.warning("a server that others started has no claim", server=server.name, reason=str(error))
 
     def _note_missing(self, records: Records, pools: Mapping[str, PoolInventory]) -> None:
-        """Note which servers had no VM at two looks in a row. One inventory may be older than a new server."""
+        """Note which servers had no VM at two polls in a row. One inventory may be older than a new server."""
         before, self._without_vm = self._without_vm, without_vm(records.servers, pools, records.busy)
         twice = before.items() & self._without_vm.items()
         for pool_id, link in self._tools.pools.links.items():
             link.missing = frozenset(server for server, recorded in twice if recorded == pool_id)
 
     async def _follow(self, records: Records, pools: Mapping[str, PoolInventory]) -> None:
-        """Record what two looks in a row have shown, and have those servers started that return."""
+        """Record what two polls in a row have shown, and have those servers started that return."""
         now_s = self._tools.now_s()
         boots = booted(records.hosts, pools)
         new = {host.id for host in records.hosts if not host.booted_s}
@@ -161,7 +161,7 @@ class Watcher:
         return {key for link in links.values() for key in link.stalls if key in returning}
 
     async def _follow_volumes(self, records: Records, pools: Mapping[str, PoolInventory]) -> None:
-        """Record and claim where volumes lie that others have moved, if two looks in a row have shown it."""
+        """Record and claim where volumes lie that others have moved, if two polls in a row have shown it."""
         volumes = {volume.id: volume for volume in records.volumes}
         before = self._seen_volumes
         found = volume_changes(records.volumes, pools, records.busy)

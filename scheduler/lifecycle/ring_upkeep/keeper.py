@@ -20,11 +20,11 @@ from scheduler.lifecycle.ring_upkeep.replacements import (
     Group,
     Stalls,
     Step,
-    after_look,
+    after_poll,
     groups_of,
     leaving_stores,
     plan_replacements,
-    stalls_after_look,
+    stalls_after_poll,
 )
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
@@ -76,7 +76,7 @@ class _Keeper:
         self._tools, self._link, self._verbs = tools, link, verbs
         self._absences: Absences = {}
         self._stalls: Stalls = {}
-        self._looked_s = trio.current_time()
+        self._polled_s = trio.current_time()
         self._refused: dict[str, tuple[float, str]] = {}
         """By group: until when it waits, and why."""
         self._given_up: dict[tuple[str, str], float] = {}
@@ -97,8 +97,8 @@ class _Keeper:
 
     async def _replace(self, inventory: PoolInventory, hosts: Collection[HostRecord], after_s: float) -> None:
         now_s, groups = trio.current_time(), groups_of(inventory)
-        self._stalls = stalls_after_look(self._stalls, groups, now_s - self._looked_s)
-        self._absences, self._looked_s = after_look(self._absences, groups, now_s - self._looked_s), now_s
+        self._stalls = stalls_after_poll(self._stalls, groups, now_s - self._polled_s)
+        self._absences, self._polled_s = after_poll(self._absences, groups, now_s - self._polled_s), now_s
         expected = {host.id for host in hosts if host.in_node_maintenance}
         kept = {sr.uuid for sr in inventory.srs if not sr.shared and sr.hosts & expected}
         excused = {
@@ -120,7 +120,7 @@ class _Keeper:
         self._link.ring_obstacles = plan.obstacles | {key: reason for key, (_, reason) in self._refused.items()}
         self._link.ring_unplaced = frozenset(plan.unplaced)
         if plan.steps:
-            await self._tools.pools.look(self._link.record.id)
+            await self._tools.pools.poll(self._link.record.id)
 
     def _choose(self, group: Group, kept: Collection[str], avoided: Collection[str], taken: Mapping[str, int]) -> str:
         excluded = {*avoided, *(sr for key, sr in self._given_up if key == group.id)}

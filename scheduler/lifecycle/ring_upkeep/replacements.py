@@ -4,7 +4,7 @@ Problem: a copy that stays away leaves its disk one failure from a stop. But hos
 whole disk.
 
 Idea: a copy is replaced when it has been seen away or failed for long enough, or when its store is being emptied. The time
-is the sum of the short intervals between looks. So a clock that jumps changes nothing, and a restart only delays. A
+is the sum of the short intervals between polls. So a clock that jumps changes nothing, and a restart only delays. A
 replacement that has begun is recorded with the disk, and the controller keeps nothing of it.
 
 Rejected: a task for each replacement. It could run late, or again from a restored database.
@@ -31,7 +31,7 @@ MOVES_MAX: Final = 3
 INCOMING_S_MAX: Final = 120.0
 """How long an incoming copy may be away or failed before it is given up."""
 INTERVAL_S_MAX: Final = 30.0
-"""A longer time between two looks counts only as this much: nobody has seen what the copies did meanwhile."""
+"""A longer time between two polls counts only as this much: nobody has seen what the copies did meanwhile."""
 STALL_S_MAX: Final = 300.0
 """How long a repair may make no progress before it counts as an obstacle."""
 _ABSENT: Final = (CopyState.AWAY, CopyState.FAILED)
@@ -68,7 +68,7 @@ class Step:
 
 
 @dataclass
-class Plan:
+class ReplacementPlan:
     """What to do now, and by group why a copy that should move cannot."""
 
     steps: list[Step] = field(default_factory=list)
@@ -102,7 +102,7 @@ def leaving_stores(inventory: PoolInventory, emptied_hosts: Collection[str]) -> 
     return {sr.uuid for sr in local if sr.hosts.intersection(emptied_hosts) or (sr.hosts & live and not sr.is_store)}
 
 
-def after_look(before: Absences, groups: Iterable[Group], elapsed_s: float) -> Absences:
+def after_poll(before: Absences, groups: Iterable[Group], elapsed_s: float) -> Absences:
     """How long each copy has been away or failed since it was last current. One that fails again and again adds up.
 
     No time counts for a disk without a majority. So after a power cut, the last host to boot keeps its copies.
@@ -118,7 +118,7 @@ def after_look(before: Absences, groups: Iterable[Group], elapsed_s: float) -> A
     return found
 
 
-def stalls_after_look(before: Stalls, groups: Iterable[Group], elapsed_s: float) -> Stalls:
+def stalls_after_poll(before: Stalls, groups: Iterable[Group], elapsed_s: float) -> Stalls:
     """How long each repair has made no progress."""
     found = {}
     for group in groups:
@@ -151,9 +151,9 @@ def plan_replacements(
     leaving: Collection[str],
     after_s: float,
     choose: Choose,
-) -> Plan:
+) -> ReplacementPlan:
     """With `after_s` 0, no copy is replaced for being away."""
-    plan, taken = Plan(), Counter[str]()
+    plan, taken = ReplacementPlan(), Counter[str]()
     running = Counter[bool]()
     """By whether the outgoing copy is current."""
     wanting = []

@@ -8,7 +8,7 @@ from scheduler.records.types import TaskData
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class CardData(TaskData):
+class NicData(TaskData):
     """The data of the tasks `nic-add` and `nic-remove`."""
 
     mac: str

@@ -25,7 +25,7 @@ class BuildData(NewDiskData):
     volume_order: tuple[str, ...] = field(default=(), metadata=OMIT_DEFAULT)
     only_hosts: tuple[str, ...] = field(default=(), metadata=OMIT_DEFAULT)
     plain_cards: tuple[tuple[str, str], ...] | None = None
-    """(network, MAC or empty) of its cards without a port. None: one on the server's `network`, unless it has ports."""
+    """(network, MAC or empty) of its NICs without a port. None: one on the server's `network`, unless it has ports."""
     image_hardware: VirtualHardware = field(default=PLAIN, metadata=OMIT_DEFAULT)
     """What its image or boot volume asks for."""
     drivers_image: str = field(default="", metadata=OMIT_DEFAULT)

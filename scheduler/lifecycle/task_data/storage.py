@@ -35,9 +35,9 @@ class RevertData(SnapshotData):
     reverted: bool = False
     """The disks are back, so a repetition must leave them alone."""
     cards: tuple[str, ...] | None = None
-    """The MACs that the VM had before. The snapshot's other cards were removed since, and must not come back."""
+    """The MACs that the VM had before. The snapshot's other NICs were removed since, and must not come back."""
     returned: tuple[str, ...] | None = None
-    """The MACs of those other cards, once the revert has brought them back."""
+    """The MACs of those other NICs, once the revert has brought them back."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

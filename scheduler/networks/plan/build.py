@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from scheduler.drivers.fabric import BuiltPlan
-from scheduler.drivers.network_plan import Plan
+from scheduler.drivers.network_plan import NetworkPlan
 from scheduler.networks.plan.balancers import balancer_parts
 from scheduler.networks.plan.groups import group_parts
 from scheduler.networks.plan.guests import metadata_parts
@@ -23,7 +23,7 @@ BUILDERS: Final[Mapping[str, Callable[[PlanRecords, Site, Refusals], Iterable[An
     "balancers": balancer_parts,
     "metadata": metadata_parts,
 }
-"""By the field of `Plan`. Equal records must give equal parts, in the same order."""
+"""By the field of `NetworkPlan`. Equal records must give equal parts, in the same order."""
 
 
 def build_plan(records: PlanRecords, site: Site) -> BuiltPlan:
@@ -37,7 +37,7 @@ def build_plan(records: PlanRecords, site: Site) -> BuiltPlan:
         dns_forwarders=settings.dns_forwarders,
         node_filter=records.node_filter,
     )
-    return BuiltPlan(Plan(cluster, **parts), refusals.problems, _projects(records))
+    return BuiltPlan(NetworkPlan(cluster, **parts), refusals.problems, _projects(records))
 
 
 def _projects(records: PlanRecords) -> dict[tuple[str, str], str]:

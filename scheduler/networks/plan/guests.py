@@ -83,8 +83,8 @@ def _documents(
 ) -> Mapping[str, bytes]:
     """Cached, because every change of any record builds the plan again. User data is left out, so it is not kept here."""
     services = GuestServices(settings, dict(addresses))
-    cards = tuple(port.guest_interface(services) for port in ports)
-    guest = Guest(server.instance_id, server.hostname, server.public_keys, b"", cards, dict(server.metadata))
+    nics = tuple(port.guest_interface(services) for port in ports)
+    guest = Guest(server.instance_id, server.hostname, server.public_keys, b"", nics, dict(server.metadata))
     guest = replace(guest, devices=server.devices, launch_index=server.launch_index)
     floating = next((each.name for port in ports for each in port.floating), "")
     groups = tuple(dict.fromkeys(each.name for port in ports for each in port.groups))

@@ -11,7 +11,7 @@ from typing import Final
 
 from ring.messages import short
 from scheduler.drivers.fabric import FabricStatus
-from scheduler.drivers.network_plan import Plan, version_of
+from scheduler.drivers.network_plan import NetworkPlan, version_of
 from scheduler.errors import RequestError
 from scheduler.networks.addresses import parse_address
 
@@ -78,7 +78,7 @@ class Scene:
     elsewhere      the ids of the servers on pools that do not carry out the plan
     """
 
-    plan: Plan
+    plan: NetworkPlan
     status: FabricStatus
     names: Mapping[str, str]
     own_networks: Collection[str]

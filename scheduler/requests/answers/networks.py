@@ -43,7 +43,7 @@ class SubnetDetails:
 
 @dataclass(frozen=True, slots=True)
 class NetworkUser:
-    """A card or floating address on a network. `server` and `mac` are empty for a floating address."""
+    """A NIC or floating address on a network. `server` and `mac` are empty for a floating address."""
 
     address: str
     project: str
@@ -67,7 +67,7 @@ class NetworkDetails:
 
 
 @dataclass(frozen=True, slots=True)
-class CardWork:
+class NicWork:
     server: ServerDetails
     task_id: int
     mac: str
@@ -75,7 +75,7 @@ class CardWork:
 
 @dataclass(frozen=True, slots=True)
 class PortDetails:
-    """A port. An IPv4 address comes first; `active` says that its card is plugged in; `router` is its owner, if any.
+    """A port. An IPv4 address comes first; `active` says that its NIC is plugged in; `router` is its owner, if any.
 
     `owner` is the name of its server, router or load balancer, and `protection` what hosts enforce on the port.
     """
@@ -125,7 +125,7 @@ class RouterAddress:
 class RouterDetails:
     """A router with its external network and first address there, and its inner subnets.
 
-    starting   its server is being built or has not reported its guest tools: it cannot take another card yet
+    starting   its server is being built or has not reported its guest tools: it cannot take another NIC yet
     host       the libvirt host that runs it, if the caller may know
     """
 

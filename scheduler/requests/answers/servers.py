@@ -10,7 +10,7 @@ from scheduler.lifecycle.failover.history import Failover
 from scheduler.lifecycle.networking.status import ServerStatus
 from scheduler.lifecycle.recovery import Recovery
 from scheduler.lifecycle.safety.disks import DiskSafety
-from scheduler.placement.placement import Placement, Verdict
+from scheduler.placement.placement import HostVerdict, Placement
 from scheduler.placement.resources import Host
 from scheduler.records.types import GroupRecord, ServerRecord, TaskRecord, VolumeRecord
 
@@ -33,7 +33,7 @@ class ServerDetails:
     hostname: str = ""
     key_pairs: tuple[str, ...] = ()
     status: ServerStatus | None = None
-    """Cards, disks and guest; `ListServers` and `ShowServer` have it."""
+    """NICs, disks and guest; `ListServers` and `ShowServer` have it."""
     recovery: Recovery | None = None
     """If its host is dead and has a disk of it. The same two requests have it."""
     instance_id: str = field(default="", compare=False)
@@ -67,7 +67,7 @@ class PlacementReport:
     """Where a server would go, None for nowhere, and the verdict on each host, by whose ids `hosts` has them."""
 
     placement: Placement | None
-    verdicts: tuple[Verdict, ...]
+    verdicts: tuple[HostVerdict, ...]
     hosts: dict[str, Host]
 
 

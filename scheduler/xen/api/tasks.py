@@ -1,8 +1,8 @@
 """Calls that take long, as tasks: begin, watch, cancel, clear away.
 
 XenAPI runs any message as `Async.<message>` and gives a task. Watching is polling, at first often, then once a
-second; an event that the picture of the pool receives for the task wakes the watcher earlier. A task that has ended never
-changes again, so one that the picture shows as ended is not asked for, and most tasks need no poll at all. (An
+second; an event that the cache of the pool receives for the task wakes the watcher earlier. A task that has ended never
+changes again, so one that the cache shows as ended is not asked for, and most tasks need no poll at all. (An
 `event.from` for each task was left: it would hold a worker for each.)
 
 The task is the memory of whether the call was done, so losing it is `NoAnswer`: the pool was restarted, or has a new

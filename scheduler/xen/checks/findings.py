@@ -16,7 +16,7 @@ from scheduler.xen.checks.remedies import FREE_SR, LOG_IN_AGAIN, PLUG_SR, SUSPEN
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.facts import DISKLESS_SR_TYPES, mapping, network_facts, refs, sr_facts, text, uuid_of
 from scheduler.xen.pool.names import METADATA_BACKUP, disk_label, metadata_backup_uuid
-from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 
 VERSION_MIN: Final = (8, 3)
@@ -47,8 +47,8 @@ def host_name(host: Record) -> str:
     return f"host {text(host, 'name_label')}"
 
 
-def versions(picture: Picture) -> Iterator[Finding]:
-    hosts, master = picture.table("host"), text(next(iter(picture.table("pool").values()), None), "master")
+def versions(cache: PoolCache) -> Iterator[Finding]:
+    hosts, master = cache.table("host"), text(next(iter(cache.table("pool").values()), None), "master")
     for host in hosts.values():
         software, seen = mapping(host, "software_version"), _version(host)
         number = tuple(int(part) for part in re.findall(r"[0-9]{1,9}", software.get("product_version", ""))[:2])
@@ -96,26 +96,26 @@ def expiry(host: Record, expires: datetime, now: datetime) -> Finding:
     return Finding("certificates", host_name(host), Status.FAILURE if expires <= now else Status.WARNING, seen, remedy)
 
 
-def storage(picture: Picture, managers: Mapping[str, Record]) -> Iterator[Finding]:
+def storage(cache: PoolCache, managers: Mapping[str, Record]) -> Iterator[Finding]:
     """The findings of each SR for disks. `managers` are the records of the class SM."""
     features = {text(each, "type"): mapping(each, "features") for each in managers.values()}
-    srs = [sr for sr in picture.table("SR").values() if text(sr, "type") not in DISKLESS_SR_TYPES]
+    srs = [sr for sr in cache.table("SR").values() if text(sr, "type") not in DISKLESS_SR_TYPES]
     for sr in srs:
-        yield from _sr(picture, sr, features.get(text(sr, "type")))
-    if not any(sr_facts(picture, sr).hosts for sr in srs):
+        yield from _sr(cache, sr, features.get(text(sr, "type")))
+    if not any(sr_facts(cache, sr).hosts for sr in srs):
         remedy = "Create an SR for disks with `xe sr-create`, or plug one in."
         yield Finding("storage", "SRs", Status.FAILURE, "no host has an SR for disks", remedy)
-    pool = next(iter(picture.table("pool").values()), None)
-    if not any(picture.record("SR", text(pool, name)) for name in ("suspend_image_SR", "default_SR")):
-        hosts = picture.table("host").values()
-        if lacking := [text(h, "name_label") for h in hosts if not picture.record("SR", text(h, "suspend_image_sr"))]:
+    pool = next(iter(cache.table("pool").values()), None)
+    if not any(cache.record("SR", text(pool, name)) for name in ("suspend_image_SR", "default_SR")):
+        hosts = cache.table("host").values()
+        if lacking := [text(h, "name_label") for h in hosts if not cache.record("SR", text(h, "suspend_image_sr"))]:
             seen = f"no SR for the memory of suspended servers on {', '.join(lacking)}"
             yield Finding("storage", "suspending", Status.WARNING, seen, SUSPEND_SR)
 
 
-def _sr(picture: Picture, sr: Record, features: Mapping[str, str] | None) -> Iterator[Finding]:
-    facts = sr_facts(picture, sr)
-    hosts = {text(host, "uuid"): text(host, "name_label") for host in picture.table("host").values()}
+def _sr(cache: PoolCache, sr: Record, features: Mapping[str, str] | None) -> Iterator[Finding]:
+    facts = sr_facts(cache, sr)
+    hosts = {text(host, "uuid"): text(host, "name_label") for host in cache.table("host").values()}
     free_gib, size_gib = (facts.size_bytes - facts.used_bytes) / _GIB, facts.size_bytes / _GIB
     room = f"{facts.type}, {'shared' if facts.shared else 'local'}, {free_gib:.0f} of {size_gib:.0f} GiB free"
     problems = []
@@ -132,13 +132,13 @@ def _sr(picture: Picture, sr: Record, features: Mapping[str, str] | None) -> Ite
         yield Finding("storage", facts.name, status, seen, remedy)
 
 
-def metadata_disks(picture: Picture) -> Iterator[Finding]:
+def metadata_disks(cache: PoolCache) -> Iterator[Finding]:
     """Of each disk with Ringstead's keys that passes for the pool's metadata backup. Copies count: a user wrote them too."""
-    for vdi in sorted(picture.table("VDI").values(), key=lambda each: text(each, "uuid")):
+    for vdi in sorted(cache.table("VDI").values(), key=lambda each: text(each, "uuid")):
         if tags.CLUSTER not in mapping(vdi, "other_config"):
             continue
         uuid = text(vdi, "uuid")
-        if uuid == metadata_backup_uuid(uuid_of(picture, "SR", text(vdi, "SR"))):
+        if uuid == metadata_backup_uuid(uuid_of(cache, "SR", text(vdi, "SR"))):
             seen = (
                 f"a user's disk has the UUID of {METADATA_BACKUP!r}: hosts mount it and write the pool's database to it"
             )
@@ -154,10 +154,10 @@ def metadata_disks(picture: Picture) -> Iterator[Finding]:
             yield Finding("storage", f"disk {uuid}", Status.WARNING, seen, remedy)
 
 
-def networks(picture: Picture, pool: str) -> Iterator[Finding]:
+def networks(cache: PoolCache, pool: str) -> Iterator[Finding]:
     """The findings of each network that has interfaces, and of NBD."""
-    hosts = {text(host, "uuid"): text(host, "name_label") for host in picture.table("host").values()}
-    every = [(network, network_facts(picture, network)) for network in picture.table("network").values()]
+    hosts = {text(host, "uuid"): text(host, "name_label") for host in cache.table("host").values()}
+    every = [(network, network_facts(cache, network)) for network in cache.table("network").values()]
     names = Counter(facts.name for _, facts in every)
     for network, facts in every:
         if not facts.hosts:
@@ -170,7 +170,7 @@ def networks(picture: Picture, pool: str) -> Iterator[Finding]:
             remedy = f"Rename one, or say which is meant: `ringstead pool set {pool} --network NAME={facts.uuid}`."
             yield Finding("networks", subject, Status.WARNING, f"{names[facts.name]} networks have this name", remedy)
         elif not facts.network_id:
-            pifs = [picture.record("PIF", ref) or {} for ref in refs(network, "PIFs")]
+            pifs = [cache.record("PIF", ref) or {} for ref in refs(network, "PIFs")]
             use = ", management" * any(pif.get("management") is True for pif in pifs)
             yield Finding("networks", subject, Status.OK, f"{facts.bridge}{use}")
     if any("nbd" in refs(network, "purpose") for network, _ in every):

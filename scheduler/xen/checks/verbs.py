@@ -32,7 +32,7 @@ from scheduler.xen.checks import findings, remedies
 from scheduler.xen.networking.vlans import create_network
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import NULL, number, refs, text
-from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.hardware import check_hardware
 from scheduler.xen.verbs.traffic import Traffic, cookie_prefix
@@ -76,14 +76,14 @@ class Checks:
             return [*found, Finding(CONNECTION, "all other checks", Status.SKIPPED, "they need a login")]
         with trio.move_on_after(PART_S_MAX):
             await self._context.follower.probe_all()  # asks the master for the other hosts' certificates
-        picture = self._context.follower.picture
+        cache = self._context.follower.cache
         parts: list[tuple[str, str, Callable[[], Awaitable[Iterable[Finding]]]]] = [("roles", "user", self._roles)]
-        for ref, host in sorted(picture.table("host").items(), key=lambda each: findings.host_name(each[1])):
-            parts.append((CONNECTION, findings.host_name(host), partial(self._host, picture, host)))
+        for ref, host in sorted(cache.table("host").items(), key=lambda each: findings.host_name(each[1])):
+            parts.append((CONNECTION, findings.host_name(host), partial(self._host, cache, host)))
             parts.append(("plugins", findings.host_name(host), partial(self._plugin, ref, host)))
         parts += [
             ("certificates", "secure boot", self._secure_boot),
-            ("storage", "SRs", partial(self._storage, picture)),
+            ("storage", "SRs", partial(self._storage, cache)),
         ]
         results: dict[int, list[Finding]] = {}
 
@@ -93,9 +93,9 @@ class Checks:
         async with trio.open_nursery() as nursery:
             for index in range(len(parts)):
                 nursery.start_soon(run, index)
-        found += [*findings.versions(picture), *findings.networks(picture, self._context.name)]
+        found += [*findings.versions(cache), *findings.networks(cache, self._context.name)]
         found += [each for index in sorted(results) for each in results[index]]
-        found += findings.metadata_disks(picture)
+        found += findings.metadata_disks(cache)
         return sorted(found, key=lambda each: _AREAS.index(each.area))
 
     async def _part(self, area: str, subject: str, check: Callable[[], Awaitable[Iterable[Finding]]]) -> list[Finding]:
@@ -125,7 +125,7 @@ class Checks:
         _, session = await self._context.session.login()
         return findings.roles(await self._context.call("session.get_record", session), self._context.name)
 
-    async def _host(self, picture: Picture, host: Record) -> Iterable[Finding]:
+    async def _host(self, cache: PoolCache, host: Record) -> Iterable[Finding]:
         session, subject = self._context.session, findings.host_name(host)
         address = session.whereabouts.first().beside(text(host, "address"))
         connection = session.connection(address, time.monotonic() + PART_S_MAX)
@@ -134,7 +134,7 @@ class Checks:
         finally:
             connection.abort()
         found = Finding(CONNECTION, subject, Status.OK, f"answers at {address}")
-        if (picture.record("host_metrics", text(host, "metrics")) or {}).get("live") is False:
+        if (cache.record("host_metrics", text(host, "metrics")) or {}).get("live") is False:
             remedy = self.remedy(NextHost("", "HOST_NOT_LIVE"))
             found = Finding(CONNECTION, subject, Status.FAILURE, "it answers, but not to its master", remedy)
         elif host.get("enabled") is not True:
@@ -166,16 +166,16 @@ class Checks:
             return [Finding("certificates", "secure boot", Status.WARNING, "the pool has no UEFI certificates", remedy)]
         return [Finding("certificates", "secure boot", Status.OK, "the pool has UEFI certificates")]
 
-    async def _storage(self, picture: Picture) -> Iterable[Finding]:
-        return findings.storage(picture, await self._context.call("SM.get_all_records"))
+    async def _storage(self, cache: PoolCache) -> Iterable[Finding]:
+        return findings.storage(cache, await self._context.call("SM.get_all_records"))
 
     async def create_private_network(self, network_id: str, name: str) -> None:
         await create_network(self._context, await self._context.now(), network_id, name)
 
     async def unused_vlan(self, avoided: Collection[int]) -> tuple[str, int]:
         """See `CheckVerbs.unused_vlan`. It prefers an interface that all hosts have, and that has VLANs already."""
-        picture = await self._context.now()
-        pifs = picture.table("PIF").values()
+        cache = await self._context.now()
+        pifs = cache.table("PIF").values()
         trunks = [
             pif
             for pif in pifs

@@ -8,10 +8,10 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Final
 
-from scheduler.drivers.networking import CardFacts, GuestDisk, GuestFacts
+from scheduler.drivers.networking import GuestDisk, GuestFacts, NicFacts
 from scheduler.xen.networking.cards import vifs_of
 from scheduler.xen.pool.facts import mapping, number, reported_addresses, text, vbds_of
-from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 
 DATA_PREFIX: Final = "vm-data/ringstead/"
@@ -21,26 +21,26 @@ REPORT_PREFIX: Final = "ringstead-"
 (`xapi_guest_agent.ml`). They take precedence over `vm-data`, where agents of release 0.2 report."""
 
 
-def guest_facts(picture: Picture, vm: Record, filter_problem: str) -> GuestFacts:
+def guest_facts(cache: PoolCache, vm: Record, filter_problem: str) -> GuestFacts:
     """One VM. A pool keeps the metrics of a halted VM; they are left out."""
     runs = text(vm, "power_state") in ("Running", "Paused")
-    metrics = picture.record("VM_guest_metrics", text(vm, "guest_metrics")) if runs else None
+    metrics = cache.record("VM_guest_metrics", text(vm, "guest_metrics")) if runs else None
     version = mapping(metrics, "PV_drivers_version")
-    cards = (
-        CardFacts(
+    nics = (
+        NicFacts(
             mac,
-            text(picture.record("network", text(vif, "network")), "name_label"),
+            text(cache.record("network", text(vif, "network")), "name_label"),
             vif.get("currently_attached") is True,
             tuple(dict.fromkeys(reported_addresses(mapping(metrics, "networks"), text(vif, "device")))),
         )
-        for mac, (_, vif) in vifs_of(picture, vm).items()
+        for mac, (_, vif) in vifs_of(cache, vm).items()
     )
     return GuestFacts(
-        cards=tuple(cards),
-        disks=tuple(_disk(picture, vbd) for _, vbd in vbds_of(picture, vm)),
+        cards=tuple(nics),
+        disks=tuple(_disk(cache, vbd) for _, vbd in vbds_of(cache, vm)),
         tools=_printable(".".join(version[part] for part in ("major", "minor", "micro") if part in version), 40),
         system=_printable(mapping(metrics, "os_version").get("name", "").partition("|")[0], 100),
-        started_s=_started_s(picture.record("VM_metrics", text(vm, "metrics")) or {}) if runs else 0.0,
+        started_s=_started_s(cache.record("VM_metrics", text(vm, "metrics")) or {}) if runs else 0.0,
         data={
             key.removeprefix(prefix): _printable(value, 2048)
             for prefix, values in (
@@ -54,9 +54,9 @@ def guest_facts(picture: Picture, vm: Record, filter_problem: str) -> GuestFacts
     )
 
 
-def _disk(picture: Picture, vbd: Record) -> GuestDisk:
-    vdi = picture.record("VDI", text(vbd, "VDI"))
-    storage = text(picture.record("SR", text(vdi, "SR")), "name_label")
+def _disk(cache: PoolCache, vbd: Record) -> GuestDisk:
+    vdi = cache.record("VDI", text(vbd, "VDI"))
+    storage = text(cache.record("SR", text(vdi, "SR")), "name_label")
     return GuestDisk(text(vbd, "device"), text(vdi, "name_label"), number(vdi, "virtual_size"), storage)
 
 

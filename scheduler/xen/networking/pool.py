@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 import trio
 
-from scheduler.drivers.networking import Card, GuestFacts, Networking
+from scheduler.drivers.networking import GuestFacts, Networking, WantedNic
 from scheduler.records.networks import Protection
 from scheduler.xen.networking import vlans
-from scheduler.xen.networking.cards import Cards
+from scheduler.xen.networking.cards import Nics
 from scheduler.xen.networking.guests import DATA_PREFIX, guest_facts
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
@@ -45,27 +45,27 @@ class XenNetworking(Networking):
         self.updating = trio.Lock()
         self._context = context
         self._traffic = traffic
-        self._cards = Cards(context, traffic)
+        self._nics = Nics(context, traffic)
 
     def guests(self) -> Mapping[str, GuestFacts]:
-        picture, cluster = self._context.see(self._context.follower.picture), self._context.cluster
-        problems = {host: self._traffic.problem(host) for host in picture.table("host")}
+        cache, cluster = self._context.see(self._context.follower.cache), self._context.cluster
+        problems = {host: self._traffic.problem(host) for host in cache.table("host")}
         vms = {
             server_id: vm
-            for vm in picture.table("VM").values()
+            for vm in cache.table("VM").values()
             if is_server(vm) and (server_id := tags.server_of(vm, cluster))
-            if not is_arriving(picture, vm) and not tags.is_unfinished(vm, cluster)
+            if not is_arriving(cache, vm) and not tags.is_unfinished(vm, cluster)
         }
-        return _Guests(vms, lambda vm: guest_facts(picture, vm, problems.get(text(vm, "resident_on"), "")))
+        return _Guests(vms, lambda vm: guest_facts(cache, vm, problems.get(text(vm, "resident_on"), "")))
 
     async def cannot_enforce(self, protection: Protection, *, network: str = "", device: str = "") -> Mapping[str, str]:
-        picture, found = self._context.follower.picture, {}
-        restrictions = mapping(next(iter(picture.table("pool").values()), None), "restrictions")
-        for ref, host in list(picture.table("host").items()):
+        cache, found = self._context.follower.cache, {}
+        restrictions = mapping(next(iter(cache.table("pool").values()), None), "restrictions")
+        for ref, host in list(cache.table("host").items()):
             reason = ""
             if protection is Protection.SECURITY_GROUPS:
                 reason = await self._traffic.lacks(ref, host)
-                if not reason and is_bonded(picture, ref, network, device):
+                if not reason and is_bonded(cache, ref, network, device):
                     reason = "XCP-ng's plugin cannot open ports on a bond; use an interface that is not bonded"
             elif protection is Protection.ANTI_SPOOFING and restrictions.get("restrict_vif_locking") == "true":
                 reason = "its licence does not include VIF locking"
@@ -75,11 +75,11 @@ class XenNetworking(Networking):
                 )
         return found
 
-    async def set_cards(self, server_id: str, cards: Sequence[tuple[str, Card]], remove: str = "") -> None:
-        await self._cards.set(server_id, cards, remove)
+    async def set_cards(self, server_id: str, nics: Sequence[tuple[str, WantedNic]], remove: str = "") -> None:
+        await self._nics.set(server_id, nics, remove)
 
-    async def update_cards(self, server_cards: Mapping[str, Sequence[Card]]) -> None:
-        await self._cards.update(server_cards)
+    async def update_cards(self, server_nics: Mapping[str, Sequence[WantedNic]]) -> None:
+        await self._nics.update(server_nics)
 
     async def enforce(self) -> None:
         await self._traffic.enforce()

@@ -23,7 +23,7 @@ import trio
 from scheduler.drivers.access import KnownHost
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.xen.api.session import PoolSession
-from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.picture import PoolCache
 
 ASK_S_MAX: Final = 3.0
 RETRY_S: Final = 60.0
@@ -42,11 +42,11 @@ def fingerprint_of(pem: object) -> str:
 
 
 class Certificates:
-    """Keeps what a session's `Trust` knows up to date with the `picture`."""
+    """Keeps what a session's `Trust` knows up to date with the `cache`."""
 
-    def __init__(self, session: PoolSession, picture: Callable[[], Picture]) -> None:
+    def __init__(self, session: PoolSession, cache: Callable[[], PoolCache]) -> None:
         self._session = session
-        self._picture = picture
+        self._cache = cache
         self._asked_at: dict[str, object] = {}
         """By host, its field `certificates` when the master last answered."""
         self._failures: dict[str, tuple[float, str]] = {}
@@ -63,7 +63,7 @@ class Certificates:
 
     def is_stale(self, ref: str) -> bool:
         """Whether the master should be asked about a host."""
-        host = self._picture().record("host", ref)
+        host = self._cache().record("host", ref)
         if host is None or not self._session.trust.is_verifying:
             return False
         return ref not in self._asked_at or self._asked_at[ref] != host.get("certificates")
@@ -80,7 +80,7 @@ class Certificates:
 
     async def learn(self, ref: str, ask: Callable[..., Awaitable[Any]] | None = None) -> None:
         """Ask the master for a host's certificate, with `PoolSession.call` unless `ask` is given."""
-        trust, host = self._session.trust, self._picture().record("host", ref)
+        trust, host = self._session.trust, self._cache().record("host", ref)
         if host is None or not trust.is_verifying:
             return
         try:
@@ -94,11 +94,11 @@ class Certificates:
             self.update({ref: fingerprint_of(pem)})
 
     def update(self, fingerprints: dict[str, str] | None = None) -> None:
-        """Take over the hosts of the picture, and new fingerprints by reference."""
-        picture, trust = self._picture(), self._session.trust
+        """Take over the hosts of the cache, and new fingerprints by reference."""
+        cache, trust = self._cache(), self._session.trust
         hosts = [
             KnownHost(str(host.get("uuid")), str(host.get("address")), (fingerprints or {}).get(ref, ""))
-            for ref, host in picture.table("host").items()
+            for ref, host in cache.table("host").items()
         ]
-        for pool in picture.table("pool").values() if hosts else ():
+        for pool in cache.table("pool").values() if hosts else ():
             self._session.remember(trust.known.updated(str(pool.get("uuid")), hosts, trust.settings.fingerprints))

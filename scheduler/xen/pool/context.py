@@ -1,6 +1,6 @@
-"""What the verbs of one pool share: its session, tasks, picture, and the look-ups by Ringstead's ids.
+"""What the verbs of one pool share: its session, tasks, cache, and the look-ups by Ringstead's ids.
 
-The picture is one in which only what is proven to be this cluster's has its tags (`ownership`). So every look-up here, and
+The cache is one in which only what is proven to be this cluster's has its tags (`ownership`). So every look-up here, and
 every verb, passes by clones, copies and restored backups.
 
 `find_*` answer None for what is not there; the others raise, so that a verb reads as a list of what it needs.
@@ -21,7 +21,7 @@ from scheduler.xen.pool import tags
 from scheduler.xen.pool.facts import attached_hosts, is_arriving, refs, text, uuid_of
 from scheduler.xen.pool.follower import Follower
 from scheduler.xen.pool.ownership import Owned, owned
-from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 
 Result = TypeVar("Result")
@@ -50,7 +50,7 @@ class Context:
 
     async def recent(self) -> Owned:
         """The pool as events have shown it so far. Only for a verb that has called `now`, and needs nothing later."""
-        return self.see(self.follower.picture) if self.follower.is_current else await self.now()
+        return self.see(self.follower.cache) if self.follower.is_current else await self.now()
 
     async def showing(self, class_name: str, ref: str, changed: Callable[[Record], bool]) -> Owned:
         """The pool after a change that the caller has just made. The change's own event saves the call that `now` takes.
@@ -63,87 +63,87 @@ class Context:
 
     async def uuid(self, class_name: str, ref: str) -> str:
         """The UUID of an object that the caller has made. The pool is asked only if no event has shown the object yet."""
-        return uuid_of(self.follower.picture, class_name, ref) or str(await self.call(f"{class_name}.get_uuid", ref))
+        return uuid_of(self.follower.cache, class_name, ref) or str(await self.call(f"{class_name}.get_uuid", ref))
 
-    def see(self, picture: Picture) -> Owned:
-        """A picture of the pool with tags only where they are true."""
-        return owned(picture, self.cluster)
+    def see(self, cache: PoolCache) -> Owned:
+        """A cache of the pool with tags only where they are true."""
+        return owned(cache, self.cluster)
 
-    def vms_of(self, picture: Picture, server_id: str) -> list[tuple[str, Record]]:
+    def vms_of(self, cache: PoolCache, server_id: str) -> list[tuple[str, Record]]:
         """All VMs of a server, unfinished ones too, the latest build first. More than one only after a crash."""
         found = [
             (ref, vm)
-            for ref, vm in picture.where("VM", tags.server_of, self.cluster, server_id)
-            if not tags.is_snapshot(vm) and not is_arriving(picture, vm)
+            for ref, vm in cache.where("VM", tags.server_of, self.cluster, server_id)
+            if not tags.is_snapshot(vm) and not is_arriving(cache, vm)
         ]
         found.sort(
             key=lambda item: (not tags.is_unfinished(item[1], self.cluster), tags.build_of(item[1], self.cluster))
         )
         return found[::-1]
 
-    def assert_no_rivals(self, picture: Owned, server_id: str) -> None:
+    def assert_no_rivals(self, cache: Owned, server_id: str) -> None:
         """Before a server's VM goes away: a copy of it that stays must not be taken for it. Raises WrongState."""
-        if rivals := picture.rivals.get(server_id):
+        if rivals := cache.rivals.get(server_id):
             raise WrongState(
                 f"pool {self.name}: VMs {' and '.join(rivals)} may each be what a build of server {server_id} has made;"
                 " nothing is removed until the copy has another name than 'ringstead ... builds ...'"
             )
 
-    def vm(self, picture: Picture, server_id: str) -> tuple[str, Record]:
+    def vm(self, cache: PoolCache, server_id: str) -> tuple[str, Record]:
         """A server's whole VM. Raises Gone."""
-        for ref, vm in self.vms_of(picture, server_id):
+        for ref, vm in self.vms_of(cache, server_id):
             if not tags.is_unfinished(vm, self.cluster):
                 return ref, vm
         copies = [
             f"{text(vm, 'uuid')} ({text(vm, 'name_label')})"
-            for ref, vm in picture.table("VM").items()
-            if isinstance(picture, Owned) and ref in picture.claims and picture.claims[ref].server_id == server_id
+            for ref, vm in cache.table("VM").items()
+            if isinstance(cache, Owned) and ref in cache.claims and cache.claims[ref].server_id == server_id
         ]
         hint = f"; its tags are on {', '.join(copies)}: `ringstead server adopt` says which is meant" if copies else ""
         raise Gone(f"pool {self.name}: server {server_id} is not here{hint}")
 
-    def snapshots_of(self, picture: Picture, server_id: str) -> list[tuple[str, Record]]:
+    def snapshots_of(self, cache: PoolCache, server_id: str) -> list[tuple[str, Record]]:
         """The snapshots of a server, all of them, those that others made of it included."""
         return [
             (ref, vm)
-            for ref, vm in picture.table("VM").items()
+            for ref, vm in cache.table("VM").items()
             if tags.is_snapshot(vm) and tags.server_of(vm, self.cluster) == server_id
         ]
 
-    def find_disk(self, picture: Picture, disk_id: str) -> tuple[str, Record] | None:
+    def find_disk(self, cache: PoolCache, disk_id: str) -> tuple[str, Record] | None:
         """A disk, whole or not; a whole one first, and one that is in a VM before its copy that is being made by a
         move."""
-        found = picture.where("VDI", tags.disk_of, self.cluster, disk_id)
+        found = cache.where("VDI", tags.disk_of, self.cluster, disk_id)
         found.sort(key=lambda item: (tags.is_unfinished(item[1], self.cluster), not refs(item[1], "VBDs")))
         return found[0] if found else None
 
-    def disk(self, picture: Picture, disk_id: str) -> tuple[str, Record]:
+    def disk(self, cache: PoolCache, disk_id: str) -> tuple[str, Record]:
         """A whole disk. Raises Gone."""
-        found = self.find_disk(picture, disk_id)
+        found = self.find_disk(cache, disk_id)
         if found is None or tags.is_unfinished(found[1], self.cluster):
             raise Gone(f"pool {self.name}: disk {disk_id} is not here")
         return found
 
-    def by_uuid(self, picture: Picture, class_name: str, uuid: str) -> tuple[str, Record]:
+    def by_uuid(self, cache: PoolCache, class_name: str, uuid: str) -> tuple[str, Record]:
         """A host or SR by its uuid. Raises Gone."""
-        for ref, record in picture.table(class_name).items():
+        for ref, record in cache.table(class_name).items():
             if text(record, "uuid") == uuid:
                 return ref, record
         raise Gone(f"pool {self.name}: {class_name} {uuid} is not here")
 
-    def network(self, picture: Picture, uuid: str) -> str:
+    def network(self, cache: PoolCache, uuid: str) -> str:
         """A network's reference. Raises Refused: networks are settings, so somebody has to correct them."""
         try:
-            return self.by_uuid(picture, "network", uuid)[0]
+            return self.by_uuid(cache, "network", uuid)[0]
         except Gone as error:
             raise Refused(str(error)) from None
 
-    def sr_at(self, picture: Picture, sr_uuid: str, host_ref: str) -> str:
+    def sr_at(self, cache: PoolCache, sr_uuid: str, host_ref: str) -> str:
         """An SR that a host reaches. Raises Gone, NextSr."""
-        ref, sr = self.by_uuid(picture, "SR", sr_uuid)
-        reached = attached_hosts(picture, sr)
+        ref, sr = self.by_uuid(cache, "SR", sr_uuid)
+        reached = attached_hosts(cache, sr)
         if host_ref and host_ref not in reached:
-            host = uuid_of(picture, "host", host_ref)
+            host = uuid_of(cache, "host", host_ref)
             raise NextSr(f"pool {self.name}: host {host} does not reach SR {text(sr, 'name_label')} ({sr_uuid})")
         if not reached:
             raise NextSr(f"pool {self.name}: no host has SR {text(sr, 'name_label')} ({sr_uuid}) plugged")
@@ -212,12 +212,12 @@ class Context:
         """`sign` for an object that was just created with all its other tags."""
         await self._add_tag(class_name, ref, tags.UUID, await self.uuid(class_name, ref))
 
-    async def sign_moved(self, picture: Owned, *only: str) -> bool:
+    async def sign_moved(self, cache: Owned, *only: str) -> bool:
         """Sign the disks of VMs of ours that have got another UUID since, and the VBDs that do not say which disk they
         hold; `only` names some disks. Whether there was any."""
-        todo = [("VDI", ref, marks) for ref, marks in picture.unsigned.items() if not only or ref in only]
+        todo = [("VDI", ref, marks) for ref, marks in cache.unsigned.items() if not only or ref in only]
         if not only:
-            todo += [("VBD", ref, marks) for ref, marks in picture.unlabelled.items()]
+            todo += [("VBD", ref, marks) for ref, marks in cache.unlabelled.items()]
         for class_name, ref, marks in todo:
             try:
                 await self.put_tags(class_name, ref, marks)

@@ -14,7 +14,7 @@ from typing import Generic, TypeVar
 
 from scheduler.xapi_records import Record, refs, text
 from scheduler.xen.pool.ownership import Owned
-from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.picture import PoolCache
 
 Facts = TypeVar("Facts")
 
@@ -24,38 +24,38 @@ class FactCache(Generic[Facts]):
 
     def __init__(
         self,
-        compute: Callable[[Picture, Record, str, str], Facts],
-        sources: Callable[[Picture, Record], object] = lambda _picture, _record: None,
+        compute: Callable[[PoolCache, Record, str, str], Facts],
+        sources: Callable[[PoolCache, Record], object] = lambda _cache, _record: None,
     ) -> None:
         self._compute = compute
         self._sources = sources
         self._names: object = None
         self._kept: dict[str, tuple[object, Facts]] = {}
 
-    def facts(self, picture: Picture, cluster: str, records: Mapping[str, Record]) -> tuple[Facts, ...]:
+    def facts(self, cache: PoolCache, cluster: str, records: Mapping[str, Record]) -> tuple[Facts, ...]:
         """The facts of these records. Those of all others are forgotten."""
-        names = cluster, _names(picture)
+        names = cluster, _names(cache)
         earlier = self._kept if names == self._names else {}
-        claims = picture.claims if isinstance(picture, Owned) else {}
+        claims = cache.claims if isinstance(cache, Owned) else {}
         self._names, self._kept = names, {}
         for ref, record in records.items():
-            sources, kept = (record, claims.get(ref), self._sources(picture, record)), earlier.get(ref)
-            facts = kept[1] if kept and kept[0] == sources else self._compute(picture, record, cluster, ref)
+            sources, kept = (record, claims.get(ref), self._sources(cache, record)), earlier.get(ref)
+            facts = kept[1] if kept and kept[0] == sources else self._compute(cache, record, cluster, ref)
             self._kept[ref] = sources, facts
         return tuple(facts for _, facts in self._kept.values())
 
 
-def vm_sources(picture: Picture, vm: Record) -> object:
+def vm_sources(cache: PoolCache, vm: Record) -> object:
     """The records that `facts.vm_facts` reads beside the VM's own."""
-    vbds = list(map(picture.table("VBD").get, refs(vm, "VBDs")))
-    vdis = [picture.record("VDI", text(vbd, "VDI")) for vbd in vbds]
-    vifs = list(map(picture.table("VIF").get, refs(vm, "VIFs")))
-    return vbds, vdis, vifs, picture.record("VM_guest_metrics", text(vm, "guest_metrics"))
+    vbds = list(map(cache.table("VBD").get, refs(vm, "VBDs")))
+    vdis = [cache.record("VDI", text(vbd, "VDI")) for vbd in vbds]
+    vifs = list(map(cache.table("VIF").get, refs(vm, "VIFs")))
+    return vbds, vdis, vifs, cache.record("VM_guest_metrics", text(vm, "guest_metrics"))
 
 
-def _names(picture: Picture) -> object:
+def _names(cache: PoolCache) -> object:
     return [
         (ref, record.get("uuid"), record.get("name_label"))
         for name in ("pool", "host", "SR", "network")
-        for ref, record in picture.table(name).items()
+        for ref, record in cache.table(name).items()
     ]

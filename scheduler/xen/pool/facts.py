@@ -34,7 +34,7 @@ from scheduler.xen.api.errors import CertificateRefused
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.fact_cache import FactCache, vm_sources
 from scheduler.xen.pool.ownership import Claim, Owned
-from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 
 NULL = "OpaqueRef:NULL"
@@ -50,19 +50,19 @@ _POWER = {
 }
 
 
-def uuid_of(picture: Picture, name: str, ref: str) -> str:
+def uuid_of(cache: PoolCache, name: str, ref: str) -> str:
     """The uuid of a reference; empty if that is null or points nowhere."""
-    return text(picture.record(name, ref), "uuid")
+    return text(cache.record(name, ref), "uuid")
 
 
-def pool_uuid(picture: Picture) -> str:
-    return text(next(iter(picture.table("pool").values()), {}), "uuid")
+def pool_uuid(cache: PoolCache) -> str:
+    return text(next(iter(cache.table("pool").values()), {}), "uuid")
 
 
-def is_arriving(picture: Picture, vm: Record) -> bool:
+def is_arriving(cache: PoolCache, vm: Record) -> bool:
     """Whether a VM is on its way from another pool, and so not yet what its tags say. See `arrivals`."""
     written = entry(vm, "other_config", tags.MIGRATION_STATE)
-    return bool(written) and written.partition(" ")[0] != pool_uuid(picture)
+    return bool(written) and written.partition(" ")[0] != pool_uuid(cache)
 
 
 def is_server(vm: Record) -> bool:
@@ -83,15 +83,15 @@ def is_reported(vm: Record, cluster: str) -> bool:
     return is_server(vm) or bool(tags.server_of(vm, cluster))
 
 
-def attached_hosts(picture: Picture, sr: Record) -> list[str]:
+def attached_hosts(cache: PoolCache, sr: Record) -> list[str]:
     """References of the hosts that have an SR plugged."""
-    pbds = (picture.record("PBD", ref) for ref in refs(sr, "PBDs"))
+    pbds = (cache.record("PBD", ref) for ref in refs(sr, "PBDs"))
     return [text(pbd, "host") for pbd in pbds if pbd is not None and pbd.get("currently_attached") is True]
 
 
-def vbds_of(picture: Picture, vm: Record) -> Iterator[tuple[str, Record]]:
+def vbds_of(cache: PoolCache, vm: Record) -> Iterator[tuple[str, Record]]:
     """The disk VBDs of a VM that hold a VDI, in order of their device numbers."""
-    found = [(ref, vbd) for ref in refs(vm, "VBDs") if (vbd := picture.record("VBD", ref)) is not None]
+    found = [(ref, vbd) for ref in refs(vm, "VBDs") if (vbd := cache.record("VBD", ref)) is not None]
     found.sort(key=lambda item: number(item[1], "userdevice"))
     for ref, vbd in found:
         if text(vbd, "type") == "Disk" and text(vbd, "VDI") not in ("", NULL):
@@ -103,16 +103,16 @@ def is_unplugged(vbd: Record) -> bool:
     return vbd.get("currently_attached") is False and not vbd.get("current_operations")
 
 
-def is_left_over(picture: Picture, vbd: Record) -> bool:
+def is_left_over(cache: PoolCache, vbd: Record) -> bool:
     """Whether a VBD is what an interrupted transfer leaves in a control domain. Nothing plugs it again."""
-    return is_unplugged(vbd) and (picture.record("VM", text(vbd, "VM")) or {}).get("is_control_domain") is True
+    return is_unplugged(vbd) and (cache.record("VM", text(vbd, "VM")) or {}).get("is_control_domain") is True
 
 
-def control_domain_bytes(picture: Picture, host: str) -> int:
+def control_domain_bytes(cache: PoolCache, host: str) -> int:
     """The memory of a host's control domain. `host.memory_overhead` is without it (squeezed, `memory_server.ml`)."""
     domains = (
         vm
-        for vm in picture.table("VM").values()
+        for vm in cache.table("VM").values()
         if vm.get("is_control_domain") is True and text(vm, "resident_on") == host
     )
     return sum(
@@ -121,29 +121,29 @@ def control_domain_bytes(picture: Picture, host: str) -> int:
     )
 
 
-def promised_bytes(picture: Picture) -> Counter[str]:
+def promised_bytes(cache: PoolCache) -> Counter[str]:
     """By host reference, what `host.compute_free_memory` subtracts for the VMs on the host or on their way to it."""
     promised: Counter[str] = Counter()
-    for vm in picture.table("VM").values():
+    for vm in cache.table("VM").values():
         for host in {text(vm, "resident_on"), text(vm, "scheduled_to_be_resident_on")} - {"", NULL}:
             promised[host] += number(vm, "memory_dynamic_min") + number(vm, "memory_overhead")
     return promised
 
 
 def host_facts(
-    picture: Picture, ref: str, host: Record, *, free_bytes: int, live: bool, problem: HypervisorError | None = None
+    cache: PoolCache, ref: str, host: Record, *, free_bytes: int, live: bool, problem: HypervisorError | None = None
 ) -> HostFacts:
     """One host; `problem` is why it fails its probes."""
-    metrics = picture.record("host_metrics", text(host, "metrics"))
+    metrics = cache.record("host_metrics", text(host, "metrics"))
     cpu = mapping(host, "cpu_info").get("cpu_count", "0")
-    masters = {text(pool, "master") for pool in picture.table("pool").values()}
+    masters = {text(pool, "master") for pool in cache.table("pool").values()}
     return HostFacts(
         uuid=text(host, "uuid"),
         name=text(host, "name_label"),
         address=text(host, "address"),
         memory_total_bytes=number(metrics, "memory_total"),
         memory_free_bytes=free_bytes,
-        memory_overhead_bytes=number(host, "memory_overhead") + control_domain_bytes(picture, ref),
+        memory_overhead_bytes=number(host, "memory_overhead") + control_domain_bytes(cache, ref),
         vcpu_count=int(cpu) if WHOLE.fullmatch(cpu) else len(refs(host, "host_CPUs")),
         enabled=host.get("enabled") is True,
         live=live,
@@ -160,8 +160,8 @@ def _seconds(written: str) -> float:
     return float(written) if re.fullmatch(r"[0-9]{1,12}(\.[0-9]*)?", written) else 0.0
 
 
-def sr_facts(picture: Picture, sr: Record) -> SrFacts:
-    hosts = (uuid_of(picture, "host", ref) for ref in attached_hosts(picture, sr))
+def sr_facts(cache: PoolCache, sr: Record) -> SrFacts:
+    hosts = (uuid_of(cache, "host", ref) for ref in attached_hosts(cache, sr))
     return SrFacts(
         uuid=text(sr, "uuid"),
         name=text(sr, "name_label"),
@@ -175,35 +175,35 @@ def sr_facts(picture: Picture, sr: Record) -> SrFacts:
     )
 
 
-def network_facts(picture: Picture, network: Record) -> NetworkFacts:
-    pifs = (picture.record("PIF", ref) for ref in refs(network, "PIFs"))
-    hosts = (uuid_of(picture, "host", text(pif, "host")) for pif in pifs)
+def network_facts(cache: PoolCache, network: Record) -> NetworkFacts:
+    pifs = (cache.record("PIF", ref) for ref in refs(network, "PIFs"))
+    hosts = (uuid_of(cache, "host", text(pif, "host")) for pif in pifs)
     return NetworkFacts(
         uuid=text(network, "uuid"),
         name=text(network, "name_label"),
         bridge=text(network, "bridge"),
         network_id=mapping(network, "other_config").get(NETWORK_TAG, "").rpartition(" ")[2],
         hosts=frozenset(uuid for uuid in hosts if uuid),
-        has_host_address=has_host_address(picture, network),
+        has_host_address=has_host_address(cache, network),
     )
 
 
-def has_host_address(picture: Picture, network: Record) -> bool:
+def has_host_address(cache: PoolCache, network: Record) -> bool:
     """Whether a host has an IPv4 address on a network, or waits for one from DHCP."""
-    pifs = (picture.record("PIF", ref) for ref in refs(network, "PIFs"))
+    pifs = (cache.record("PIF", ref) for ref in refs(network, "PIFs"))
     return any(text(pif, "IP") or text(pif, "ip_configuration_mode") in ("DHCP", "Static") for pif in pifs)
 
 
-def _claim(picture: Picture, ref: str) -> Claim:
+def _claim(cache: PoolCache, ref: str) -> Claim:
     """What the tags of an object say that are not true of it."""
-    return picture.claims.get(ref, NO_CLAIM) if isinstance(picture, Owned) else NO_CLAIM
+    return cache.claims.get(ref, NO_CLAIM) if isinstance(cache, Owned) else NO_CLAIM
 
 
-def disk_facts(picture: Picture, vdi: Record, cluster: str, ref: str = "") -> DiskFacts:
-    claim = _claim(picture, ref)
+def disk_facts(cache: PoolCache, vdi: Record, cluster: str, ref: str = "") -> DiskFacts:
+    claim = _claim(cache, ref)
     return DiskFacts(
         uuid=text(vdi, "uuid"),
-        sr=uuid_of(picture, "SR", text(vdi, "SR")),
+        sr=uuid_of(cache, "SR", text(vdi, "SR")),
         name=text(vdi, "name_label"),
         size_bytes=number(vdi, "virtual_size"),
         disk_id=tags.disk_of(vdi, cluster),
@@ -222,8 +222,8 @@ def disk_facts(picture: Picture, vdi: Record, cluster: str, ref: str = "") -> Di
 _DEVICE_NAMES = {str(position): f"xvd{chr(ord('a') + position)}" for position in range(26)}
 
 
-def attached_disk(picture: Picture, vbd: Record, cluster: str) -> AttachedDisk:
-    vdi = picture.record("VDI", text(vbd, "VDI"))
+def attached_disk(cache: PoolCache, vbd: Record, cluster: str) -> AttachedDisk:
+    vdi = cache.record("VDI", text(vbd, "VDI"))
     return AttachedDisk(
         disk=text(vdi, "uuid"),
         device=text(vbd, "device"),
@@ -233,49 +233,47 @@ def attached_disk(picture: Picture, vbd: Record, cluster: str) -> AttachedDisk:
     )
 
 
-def vm_facts(picture: Picture, vm: Record, cluster: str, ref: str = "") -> VmFacts:
+def vm_facts(cache: PoolCache, vm: Record, cluster: str, ref: str = "") -> VmFacts:
     """One VM or snapshot of one. `fact_cache.vm_sources` lists the records that are read here."""
-    claim = _claim(picture, ref)
+    claim = _claim(cache, ref)
     power = _POWER.get(text(vm, "power_state"), PowerState.HALTED)
-    vifs = sorted(
-        filter(None, (picture.record("VIF", at) for at in refs(vm, "VIFs"))), key=lambda v: number(v, "device")
-    )
+    vifs = sorted(filter(None, (cache.record("VIF", at) for at in refs(vm, "VIFs"))), key=lambda v: number(v, "device"))
     return VmFacts(
         uuid=text(vm, "uuid"),
         name=text(vm, "name_label"),
         power=power,
-        host=uuid_of(picture, "host", text(vm, "resident_on"))
+        host=uuid_of(cache, "host", text(vm, "resident_on"))
         if power in (PowerState.RUNNING, PowerState.PAUSED)
         else "",
         memory_bytes=number(vm, "memory_static_max"),
         vcpu_count=number(vm, "VCPUs_max"),
-        server_id="" if is_arriving(picture, vm) else tags.server_of(vm, cluster),
+        server_id="" if is_arriving(cache, vm) else tags.server_of(vm, cluster),
         snapshot_id=tags.snapshot_of_server(vm, cluster),
         build=tags.build_of(vm, cluster),
         unfinished=tags.is_unfinished(vm, cluster),
-        disks=tuple(attached_disk(picture, vbd, cluster) for _, vbd in vbds_of(picture, vm)),
+        disks=tuple(attached_disk(cache, vbd, cluster) for _, vbd in vbds_of(cache, vm)),
         networks=tuple(
-            uuid_of(picture, "network", text(picture.record("VIF", vif), "network")) for vif in refs(vm, "VIFs")
+            uuid_of(cache, "network", text(cache.record("VIF", vif), "network")) for vif in refs(vm, "VIFs")
         ),
-        cards=tuple((text(vif, "MAC").lower(), uuid_of(picture, "network", text(vif, "network"))) for vif in vifs),
+        cards=tuple((text(vif, "MAC").lower(), uuid_of(cache, "network", text(vif, "network"))) for vif in vifs),
         copy_of=claim.server_id,
         unnamed=claim.unnamed,
-        addresses=_addresses(picture, vm, vifs) if power in (PowerState.RUNNING, PowerState.PAUSED) else (),
+        addresses=_addresses(cache, vm, vifs) if power in (PowerState.RUNNING, PowerState.PAUSED) else (),
         memory_overhead_bytes=number(vm, "memory_overhead"),
     )
 
 
-def _addresses(picture: Picture, vm: Record, vifs: Sequence[Record]) -> tuple[tuple[str, str, str], ...]:
-    reported = mapping(picture.record("VM_guest_metrics", text(vm, "guest_metrics")), "networks")
+def _addresses(cache: PoolCache, vm: Record, vifs: Sequence[Record]) -> tuple[tuple[str, str, str], ...]:
+    reported = mapping(cache.record("VM_guest_metrics", text(vm, "guest_metrics")), "networks")
     return tuple(
-        (text(picture.record("network", text(vif, "network")), "name_label"), text(vif, "MAC").lower(), address)
+        (text(cache.record("network", text(vif, "network")), "name_label"), text(vif, "MAC").lower(), address)
         for vif in vifs
         for address in dict.fromkeys(reported_addresses(reported, text(vif, "device")))
     )
 
 
 def reported_addresses(reported: Mapping[str, str], device: str) -> Iterator[str]:
-    """The valid addresses that a guest reports for a card. Keys are `0/ip`, `0/ipv4/0`, `0/ipv6/1`."""
+    """The valid addresses that a guest reports for a NIC. Keys are `0/ip`, `0/ipv4/0`, `0/ipv6/1`."""
     for key, value in sorted(reported.items()):
         if key.startswith(f"{device}/ip"):
             yield from _routable(value.partition("%")[0][:64])
@@ -299,28 +297,28 @@ class InventoryCache:
 
 
 def inventory(
-    picture: Picture, cluster: str, hosts: tuple[HostFacts, ...], cache: InventoryCache | None = None
+    cache: PoolCache, cluster: str, hosts: tuple[HostFacts, ...], fact_cache: InventoryCache | None = None
 ) -> PoolInventory:
     """All that the pool holds, with the hosts as they were computed."""
-    cache = cache or InventoryCache()
-    pool: Record = next(iter(picture.table("pool").values()), {})
-    master = picture.record("host", text(pool, "master"))
-    vms = picture.table("VM")
-    srs = [sr for sr in picture.table("SR").values() if text(sr, "type") not in DISKLESS_SR_TYPES]
+    fact_cache = fact_cache or InventoryCache()
+    pool: Record = next(iter(cache.table("pool").values()), {})
+    master = cache.record("host", text(pool, "master"))
+    vms = cache.table("VM")
+    srs = [sr for sr in cache.table("SR").values() if text(sr, "type") not in DISKLESS_SR_TYPES]
     templates = [vm for vm in vms.values() if is_template(vm, cluster)]
     custom = {text(vm, "name_label") for vm in templates if not vm.get("is_default_template") or vm.get("VBDs")}
-    diskless = {ref for ref, sr in picture.table("SR").items() if text(sr, "type") in DISKLESS_SR_TYPES}
-    disks = {ref: vdi for ref, vdi in picture.table("VDI").items() if text(vdi, "SR") not in diskless}
+    diskless = {ref for ref, sr in cache.table("SR").items() if text(sr, "type") in DISKLESS_SR_TYPES}
+    disks = {ref: vdi for ref, vdi in cache.table("VDI").items() if text(vdi, "SR") not in diskless}
     servers = {ref: vm for ref, vm in vms.items() if is_server(vm) or tags.snapshot_of_server(vm, cluster)}
     return PoolInventory(
         pool=text(pool, "uuid"),
         name=text(pool, "name_label"),
         version=mapping(master, "software_version").get("product_version", ""),
         hosts=hosts,
-        srs=tuple(sr_facts(picture, sr) for sr in srs),
-        networks=tuple(network_facts(picture, network) for network in picture.table("network").values()),
-        disks=cache.disks.facts(picture, cluster, disks),
-        vms=cache.vms.facts(picture, cluster, servers),
+        srs=tuple(sr_facts(cache, sr) for sr in srs),
+        networks=tuple(network_facts(cache, network) for network in cache.table("network").values()),
+        disks=fact_cache.disks.facts(cache, cluster, disks),
+        vms=fact_cache.vms.facts(cache, cluster, servers),
         templates=tuple(sorted(text(vm, "name_label") for vm in templates)),
         blank_templates=tuple(sorted({text(vm, "name_label") for vm in templates} - custom)),
         task_marks=tags.task_marks(pool, cluster),

@@ -1,14 +1,14 @@
-"""One pool as it is now: the picture, the one reader that keeps it current, and the probes that say which hosts live.
+"""One pool as it is now: the cache, the one reader that keeps it current, and the probes that say which hosts live.
 
-Verbs look before they act, and what they look at must not be older than they are: `now()` returns the picture with all
+Verbs look before they act, and what they look at must not be older than they are: `now()` returns the cache with all
 that the pool had changed up to this moment. `run` beside it waits at the pool for changes, which wakes those who wait for
 tasks, and lets `inventory` answer without a call at all.
 
 Only one `event.from` is ever under way. Two readers that share a token overtake each other: in a pool where something
-changes 16 times a second, no answer of the second one fits the picture any more, since each takes 50 ms. So while `run`
+changes 16 times a second, no answer of the second one fits the cache any more, since each takes 50 ms. So while `run`
 waits at the pool, `now()` does not read, but sets a mark: `event.inject` reports a change of the pool's record, and returns
 a token. The reader comes back with it at once, and when its own token is greater than the mark, all that was before the
-mark is in the picture; so the datamodel describes it. Without a reader, or while that pauses after an error, `now()` reads
+mark is in the cache; so the datamodel describes it. Without a reader, or while that pauses after an error, `now()` reads
 itself. Those who ask at the same time share one mark or one read.
 
 Liveness: `host_metrics.live` is the master's heartbeat table and says "live" for up to ten minutes after a host died.
@@ -40,7 +40,7 @@ from scheduler.xen.api.errors import CertificateRefused, EventsLost, NoAnswer, P
 from scheduler.xen.api.session import PoolSession, Worker
 from scheduler.xen.api.settings import Address, BadPoolSettings
 from scheduler.xen.pool.certificates import Certificates
-from scheduler.xen.pool.picture import CLASSES, Miscounted, Nonsense, Picture
+from scheduler.xen.pool.picture import CLASSES, Miscounted, Nonsense, PoolCache
 from scheduler.xen.pool.tags import Record
 
 Result = TypeVar("Result")
@@ -56,13 +56,13 @@ MISCOUNTS_MAX = 3
 
 
 class Follower:
-    """Keeps a `Picture` of one pool."""
+    """Keeps a `PoolCache` of one pool."""
 
     def __init__(self, session: PoolSession) -> None:
         self._session = session
-        self.picture = Picture()
+        self.cache = PoolCache()
         self.trouble: HypervisorError | None = None
-        """Why the picture is not current, if it is not."""
+        """Why the cache is not current, if it is not."""
         self._heard_at = -math.inf
         self._following = False
         self._reading = trio.Lock()
@@ -82,27 +82,27 @@ class Follower:
         """When the first probe without an answer was begun."""
         self._problems: dict[str, HypervisorError] = {}
         """By host, why its last probe failed."""
-        self._certificates = Certificates(session, lambda: self.picture)
+        self._certificates = Certificates(session, lambda: self.cache)
         self._pause = trio.CancelScope()
         self._probed_at = -math.inf
         self._probe_limit = trio.CapacityLimiter(64)
 
     @property
     def is_current(self) -> bool:
-        """Whether events keep the picture: it is filled, and the last answer is no older than a long poll takes."""
-        is_kept = self._following and self.trouble is None and self.picture.token != ""
+        """Whether events keep the cache: it is filled, and the last answer is no older than a long poll takes."""
+        is_kept = self._following and self.trouble is None and self.cache.token != ""
         return is_kept and trio.current_time() - self._heard_at < LONG_POLL_S + 5
 
-    async def now(self) -> Picture:
-        """The picture with all that the pool had changed when this was called. Raises Unreachable, Refused."""
+    async def now(self) -> PoolCache:
+        """The cache with all that the pool had changed when this was called. Raises Unreachable, Refused."""
         for _ in range(MISCOUNTS_MAX + 2):
             await self._catch_up()
-            if self.picture.token:  # the reader may have started anew while this task waited for its turn
-                return self.picture
+            if self.cache.token:  # the reader may have started anew while this task waited for its turn
+                return self.cache
         raise NoAnswer(f"pool {self._session.settings.name}: its events keep getting lost")
 
     async def _read_on(self) -> None:
-        """Bring the picture up to this moment."""
+        """Bring the cache up to this moment."""
         settings = self._session.settings
         while self._poll is not None:
             with trio.move_on_after(settings.call_timeout_s) as timeout:
@@ -117,16 +117,16 @@ class Follower:
 
     async def _mark(self) -> str:
         """A token that the reader's is greater than once it has seen this moment; empty if none can be had yet."""
-        for pool in self.picture.table("pool"):
+        for pool in self.cache.table("pool"):
             with contextlib.suppress(Gone):
                 return str(await self._session.call("event.inject", "pool", pool))
         return ""
 
     async def _has_passed(self, mark: str) -> bool:
         """Wait for the reader to pass a mark; False if it has to be asked again: it broke off, or reads everything anew."""
-        picture = self.picture
-        while not (mark and self.picture.token > mark):
-            if self._poll is None or self.picture is not picture:
+        cache = self.cache
+        while not (mark and self.cache.token > mark):
+            if self._poll is None or self.cache is not cache:
                 return False
             await self._turned.wait()
             if not mark:
@@ -136,7 +136,7 @@ class Follower:
     async def _read(self) -> None:
         """Read without waiting for changes. Only with `_reading` held."""
         for _ in range(MISCOUNTS_MAX + 2):
-            asked_with = self.picture.token
+            asked_with = self.cache.token
             try:
                 if self._take(await self._session.call("event.from", list(CLASSES), asked_with, 0.0), asked_with):
                     return
@@ -155,14 +155,14 @@ class Follower:
             self._following = False
 
     async def wait_for_task(self, task: str, seconds: float) -> None:
-        """Wait until the picture has news of a task, at most so long."""
+        """Wait until the cache has news of a task, at most so long."""
         with trio.move_on_after(seconds):
-            known = self.picture.record("task", task)
-            while self.picture.record("task", task) is known:
+            known = self.cache.record("task", task)
+            while self.cache.record("task", task) is known:
                 await self._next_change(task)
 
     async def ended_task(self, task: str, seconds: float) -> Record | None:
-        """A task's record, if the picture shows within so many seconds that it has ended. Waits only while events come."""
+        """A task's record, if the cache shows within so many seconds that it has ended. Waits only while events come."""
         return await self.record_once("task", task, _has_ended, seconds)
 
     async def record_once(
@@ -171,7 +171,7 @@ class Follower:
         """An object's record, if `holds` is true of it within so many seconds. Waits only while events come."""
         deadline = trio.current_time() + seconds
         while True:
-            record = self.picture.record(class_name, ref)
+            record = self.cache.record(class_name, ref)
             if record is not None and holds(record):
                 return record
             if not self.is_current or trio.current_time() >= deadline:
@@ -187,7 +187,7 @@ class Follower:
         return self._is_live_for_master(host) and self._silences.get(host_ref, 0) < SILENCES
 
     def _is_live_for_master(self, host: Record) -> bool:
-        metrics = self.picture.record("host_metrics", str(host.get("metrics")))
+        metrics = self.cache.record("host_metrics", str(host.get("metrics")))
         return metrics is None or metrics.get("live") is not False
 
     def problem_of(self, host_ref: str) -> HypervisorError | None:
@@ -212,13 +212,13 @@ class Follower:
 
     def check_master(self) -> None:
         """Raises PoolUnreachable or CertificateRefused if the master has failed its probes, and not answered since."""
-        for pool in self.picture.table("pool").values():
+        for pool in self.cache.table("pool").values():
             master = str(pool.get("master"))
             silences = self._silences.get(master, 0)
             if silences >= SILENCES and self._heard_at < self._silent_since[master]:
                 if isinstance(refusal := self._problems.get(master), CertificateRefused):
                     raise CertificateRefused(str(refusal))
-                host = self.picture.record("host", master) or {}
+                host = self.cache.record("host", master) or {}
                 who = f"{host.get('name_label')} ({host.get('address')})"
                 raise PoolUnreachable(
                     f"pool {self._session.settings.name}: its master {who} is silent: no answer to {silences} probes"
@@ -228,7 +228,7 @@ class Follower:
         """Probe each host, unless that was done within `max_age_s`."""
         if trio.current_time() - self._probed_at < max_age_s:
             return
-        hosts = dict(self.picture.table("host"))
+        hosts = dict(self.cache.table("host"))
         for gone in set(self._silences) - set(hosts):
             del self._silences[gone]
             self._silent_since.pop(gone, None)
@@ -343,7 +343,7 @@ class Follower:
                 raise
             return answer
 
-        for master in [str(pool.get("master")) for pool in self.picture.table("pool").values()]:
+        for master in [str(pool.get("master")) for pool in self.cache.table("pool").values()]:
             if self._certificates.is_stale(master):
                 await self._certificates.learn(master, ask)
         return kept
@@ -352,7 +352,7 @@ class Follower:
         """One long poll, and its answer taken in; the worker for the next one."""
         scope = self._poll = trio.CancelScope()
         async with self._reading:
-            asked_with = self.picture.token
+            asked_with = self.cache.token
             poll_timeout_s = LONG_POLL_S if asked_with and self.trouble is None else 0.0
             with scope:
                 worker, batch = await self._session.long_poll(
@@ -368,9 +368,9 @@ class Follower:
         raise NoAnswer(f"pool {self._session.settings.name}: its events did not arrive")
 
     def _take(self, batch: object, asked_with: str) -> bool:
-        """Take a batch in; False if the picture had moved on, or has to be read anew."""
+        """Take a batch in; False if the cache had moved on, or has to be read anew."""
         try:
-            changed = self.picture.apply(batch, asked_with)
+            changed = self.cache.apply(batch, asked_with)
         except Nonsense as error:
             self._forget()
             raise NoAnswer(f"pool {self._session.settings.name}: {error}") from None
@@ -379,7 +379,7 @@ class Follower:
             if self._miscounts < MISCOUNTS_MAX:
                 self._forget()
                 return False
-            changed = [(name, ref) for name in CLASSES for ref in self.picture.table(name)]
+            changed = [(name, ref) for name in CLASSES for ref in self.cache.table(name)]
         else:
             if changed is None:
                 return False
@@ -399,7 +399,7 @@ class Follower:
                 news.set()
 
     def _forget(self) -> None:
-        self.picture = Picture()
+        self.cache = PoolCache()
 
 
 class Together:

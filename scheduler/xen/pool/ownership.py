@@ -6,7 +6,7 @@ with the server.
 
 Idea: what a copy does not inherit is its identity. So the tags hold the UUID of the object that they were written
 for, and `owned` looks at a pool once, believes what can be proven, and takes the tags off everything else. All other
-code sees only such pictures, so nothing has to ask again whether a tag is true.
+code sees only such caches, so nothing has to ask again whether a tag is true.
 
 What proves an object to be ours:
 
@@ -42,7 +42,7 @@ from functools import cached_property
 
 from scheduler.xen.api.tasks import plain_result
 from scheduler.xen.pool import tags
-from scheduler.xen.pool.picture import Key, Picture
+from scheduler.xen.pool.picture import Key, PoolCache
 from scheduler.xen.pool.tags import Record
 
 _DOUBTFUL = "doubtful"
@@ -63,8 +63,8 @@ class Claim:
 
 
 @dataclass
-class Owned(Picture):
-    """A picture whose tags are true. `claims`, `unsigned` and `unlabelled` are by reference."""
+class Owned(PoolCache):
+    """A cache whose tags are true. `claims`, `unsigned` and `unlabelled` are by reference."""
 
     claims: dict[str, Claim] = field(default_factory=dict)
     unsigned: dict[str, dict[str, str]] = field(default_factory=dict)
@@ -72,15 +72,15 @@ class Owned(Picture):
     rivals: dict[str, tuple[str, ...]] = field(default_factory=dict)
     """UUIDs of VMs that may all be what one build of a server has made, by server id."""
 
-    def __init__(self, picture: Picture, cluster: str = "") -> None:
+    def __init__(self, cache: PoolCache, cluster: str = "") -> None:
         super().__init__()
-        self.token = picture.token
-        self.tables = dict(picture.tables)
+        self.token = cache.token
+        self.tables = dict(cache.tables)
         self.claims, self.unsigned, self.rivals = {}, {}, {}
         self._cluster = cluster
         for name, keys in _LOOKED_UP_BY.items():
-            self.tables[name] = picture.tables[name].copy()
-            self._keys[name] = {(key, cluster): dict(picture.keys(name, key, cluster)) for key in keys}
+            self.tables[name] = cache.tables[name].copy()
+            self._keys[name] = {(key, cluster): dict(cache.keys(name, key, cluster)) for key in keys}
 
     @cached_property
     def unlabelled(self) -> dict[str, dict[str, str]]:
@@ -89,10 +89,10 @@ class Owned(Picture):
         return _unlabelled(self, self._cluster)
 
 
-def owned(picture: Picture, cluster: str) -> Owned:
-    """The picture with this cluster's tags on those VMs and VDIs alone that are this cluster's."""
-    seen = Owned(picture, cluster)
-    vms, doubtful = seen.table("VM"), dict(picture.where("VM", _proof, cluster, _DOUBTFUL))
+def owned(cache: PoolCache, cluster: str) -> Owned:
+    """The cache with this cluster's tags on those VMs and VDIs alone that are this cluster's."""
+    seen = Owned(cache, cluster)
+    vms, doubtful = seen.table("VM"), dict(cache.where("VM", _proof, cluster, _DOUBTFUL))
     born = _born(seen, doubtful, cluster)
     for ref, vm in doubtful.items():
         if not tags.is_snapshot(vm):
@@ -103,7 +103,7 @@ def owned(picture: Picture, cluster: str) -> Owned:
         if tags.is_snapshot(vm):
             alone = counts[_old_snapshot(vm, cluster)] == 1 and _is_of_ours(vms, vm, cluster)
             seen.put("VM", ref, _snapshot(vm, cluster, believed=alone))
-    _disks(seen, picture, cluster)
+    _disks(seen, cache, cluster)
     return seen
 
 
@@ -204,17 +204,17 @@ def _snapshot(vm: Record, cluster: str, *, believed: bool) -> Record:
 # ------------------------------------------------------------------------------------------------------------------- disks
 
 
-def _disks(seen: Owned, picture: Picture, cluster: str) -> None:
-    raw = picture.table("VDI")
-    doubtful = dict(picture.where("VDI", _disk_proof, cluster, _DOUBTFUL))
-    vbds = [picture.table("VBD")[ref] for ref, vdi in picture.keys("VBD", _vdi_of, cluster).items() if vdi in doubtful]
+def _disks(seen: Owned, cache: PoolCache, cluster: str) -> None:
+    raw = cache.table("VDI")
+    doubtful = dict(cache.where("VDI", _disk_proof, cluster, _DOUBTFUL))
+    vbds = [cache.table("VBD")[ref] for ref, vdi in cache.keys("VBD", _vdi_of, cluster).items() if vdi in doubtful]
     placed = {
         ref: marks
         for ref, marks in _placed(seen, vbds, raw, cluster).items()
         if tags.is_snapshot(raw[ref])
-        or not any(_named(vdi) for _, vdi in picture.where("VDI", tags.disk_of, cluster, marks[tags.DISK]))
+        or not any(_named(vdi) for _, vdi in cache.where("VDI", tags.disk_of, cluster, marks[tags.DISK]))
     }
-    created = _created(picture)
+    created = _created(cache)
     for ref, vdi in doubtful.items():
         config = tags.ours(vdi, cluster)
         if ref in placed:
@@ -261,9 +261,9 @@ def _placed(seen: Owned, vbds: list[Record], vdis: Mapping[str, Record], cluster
     return found
 
 
-def _created(picture: Picture) -> set[str]:
+def _created(cache: PoolCache) -> set[str]:
     """The VDIs that `VDI.create` has made, by those of its tasks that are there."""
-    tasks = picture.table("task").values()
+    tasks = cache.table("task").values()
     return {plain_result(str(task.get("result"))) for task in tasks if task.get("name_label") == "Async.VDI.create"}
 
 

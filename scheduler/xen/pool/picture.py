@@ -2,12 +2,12 @@
 
 `event.from` with an empty token answers with every object of the classes asked for, and a token; with that token,
 with what changed since. So there is one way to read, and no moment between a full read and the first delta in which a
-change could be missed. Three things make a picture worthless, and each is answered by reading everything again into a
+change could be missed. Three things make a cache worthless, and each is answered by reading everything again into a
 new one: the pool says EVENTS_LOST; its counts of objects (`valid_ref_counts`) are not ours; another master, whose
 tokens are its own.
 
-`Picture` is pure: batches in, tables out. A batch belongs to the token that it was asked with, and is refused when
-the picture has moved on meanwhile, so a long poll that is under way and a question for the newest state do not
+`PoolCache` is pure: batches in, tables out. A batch belongs to the token that it was asked with, and is refused when
+the cache has moved on meanwhile, so a long poll that is under way and a question for the newest state do not
 disturb each other.
 """
 
@@ -46,10 +46,10 @@ class Nonsense(ValueError):
 
 
 class Miscounted(Exception):
-    """The pool counts other objects than the picture holds: an event was lost. Internal: read everything again."""
+    """The pool counts other objects than the cache holds: an event was lost. Internal: read everything again."""
 
 
-class Picture:
+class PoolCache:
     """Tables by class, then by reference, as of `token`."""
 
     def __init__(self) -> None:
@@ -88,7 +88,7 @@ class Picture:
 
     def apply(self, batch: Any, asked_with: str) -> list[tuple[str, str]] | None:
         """Take in an answer of `event.from`: (class, reference) of what changed, or None if it was asked with another
-        token than the picture's. Raises Nonsense, leaving the picture as it was, and Miscounted."""
+        token than the cache's. Raises Nonsense, leaving the cache as it was, and Miscounted."""
         if asked_with != self.token:
             return None
         if not isinstance(batch, Mapping) or not isinstance(batch.get("token"), str):

@@ -17,7 +17,7 @@ written for, and everything else here is asked about those only. The rules:
 
 A call that makes a VM cannot say its UUID yet, and `VM.clone` and `VM.snapshot` can set no tag at all. All of them set
 the *name*. So until the tags are on, which is the next thing done, the name says whose it is (`birth_name`,
-`snapshot_name`). Somebody may give a copy the same name: `ownership` marks such VMs in its pictures (`NAMESAKE`).
+`snapshot_name`). Somebody may give a copy the same name: `ownership` marks such VMs in its caches (`NAMESAKE`).
 """
 
 from __future__ import annotations

@@ -24,16 +24,16 @@ class Adoptions:
 
     async def adopt_server(self, adoption: Adoption) -> VmFacts:
         context, server_id = self._context, adoption.server_id
-        picture = await context.now()
-        ref, vm = context.by_uuid(picture, "VM", adoption.vm)
-        self._assert_free(picture, ref, vm, server_id)
+        cache = await context.now()
+        ref, vm = context.by_uuid(cache, "VM", adoption.vm)
+        self._assert_free(cache, ref, vm, server_id)
         wanted = {**adoption.disks, **adoption.volumes}
-        inside = {text(picture.record("VDI", text(vbd, "VDI")), "uuid"): (at, vbd) for at, vbd in vbds_of(picture, vm)}
+        inside = {text(cache.record("VDI", text(vbd, "VDI")), "uuid"): (at, vbd) for at, vbd in vbds_of(cache, vm)}
         for uuid, disk_id in wanted.items():
             if uuid not in inside:
                 raise Refused(f"pool {context.name}: disk {uuid} is not in VM {adoption.vm}")
-            self._assert_disk_free(picture, text(inside[uuid][1], "VDI"), disk_id, ref)
-        unfinished = ref in picture.claims and picture.claims[ref].unnamed
+            self._assert_disk_free(cache, text(inside[uuid][1], "VDI"), disk_id, ref)
+        unfinished = ref in cache.claims and cache.claims[ref].unnamed
         old = () if unfinished else (tags.UNFINISHED, tags.SNAPSHOT, tags.SNAPSHOT_OF, tags.SET_ASIDE)
         for uuid, disk_id in wanted.items():
             at, vbd = inside[uuid]
@@ -45,17 +45,17 @@ class Adoptions:
         await context.put_tags(
             "VM", ref, {tags.CLUSTER: context.cluster, tags.SERVER: server_id, tags.UUID: adoption.vm}, drop=drop
         )
-        picture = await context.now()
-        return vm_facts(picture, context.by_uuid(picture, "VM", adoption.vm)[1], context.cluster)
+        cache = await context.now()
+        return vm_facts(cache, context.by_uuid(cache, "VM", adoption.vm)[1], context.cluster)
 
-    def _assert_free(self, picture: Owned, ref: str, vm: Record, server_id: str) -> None:
+    def _assert_free(self, cache: Owned, ref: str, vm: Record, server_id: str) -> None:
         context, name = self._context, text(vm, "name_label")
         if not is_server(vm):
             raise Refused(f"pool {context.name}: {name!r} is a template, a snapshot or a control domain")
         if tags.server_of(vm, context.cluster) not in ("", server_id):
             raise Refused(f"pool {context.name}: VM {name!r} already belongs to another server")
         self._assert_no_other_cluster(vm)
-        for other, twin in context.vms_of(picture, server_id):
+        for other, twin in context.vms_of(cache, server_id):
             if other != ref:
                 raise Refused(f"pool {context.name}: the server has a VM already: {text(twin, 'uuid')}")
         if vm.get("current_operations"):
@@ -69,28 +69,28 @@ class Adoptions:
                 f"pool {self._context.name}: {text(record, 'name_label')!r} belongs to another Ringstead, {cluster}"
             )
 
-    def _assert_disk_free(self, picture: Owned, ref: str, disk_id: str, vm: str = "") -> None:
+    def _assert_disk_free(self, cache: Owned, ref: str, disk_id: str, vm: str = "") -> None:
         """Whether a disk can become the one of that id; `vm`: the one that it may be in."""
         context = self._context
-        vdi = picture.record("VDI", ref) or {}
+        vdi = cache.record("VDI", ref) or {}
         if tags.disk_of(vdi, context.cluster) not in ("", disk_id):
             raise Refused(f"pool {context.name}: disk {text(vdi, 'uuid')} is already in use by Ringstead")
         self._assert_no_other_cluster(vdi)
-        known = context.find_disk(picture, disk_id)
+        known = context.find_disk(cache, disk_id)
         if known is not None and known[0] != ref:
             raise Refused(f"pool {context.name}: disk {disk_id} already exists: {text(known[1], 'uuid')}")
-        holders = {text(picture.record("VBD", vbd), "VM") for vbd in refs(vdi, "VBDs")} - {vm, ""}
+        holders = {text(cache.record("VBD", vbd), "VM") for vbd in refs(vdi, "VBDs")} - {vm, ""}
         if vm and holders:
             raise Refused(f"pool {context.name}: disk {text(vdi, 'uuid')} is in another VM as well")
 
     async def adopt_disk(self, uuid: str, disk_id: str) -> None:
         context = self._context
-        picture = await context.now()
-        ref, vdi = context.by_uuid(picture, "VDI", uuid)
-        self._assert_disk_free(picture, ref, disk_id)
+        cache = await context.now()
+        ref, vdi = context.by_uuid(cache, "VDI", uuid)
+        self._assert_disk_free(cache, ref, disk_id)
         for at in refs(vdi, "VBDs"):
-            vbd = picture.record("VBD", at)
-            holder = picture.record("VM", text(vbd, "VM"))
+            vbd = cache.record("VBD", at)
+            holder = cache.record("VM", text(vbd, "VM"))
             if holder is not None and tags.server_of(holder, context.cluster):
                 await context.put_tags("VBD", at, tags.for_vbd(context.cluster, disk_id))
         await context.put_tags("VDI", ref, {tags.CLUSTER: context.cluster, tags.DISK: disk_id, tags.UUID: uuid})

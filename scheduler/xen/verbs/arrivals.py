@@ -26,7 +26,7 @@ from scheduler.drivers.hypervisor import Gone
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import is_arriving, mapping, pool_uuid, text, vbds_of
-from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 
 LOST_S = 900.0
@@ -42,56 +42,56 @@ class Arrivals:
         self._context = context
         self._first_seen: dict[str, float] = {}
 
-    def disk_tags(self, picture: Picture, vm: Record) -> DiskTags:
+    def disk_tags(self, cache: PoolCache, vm: Record) -> DiskTags:
         """The tags of a VM's disks by device number."""
         found = {}
-        for _, vbd in vbds_of(picture, vm):
-            config = mapping(picture.record("VDI", text(vbd, "VDI")), "other_config")
+        for _, vbd in vbds_of(cache, vm):
+            config = mapping(cache.record("VDI", text(vbd, "VDI")), "other_config")
             if config.get(tags.CLUSTER) == self._context.cluster:
                 found[text(vbd, "userdevice")] = tags.only_ours(config)
         return found
 
-    async def _put_back(self, picture: Picture, vm: Record, written: DiskTags) -> None:
+    async def _put_back(self, cache: PoolCache, vm: Record, written: DiskTags) -> None:
         """The tags on the disks, with the UUIDs that they have now, and on the VBDs that hold them."""
         context = self._context
-        for ref, vbd in list(vbds_of(picture, vm)):
+        for ref, vbd in list(vbds_of(cache, vm)):
             wanted = written.get(text(vbd, "userdevice"), {})
             if disk_id := wanted.get(tags.DISK, ""):
                 await context.put_tags("VBD", ref, tags.for_vbd(context.cluster, disk_id, wanted.get(tags.SERVER, "")))
                 await context.sign("VDI", text(vbd, "VDI"), wanted)
 
-    async def write_migration_state(self, picture: Picture, ref: str, vm: Record) -> None:
+    async def write_migration_state(self, cache: PoolCache, ref: str, vm: Record) -> None:
         """Before a VM leaves this pool."""
-        state = json.dumps({"state": text(vm, "power_state"), "disks": self.disk_tags(picture, vm)})
-        await self._context.put_tags("VM", ref, {tags.MIGRATION_STATE: f"{pool_uuid(picture)} {state}"})
+        state = json.dumps({"state": text(vm, "power_state"), "disks": self.disk_tags(cache, vm)})
+        await self._context.put_tags("VM", ref, {tags.MIGRATION_STATE: f"{pool_uuid(cache)} {state}"})
 
     async def remove_migration_state(self, ref: str) -> None:
         """Once the move is complete, or has failed."""
         await self._context.put_tags("VM", ref, {}, drop=(tags.MIGRATION_STATE,))
 
-    async def complete(self, picture: Picture) -> bool:
+    async def complete(self, cache: PoolCache) -> bool:
         """Take over the VMs that have arrived; whether there were any."""
-        arriving = [(ref, vm) for ref, vm in picture.table("VM").items() if self._is_arriving(picture, vm)]
+        arriving = [(ref, vm) for ref, vm in cache.table("VM").items() if self._is_arriving(cache, vm)]
         self._first_seen = {ref: self._first_seen.get(ref, trio.current_time()) for ref, _ in arriving}
         found = False
         for ref, vm in arriving:
             migration = _read(mapping(vm, "other_config")[tags.MIGRATION_STATE])
-            if self._has_arrived(picture, ref, vm, migration):
+            if self._has_arrived(cache, ref, vm, migration):
                 try:
-                    await self._put_back(picture, vm, _disks(migration))
+                    await self._put_back(cache, vm, _disks(migration))
                     await self.remove_migration_state(ref)
                 except Gone:
                     continue
                 found = True
         return found
 
-    def _is_arriving(self, picture: Picture, vm: Record) -> bool:
-        return is_arriving(picture, vm) and bool(tags.ours(vm, self._context.cluster)) and not tags.is_snapshot(vm)
+    def _is_arriving(self, cache: PoolCache, vm: Record) -> bool:
+        return is_arriving(cache, vm) and bool(tags.ours(vm, self._context.cluster)) and not tags.is_snapshot(vm)
 
-    def _has_arrived(self, picture: Picture, ref: str, vm: Record, migration: dict[str, Any]) -> bool:
+    def _has_arrived(self, cache: PoolCache, ref: str, vm: Record, migration: dict[str, Any]) -> bool:
         if vm.get("current_operations"):
             return False
-        there = {text(vbd, "userdevice") for _, vbd in vbds_of(picture, vm)}
+        there = {text(vbd, "userdevice") for _, vbd in vbds_of(cache, vm)}
         if not set(_disks(migration)) <= there:
             return False
         waited_s = trio.current_time() - self._first_seen.get(ref, math.inf)

@@ -24,7 +24,7 @@ from scheduler.xen.api.session import Value
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import attached_disk, attached_hosts, is_hvm, is_left_over, text
-from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.guest_tools import once_tools_run
 from scheduler.xen.verbs.undo import undoing
@@ -34,11 +34,9 @@ DETACH_RETRY_S = 1.0
 ALREADY = frozenset({"DEVICE_ALREADY_ATTACHED", "DEVICE_ALREADY_DETACHED", "DEVICE_NOT_ATTACHED"})
 
 
-def joins(picture: Picture, vm: str, vdi: str) -> list[tuple[str, Record]]:
+def joins(cache: PoolCache, vm: str, vdi: str) -> list[tuple[str, Record]]:
     """The VBDs between a VM and a VDI."""
-    return [
-        (ref, vbd) for ref, vbd in picture.table("VBD").items() if text(vbd, "VM") == vm and text(vbd, "VDI") == vdi
-    ]
+    return [(ref, vbd) for ref, vbd in cache.table("VBD").items() if text(vbd, "VM") == vm and text(vbd, "VDI") == vdi]
 
 
 class Attachments:
@@ -72,10 +70,10 @@ class Attachments:
 
     async def attach(self, server_id: str, disk_id: str, *, read_only: bool = False) -> AttachedDisk:
         context = self._context
-        picture = await context.now()
-        vm, record = context.vm(picture, server_id)
-        vdi, disk = context.disk(picture, disk_id)
-        self._assert_free(picture, vm, vdi, disk_id)
+        cache = await context.now()
+        vm, record = context.vm(cache, server_id)
+        vdi, disk = context.disk(cache, disk_id)
+        self._assert_free(cache, vm, vdi, disk_id)
         state = text(record, "power_state")
         runs = state == "Running"
         if state == "Paused":
@@ -86,32 +84,27 @@ class Attachments:
                 f" server first",
                 "DISK_VBD_MUST_BE_READWRITE_FOR_HVM",
             )
-        if runs and text(record, "resident_on") not in attached_hosts(picture, _sr_of(picture, disk)):
+        if runs and text(record, "resident_on") not in attached_hosts(cache, _sr_of(cache, disk)):
             raise NextSr(f"pool {context.name}: the server's host does not reach the SR of disk {disk_id}")
         marks = tags.for_vbd(context.cluster, disk_id, tags.owner_of(disk, context.cluster))
         async with undoing() as undo:
-            found = joins(picture, vm, vdi)
+            found = joins(cache, vm, vdi)
             vbd = found[0][0] if found else await self.create(vm, vdi, marks, read_only=read_only)
             if not found:
                 undo.push(f"the VBD of disk {disk_id}", lambda: self._remove(vbd))
             if runs and not (found and found[0][1].get("currently_attached")):
                 await self._plug(vbd)
             undo.forget()
-        picture = await context.now()
-        made = picture.record("VBD", vbd)
+        cache = await context.now()
+        made = cache.record("VBD", vbd)
         if made is None:
             raise Gone(f"pool {context.name}: disk {disk_id} was taken out again")
-        return attached_disk(picture, made, context.cluster)
+        return attached_disk(cache, made, context.cluster)
 
-    def _assert_free(self, picture: Picture, vm: str, vdi: str, disk_id: str) -> None:
-        for vbd in picture.table("VBD").values():
-            other = picture.record("VM", text(vbd, "VM"))
-            if (
-                text(vbd, "VDI") == vdi
-                and text(vbd, "VM") != vm
-                and other is not None
-                and not is_left_over(picture, vbd)
-            ):
+    def _assert_free(self, cache: PoolCache, vm: str, vdi: str, disk_id: str) -> None:
+        for vbd in cache.table("VBD").values():
+            other = cache.record("VM", text(vbd, "VM"))
+            if text(vbd, "VDI") == vdi and text(vbd, "VM") != vm and other is not None and not is_left_over(cache, vbd):
                 if other.get("is_control_domain") is True:
                     raise TryAgain(
                         f"pool {self._context.name}: disk {disk_id} is being written or read by the pool itself"
@@ -137,13 +130,13 @@ class Attachments:
 
     async def detach(self, server_id: str, disk_id: str) -> None:
         context = self._context
-        picture = await context.now()
-        vm, record = context.vm(picture, server_id)
-        found = context.find_disk(picture, disk_id)
+        cache = await context.now()
+        vm, record = context.vm(cache, server_id)
+        found = context.find_disk(cache, disk_id)
         if found is not None:
-            await context.sign_moved(picture, found[0])
+            await context.sign_moved(cache, found[0])
         state = text(record, "power_state")
-        for vbd, _ in joins(picture, vm, found[0]) if found is not None else ():
+        for vbd, _ in joins(cache, vm, found[0]) if found is not None else ():
             if state == "Paused":
                 raise WrongState(f"pool {context.name}: the server is paused; unpause it to detach a disk")
             if state == "Running":
@@ -193,5 +186,5 @@ class Attachments:
             await self._context.call("VBD.destroy", vbd)
 
 
-def _sr_of(picture: Picture, vdi: Record) -> Record:
-    return picture.record("SR", text(vdi, "SR")) or {}
+def _sr_of(cache: PoolCache, vdi: Record) -> Record:
+    return cache.record("SR", text(vdi, "SR")) or {}

@@ -24,7 +24,7 @@ from scheduler.drivers.nbd import NbdClient
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import mapping, number, refs, text
-from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.attachments import joins
 from scheduler.xen.verbs.building import CORES, socket_cores
@@ -52,8 +52,8 @@ async def stop_tracking(context: Context, ref: str, vdi: Record) -> None:
         await context.put_tags("VDI", ref, {}, drop=(TRACKED,))
 
 
-def _purposes(picture: Picture) -> set[str]:
-    return {purpose for network in picture.table("network").values() for purpose in refs(network, "purpose")}
+def _purposes(cache: PoolCache) -> set[str]:
+    return {purpose for network in cache.table("network").values() for purpose in refs(network, "purpose")}
 
 
 class Backups:
@@ -66,10 +66,10 @@ class Backups:
 
     async def track_changes(self, disk_id: str) -> str:
         context = self._context
-        picture = await context.now()
-        ref, vdi = context.disk(picture, disk_id)
+        cache = await context.now()
+        ref, vdi = context.disk(cache, disk_id)
         try:
-            await self._uses_tls(picture)
+            await self._uses_tls(cache)
             if vdi.get("cbt_enabled") is not True:
                 await context.put_tags("VDI", ref, {TRACKED: "true"})
                 await context.task("VDI.enable_cbt", ref)
@@ -79,9 +79,9 @@ class Backups:
             return str(error)
         return ""
 
-    async def _uses_tls(self, picture: Picture) -> bool:
+    async def _uses_tls(self, cache: PoolCache) -> bool:
         """Raises Refused without NBD. A session that HTTPS protects is not sent over plain NBD."""
-        purposes = _purposes(picture)
+        purposes = _purposes(cache)
         if "nbd" in purposes:
             return True
         if "insecure_nbd" in purposes and (await self._context.session.login())[0].scheme == "http":
@@ -94,8 +94,8 @@ class Backups:
     async def changed_blocks(self, older: str, newer: str, block_bytes: int) -> list[int]:
         assert block_bytes % _BITMAP_BYTE_BYTES == 0
         context = self._context
-        picture = await context.now()
-        (first, _), (second, vdi) = context.disk(picture, older), context.disk(picture, newer)
+        cache = await context.now()
+        (first, _), (second, vdi) = context.disk(cache, older), context.disk(cache, newer)
         try:
             bitmap = base64.b64decode(str(await context.call("VDI.list_changed_blocks", first, second)))
         except ValueError:
@@ -111,9 +111,9 @@ class Backups:
     async def open_snapshot(self, snapshot_id: str) -> AsyncIterator[ReadAt]:
         """See `BackupVerbs.open_snapshot`. The first host that accepts a connection serves it."""
         context = self._context
-        picture = await context.now()
-        tls = await self._uses_tls(picture)
-        for server in await context.call("VDI.get_nbd_info", context.disk(picture, snapshot_id)[0]):
+        cache = await context.now()
+        tls = await self._uses_tls(cache)
+        for server in await context.call("VDI.get_nbd_info", context.disk(cache, snapshot_id)[0]):
             address = text(server, "address")
             try:
                 with trio.fail_after(context.session.settings.connect_timeout_s):
@@ -138,13 +138,13 @@ class Backups:
     async def replace_disk(self, disk_id: str, scratch_id: str) -> None:
         context = self._context
         await self._disks.released(scratch_id)  # it has just been read back
-        picture = await self._disks.released(disk_id)
-        if context.find_disk(picture, scratch_id) is None:
-            context.disk(picture, disk_id)
+        cache = await self._disks.released(disk_id)
+        if context.find_disk(cache, scratch_id) is None:
+            context.disk(cache, disk_id)
             return
-        ref, scratch = context.disk(picture, scratch_id)
-        old = context.find_disk(picture, disk_id)
-        vbds = self._disks.attachments(picture, old[1]) if old else []
+        ref, scratch = context.disk(cache, scratch_id)
+        old = context.find_disk(cache, disk_id)
+        vbds = self._disks.attachments(cache, old[1]) if old else []
         if any(vbd.get("currently_attached") is True for _, vbd in vbds):
             raise WrongState(f"pool {context.name}: disk {disk_id} is in use")
         written = mapping(scratch, "other_config").get(REPLACES) or json.dumps(
@@ -160,17 +160,17 @@ class Backups:
         await self._disks.destroy([old[0]] if old else [])
         place = json.loads(written)
         for vbd in place["vbds"]:
-            if picture.record("VM", vbd["VM"]) is not None and not joins(picture, vbd["VM"], ref):
+            if cache.record("VM", vbd["VM"]) is not None and not joins(cache, vbd["VM"], ref):
                 await context.call("VBD.create", {**vbd, "VDI": ref})
         marks = {**tags.for_vbd(context.cluster, disk_id, place["owner"]), tags.UUID: text(scratch, "uuid")}
         await context.call("VDI.set_other_config", ref, marks)
 
     async def discard(self, disk_id: str) -> None:
         context = self._context
-        picture = await context.now()
-        found = context.find_disk(picture, disk_id)
+        cache = await context.now()
+        found = context.find_disk(cache, disk_id)
         place = json.loads(mapping(found[1] if found else None, "other_config").get(REPLACES, "{}"))
-        if place and not place["owner"] and context.find_disk(picture, place["disk"]) is None:
+        if place and not place["owner"] and context.find_disk(cache, place["disk"]) is None:
             await self.replace_disk(place["disk"], disk_id)  # its task was cancelled, dropped or forgotten half-way
         else:
             await self._volumes.delete(disk_id)

@@ -25,7 +25,7 @@ from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import is_template, mapping, number, text, vbds_of, vm_facts
 from scheduler.xen.pool.names import disk_label, vm_label
-from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.attachments import Attachments
 from scheduler.xen.verbs.disks import Disks
@@ -78,25 +78,25 @@ class Building:
         context = self._context
         if min(spec.memory_bytes, spec.vcpu_count) < 1:  # `VM.create` would take it
             raise Refused(f"server {spec.server_id} needs memory and at least one vCPU")
-        picture = await context.now()
-        for _, vm in context.vms_of(picture, spec.server_id):
+        cache = await context.now()
+        for _, vm in context.vms_of(cache, spec.server_id):
             if not tags.is_unfinished(vm, context.cluster):
-                return vm_facts(picture, vm, context.cluster)
+                return vm_facts(cache, vm, context.cluster)
             if tags.build_of(vm, context.cluster) > spec.build:
                 raise Superseded(f"pool {context.name}: a later build of server {spec.server_id} exists")
         if (
-            context.vms_of(picture, spec.server_id)
-            or self._disks.owned_by(picture, spec.server_id)
-            or spec.server_id in picture.rivals
+            context.vms_of(cache, spec.server_id)
+            or self._disks.owned_by(cache, spec.server_id)
+            or spec.server_id in cache.rivals
         ):
             await self._servers.remove(spec.server_id)
-        host_ref, _ = context.by_uuid(picture, "host", host)
-        srs = {disk.disk_id: context.sr_at(picture, disk.sr, host_ref) for disk in (spec.root, *spec.disks)}
+        host_ref, _ = context.by_uuid(cache, "host", host)
+        srs = {disk.disk_id: context.sr_at(cache, disk.sr, host_ref) for disk in (spec.root, *spec.disks)}
         for disk in (spec.root, *spec.disks):
-            await self._disks.check(picture, disk)
+            await self._disks.check(cache, disk)
         for nic in spec.nics:
-            context.network(picture, nic.network)
-        template = self._template(picture, spec.template) if spec.template else None
+            context.network(cache, nic.network)
+        template = self._template(cache, spec.template) if spec.template else None
         await check_hardware(context, spec.hardware)
         disks: list[str] = []
         async with undoing() as undo:
@@ -107,25 +107,25 @@ class Building:
             if template is None:
                 made = await self._new(spec, host_ref)
             else:
-                made = await self._from_template(picture, spec, template, srs[spec.root.disk_id], progress)
+                made = await self._from_template(cache, spec, template, srs[spec.root.disk_id], progress)
             await self._shape(made, spec, host_ref)
-            await self._interfaces(made, spec, picture)
+            await self._interfaces(made, spec, cache)
             await self._fill(made, spec, srs, disks, progress)
             if spec.cd is not None:
-                sr = context.sr_at(picture, spec.cd.sr, host_ref)
+                sr = context.sr_at(cache, spec.cd.sr, host_ref)
                 await insert_cd(
                     context, made, await self._disks.make(spec.cd, sr, spec.server_id, progress, made=disks)
                 )
             finished = await self._finish(spec)
             undo.forget()
         progress(1.0)
-        picture = await context.showing("VM", finished, lambda vm: not tags.is_unfinished(vm, context.cluster))
-        return vm_facts(picture, context.vm(picture, spec.server_id)[1], context.cluster)
+        cache = await context.showing("VM", finished, lambda vm: not tags.is_unfinished(vm, context.cluster))
+        return vm_facts(cache, context.vm(cache, spec.server_id)[1], context.cluster)
 
-    def _template(self, picture: Picture, wanted: str) -> tuple[str, Record]:
+    def _template(self, cache: PoolCache, wanted: str) -> tuple[str, Record]:
         named = [
             (ref, vm)
-            for ref, vm in picture.table("VM").items()
+            for ref, vm in cache.table("VM").items()
             if is_template(vm, self._context.cluster) and wanted in (text(vm, "uuid"), text(vm, "name_label"))
         ]
         if not named:
@@ -155,18 +155,18 @@ class Building:
         marks |= {tags.UUID: uuid, **dict.fromkeys(more, "true")}
         await context.call("VM.set_other_config", vm, {**tags.without_ours(config), **marks})
 
-    def _begun(self, picture: Picture, spec: ServerSpec) -> str:
+    def _begun(self, cache: PoolCache, spec: ServerSpec) -> str:
         """The VM that a call without an answer made. Raises NoAnswer if it made none."""
-        for ref, vm in self._context.vms_of(picture, spec.server_id):
+        for ref, vm in self._context.vms_of(cache, spec.server_id):
             if tags.build_of(vm, self._context.cluster) == spec.build:
                 return ref
         raise NoAnswer(f"pool {self._context.name}: no answer, and no VM of server {spec.server_id}")
 
     async def _from_template(
-        self, picture: Picture, spec: ServerSpec, template: tuple[str, Record], sr: str, progress: Progress
+        self, cache: PoolCache, spec: ServerSpec, template: tuple[str, Record], sr: str, progress: Progress
     ) -> str:
         context, (source, record) = self._context, template
-        disks = [picture.record("VDI", text(vbd, "VDI")) for _, vbd in vbds_of(picture, record)]
+        disks = [cache.record("VDI", text(vbd, "VDI")) for _, vbd in vbds_of(cache, record)]
         name = tags.birth_name(context.cluster, spec.server_id, spec.build)
         copied = spec.root.image is None and bool(disks) and any(text(vdi, "SR") != sr for vdi in disks)
         if spec.root.image is None and disks and 0 < spec.root.size_bytes < number(disks[0], "virtual_size"):
@@ -202,9 +202,9 @@ class Building:
 
     async def _own_disks(self, vm: str) -> list[tuple[str, str]]:
         """(VBD, VDI) of each disk in a VM, by device number."""
-        picture = await self._context.now()
-        record = picture.record("VM", vm)
-        return [(ref, text(vbd, "VDI")) for ref, vbd in vbds_of(picture, record)] if record is not None else []
+        cache = await self._context.now()
+        record = cache.record("VM", vm)
+        return [(ref, text(vbd, "VDI")) for ref, vbd in vbds_of(cache, record)] if record is not None else []
 
     async def _without_disks(self, vm: str) -> None:
         for vbd, vdi in await self._own_disks(vm):
@@ -219,13 +219,13 @@ class Building:
         if spec.template or spec.hardware.platform:  # otherwise it was created at its size
             await set_size(self._context, vm, spec.memory_bytes, spec.vcpu_count)
 
-    async def _interfaces(self, vm: str, spec: ServerSpec, picture: Picture) -> None:
+    async def _interfaces(self, vm: str, spec: ServerSpec, cache: PoolCache) -> None:
         for vif in await self._context.call("VM.get_VIFs", vm) if spec.template else ():
             await self._context.call("VIF.destroy", vif)
         for index, nic in enumerate(spec.nics):
             record: dict[str, Value] = {
                 "device": str(index),
-                "network": self._context.network(picture, nic.network),
+                "network": self._context.network(cache, nic.network),
                 "VM": vm,
                 "MAC": nic.mac,
                 "MTU": 1500,
@@ -243,8 +243,8 @@ class Building:
                     raise
 
     async def _vif_devices(self, vm: str) -> set[str]:
-        picture = await self._context.now()
-        return {text(vif, "device") for vif in picture.table("VIF").values() if text(vif, "VM") == vm}
+        cache = await self._context.now()
+        return {text(vif, "device") for vif in cache.table("VIF").values() if text(vif, "VM") == vm}
 
     async def _fill(self, vm: str, spec: ServerSpec, srs: dict[str, str], made: list[str], progress: Progress) -> None:
         """Its disks: those that came with the template are taken over, the others made, and noted in `made`."""
@@ -257,9 +257,9 @@ class Building:
                 await self._adopt(vdi, spec, disk_id)
             wanted = list(spec.disks)
         elif spec.root_is_volume:
-            picture = await self._context.now()
-            vdi, _ = self._context.disk(picture, spec.root.disk_id)
-            if self._disks.is_in_a_vm(picture, vdi):
+            cache = await self._context.now()
+            vdi, _ = self._context.disk(cache, spec.root.disk_id)
+            if self._disks.is_in_a_vm(cache, vdi):
                 raise Refused(f"pool {self._context.name}: the boot volume is in another VM; detach it first")
             await self._attachments.create(
                 vm, vdi, tags.for_vbd(self._context.cluster, spec.root.disk_id), bootable=True
@@ -288,11 +288,11 @@ class Building:
     async def _finish(self, spec: ServerSpec) -> str:
         """The marks off: the disks', then the VM's. Returns the VM's reference."""
         context = self._context
-        picture = await context.now()
-        vms = context.vms_of(picture, spec.server_id)
+        cache = await context.now()
+        vms = context.vms_of(cache, spec.server_id)
         if not vms or tags.build_of(vms[0][1], context.cluster) != spec.build:
             raise Superseded(f"pool {context.name}: another build of server {spec.server_id} took over")
-        for _, vbd in list(vbds_of(picture, vms[0][1])):
+        for _, vbd in list(vbds_of(cache, vms[0][1])):
             await self._disks.unmark(text(vbd, "VDI"))
         await context.drop_tag("VM", vms[0][0], tags.UNFINISHED)
         return vms[0][0]

@@ -34,7 +34,7 @@ from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import NULL, is_left_over, number, refs, text
 from scheduler.xen.pool.names import disk_label
 from scheduler.xen.pool.ownership import Owned
-from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.image_cache import ImageCache
 from scheduler.xen.verbs.transfer import Transfers
@@ -52,14 +52,14 @@ class Disks:
         self._cache = ImageCache(context, self.make, self.destroy)
         self._image_sizes: dict[tuple[str, int, str], int] = {}
 
-    async def check(self, picture: Picture, spec: DiskSpec) -> None:
+    async def check(self, cache: PoolCache, spec: DiskSpec) -> None:
         """Raises what can be known to be wrong before anything is made: Refused for the image, Gone for `copy_of`."""
         if spec.size_bytes < 1 and spec.image is None and not spec.copy_of:
             raise Refused(f"disk {spec.disk_id} has no size")
         if spec.image is not None:
             self._assert_holds(spec, await self._disk_bytes(spec.image, spec.image_id), "its image")
         elif spec.copy_of:
-            _, source = self._context.disk(picture, spec.copy_of)
+            _, source = self._context.disk(cache, spec.copy_of)
             self._assert_holds(spec, number(source, "virtual_size"), f"disk {spec.copy_of}")
 
     async def _disk_bytes(self, image: ImageSource, image_id: str) -> int:
@@ -173,8 +173,8 @@ class Disks:
 
     async def destroy_unfinished(self, found: Iterable[str]) -> None:
         """Destroy those VDIs that are marked unfinished still."""
-        picture = await self._context.now()
-        marked = [(ref, picture.record("VDI", ref)) for ref in found]
+        cache = await self._context.now()
+        marked = [(ref, cache.record("VDI", ref)) for ref in found]
         await self.destroy(
             ref for ref, vdi in marked if vdi is not None and tags.is_unfinished(vdi, self._context.cluster)
         )
@@ -213,34 +213,34 @@ class Disks:
         """
         context, deadline = self._context, trio.current_time() + RELEASE_S_MAX
         while True:
-            picture = await context.now()
-            found = context.find_disk(picture, disk_id)
+            cache = await context.now()
+            found = context.find_disk(cache, disk_id)
             holders = (
-                picture.table("VM")[text(vbd, "VM")] for _, vbd in self.attachments(picture, found[1] if found else {})
+                cache.table("VM")[text(vbd, "VM")] for _, vbd in self.attachments(cache, found[1] if found else {})
             )
             if not any(vm.get("is_control_domain") is True for vm in holders):
-                return picture
+                return cache
             if trio.current_time() + RELEASE_RETRY_S > deadline:
                 raise TryAgain(f"pool {context.name}: a host is still reading or writing disk {disk_id}", "VDI_IN_USE")
             await trio.sleep(RELEASE_RETRY_S)
 
-    def owned_by(self, picture: Picture, server_id: str) -> list[str]:
+    def owned_by(self, cache: PoolCache, server_id: str) -> list[str]:
         """The VDIs that go with a server: its own, and their snapshots in its snapshots. Never a volume."""
-        return [ref for ref, _ in picture.where("VDI", tags.owner_of, self._context.cluster, server_id)]
+        return [ref for ref, _ in cache.where("VDI", tags.owner_of, self._context.cluster, server_id)]
 
-    def attachments(self, picture: Picture, vdi: Record) -> list[tuple[str, Record]]:
+    def attachments(self, cache: PoolCache, vdi: Record) -> list[tuple[str, Record]]:
         """The VBDs of a VDI that still belong to a VM that exists, without those that a transfer has left behind."""
-        found = ((ref, picture.record("VBD", ref)) for ref in refs(vdi, "VBDs"))
+        found = ((ref, cache.record("VBD", ref)) for ref in refs(vdi, "VBDs"))
         return [
             (ref, vbd)
             for ref, vbd in found
-            if vbd is not None and picture.record("VM", text(vbd, "VM")) is not None and not is_left_over(picture, vbd)
+            if vbd is not None and cache.record("VM", text(vbd, "VM")) is not None and not is_left_over(cache, vbd)
         ]
 
-    def is_in_a_vm(self, picture: Picture, ref: str) -> bool:
+    def is_in_a_vm(self, cache: PoolCache, ref: str) -> bool:
         """Whether a VM has the VDI. The control domain has it only while something is read or written."""
-        vbds = self.attachments(picture, picture.record("VDI", ref) or {})
-        vms = (picture.record("VM", text(vbd, "VM")) or {} for _, vbd in vbds)
+        vbds = self.attachments(cache, cache.record("VDI", ref) or {})
+        vms = (cache.record("VM", text(vbd, "VM")) or {} for _, vbd in vbds)
         return any(vm.get("is_control_domain") is not True for vm in vms)
 
 

@@ -1,6 +1,6 @@
 """Giving a VM back: our tags come off, and nothing is stopped or deleted.
 
-Snapshots go first, since only the VM's tags prove that some are ours. The VM goes before its disks and cards: while it is
+Snapshots go first, since only the VM's tags prove that some are ours. The VM goes before its disks and NICs: while it is
 ours, every look at the pool writes their missing tags again. Whoever repeats the verb finds the rest by the VM's UUID and
 by the disks' own tags.
 """
@@ -24,20 +24,20 @@ class Disowning:
 
     async def disown(self, server_id: str, vm_uuid: str, disk_ids: Collection[str]) -> None:
         context = self._context
-        picture = await context.now()
-        await context.sign_moved(picture)
-        for ref, _ in (*context.snapshots_of(picture, server_id), *context.vms_of(picture, server_id)):
+        cache = await context.now()
+        await context.sign_moved(cache)
+        for ref, _ in (*context.snapshots_of(cache, server_id), *context.vms_of(cache, server_id)):
             await self._untag("VM", ref)
-        picture = await context.now()
-        for ref, vdi in picture.table("VDI").items():
+        cache = await context.now()
+        for ref, vdi in cache.table("VDI").items():
             if tags.owner_of(vdi, context.cluster) == server_id or tags.disk_of(vdi, context.cluster) in disk_ids:
                 await stop_tracking(context, ref, vdi)
                 for vbd in refs(vdi, "VBDs"):
                     await self._untag("VBD", vbd)
                 await self._untag("VDI", ref)
-        for ref, vif in list(picture.table("VIF").items()):
-            holder = picture.record("VM", text(vif, "VM"))
-            is_in_vm = vm_uuid in (text(holder, "uuid"), uuid_of(picture, "VM", text(holder, "snapshot_of")))
+        for ref, vif in list(cache.table("VIF").items()):
+            holder = cache.record("VM", text(vif, "VM"))
+            is_in_vm = vm_uuid in (text(holder, "uuid"), uuid_of(cache, "VM", text(holder, "snapshot_of")))
             if is_in_vm and mapping(vif, "other_config").get(OWNER) == server_id:
                 if text(vif, "locking_mode") == "locked":
                     await context.call("VIF.set_locking_mode", ref, "network_default")

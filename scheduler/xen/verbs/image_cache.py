@@ -60,7 +60,7 @@ class ImageCache:
                 source, ref = await self._clone_of_copy(spec, sr, server_id, progress, made)
             made.append(ref)
             await context.call("VDI.set_name_label", ref, disk_label(spec.name))
-            size_bytes = number(context.follower.picture.record("VDI", source), "virtual_size")
+            size_bytes = number(context.follower.cache.record("VDI", source), "virtual_size")
             if spec.size_bytes > (size_bytes or int(await context.call("VDI.get_virtual_size", ref))):
                 await context.task("VDI.resize", ref, spec.size_bytes)
         except NextSr:
@@ -80,11 +80,11 @@ class ImageCache:
         made[:] = [source := await self._cached(spec, sr, progress)]
         return source, await self._clone(source, spec, server_id)
 
-    def _find(self, picture: Owned, spec: DiskSpec, sr: str) -> str:
+    def _find(self, cache: Owned, spec: DiskSpec, sr: str) -> str:
         cluster = self._context.cluster
-        for ref, disk_id in picture.keys("VDI", tags.disk_of, cluster).items():
+        for ref, disk_id in cache.keys("VDI", tags.disk_of, cluster).items():
             if cached_image(disk_id) == spec.image_id:
-                vdi = picture.table("VDI")[ref]
+                vdi = cache.table("VDI")[ref]
                 if text(vdi, "SR") == sr and not tags.is_unfinished(vdi, cluster) and not refs(vdi, "VBDs"):
                     return ref
         return ""
@@ -114,10 +114,10 @@ class ImageCache:
             return await self._clone_and_sign(await context.now(), source, spec, server_id)
         raise NoAnswer(f"pool {self._context.name}: the clone for disk {spec.disk_id} did not finish")
 
-    async def _clone_and_sign(self, picture: Owned, source: str, spec: DiskSpec, server_id: str) -> str:
+    async def _clone_and_sign(self, cache: Owned, source: str, spec: DiskSpec, server_id: str) -> str:
         context, purpose = self._context, f"{spec.disk_id} {source}"
         # Events may not show yet that the other attempt has signed its clone.
-        task = _begun(picture, purpose) and _begun(await context.now(), purpose)
+        task = _begun(cache, purpose) and _begun(await context.now(), purpose)
         if not task:
             task = str(await context.call("Async.VDI.clone", source, {}))
             await context.call("task.add_to_other_config", task, CLONE_FOR, purpose)
@@ -134,12 +134,12 @@ class ImageCache:
         return ref
 
 
-def _begun(picture: Owned, purpose: str) -> str:
+def _begun(cache: Owned, purpose: str) -> str:
     """An earlier attempt's task that is still cloning, or whose clone is neither signed nor in use."""
-    for ref, task in picture.table("task").items():
+    for ref, task in cache.table("task").items():
         if mapping(task, "other_config").get(CLONE_FOR) == purpose:
             clone = plain_result(text(task, "result"))
-            waits = clone in picture.claims and not refs(picture.record("VDI", clone), "VBDs")
+            waits = clone in cache.claims and not refs(cache.record("VDI", clone), "VBDs")
             if waits or text(task, "status") == "pending":
                 return ref
     return ""

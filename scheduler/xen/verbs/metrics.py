@@ -49,7 +49,7 @@ class Metrics:
         """By host: the time of its last row that was read, and when that was by our clock."""
 
     async def sample(self, host: str) -> Sample | None:
-        _, record = self._context.by_uuid(self._context.follower.picture, "host", host)
+        _, record = self._context.by_uuid(self._context.follower.cache, "host", host)
         try:
             address = self._context.session.whereabouts.first().beside(text(record, "address"))
         except BadPoolSettings as error:

@@ -46,7 +46,7 @@ from scheduler.xen.api.tasks import nothing
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import attached_hosts, refs, text, uuid_of, vbds_of
-from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.arrivals import Arrivals
 from scheduler.xen.verbs.guest_tools import once_tools_run
@@ -68,68 +68,68 @@ class Migrations:
 
     async def prepare_receive(self, host: str, network: str = "") -> MigrationTicket:
         context = self._context
-        picture = await context.now()
-        host_ref, record = context.by_uuid(picture, "host", host)
-        over = context.network(picture, network) if network else self._management(picture, record)
+        cache = await context.now()
+        host_ref, record = context.by_uuid(cache, "host", host)
+        over = context.network(cache, network) if network else self._management(cache, record)
         try:
             token = await context.call("host.migrate_receive", host_ref, over, {})
         except SessionLost as error:
             raise _session_refused(context.name, host, error) from None
         if not isinstance(token, dict):
             raise NoAnswer(f"pool {context.name}: answered host.migrate_receive with no map")
-        names = {f"{OURS}SR {text(sr, 'uuid')}": ref for ref, sr in picture.table("SR").items()}
-        names |= {f"{OURS}network {text(net, 'uuid')}": ref for ref, net in picture.table("network").items()}
-        pool = next(iter(picture.table("pool").values()), {})
+        names = {f"{OURS}SR {text(sr, 'uuid')}": ref for ref, sr in cache.table("SR").items()}
+        names |= {f"{OURS}network {text(net, 'uuid')}": ref for ref, net in cache.table("network").items()}
+        pool = next(iter(cache.table("pool").values()), {})
         own = {str(key): str(value) for key, value in token.items()}
         return MigrationTicket(pool=text(pool, "uuid"), host=host, token={**own, **names})
 
-    def _management(self, picture: Picture, host: Record) -> str:
+    def _management(self, cache: PoolCache, host: Record) -> str:
         for ref in refs(host, "PIFs"):
-            pif = picture.record("PIF", ref)
+            pif = cache.record("PIF", ref)
             if pif is not None and pif.get("management") is True:
                 return text(pif, "network")
         raise NextHost(f"pool {self._context.name}: host {text(host, 'name_label')} has no management network")
 
     async def migrate(self, server_id: str, migration: Migration, progress: Progress = nothing) -> tuple[str, ...]:
         context = self._context
-        picture = await context.now()
-        ref, vm = context.vm(picture, server_id)
-        pool = next(iter(picture.table("pool").values()), {})
+        cache = await context.now()
+        ref, vm = context.vm(cache, server_id)
+        pool = next(iter(cache.table("pool").values()), {})
         ticket = migration.ticket
         inside = ticket is None or ticket.pool == text(pool, "uuid")
-        if inside and self._is_there(picture, ref, migration):
+        if inside and self._is_there(cache, ref, migration):
             return ()
         if not inside:
-            context.assert_no_rivals(picture, server_id)
+            context.assert_no_rivals(cache, server_id)
         try:
             if inside and not migration.disks:
-                await self._move(picture, ref, vm, migration.host, progress)
+                await self._move(cache, ref, vm, migration.host, progress)
                 return ()
-            return await self._send(picture, ref, vm, migration, inside, progress)
+            return await self._send(cache, ref, vm, migration, inside, progress)
         except (Cancelled, CallFailed) as error:
             raise MigrationFailed(str(error), error.code) from None
         except SessionLost as error:
             raise _session_refused(context.name, migration.host, error) from None
 
-    def _is_there(self, picture: Picture, vm: str, migration: Migration) -> bool:
+    def _is_there(self, cache: PoolCache, vm: str, migration: Migration) -> bool:
         """Whether a VM is where a move within the pool would bring it."""
-        record = picture.record("VM", vm) or {}
+        record = cache.record("VM", vm) or {}
         runs = text(record, "power_state") in ("Running", "Paused")
-        if runs and uuid_of(picture, "host", text(record, "resident_on")) != migration.host:
+        if runs and uuid_of(cache, "host", text(record, "resident_on")) != migration.host:
             return False
         for disk_id, sr in migration.disks.items():
-            vdi = self._context.find_disk(picture, disk_id)
-            if vdi is None or uuid_of(picture, "SR", text(vdi[1], "SR")) != sr:
+            vdi = self._context.find_disk(cache, disk_id)
+            if vdi is None or uuid_of(cache, "SR", text(vdi[1], "SR")) != sr:
                 return False
         return runs or bool(migration.disks)
 
-    async def _move(self, picture: Picture, ref: str, vm: Record, host: str, progress: Progress) -> None:
+    async def _move(self, cache: PoolCache, ref: str, vm: Record, host: str, progress: Progress) -> None:
         """Within the pool, with the disks where they are."""
         context = self._context
-        host_ref, _ = context.by_uuid(picture, "host", host)
-        for _, vbd in vbds_of(picture, vm):
-            sr = picture.record("SR", text(picture.record("VDI", text(vbd, "VDI")), "SR"))
-            if sr is not None and host_ref not in attached_hosts(picture, sr):
+        host_ref, _ = context.by_uuid(cache, "host", host)
+        for _, vbd in vbds_of(cache, vm):
+            sr = cache.record("SR", text(cache.record("VDI", text(vbd, "VDI")), "SR"))
+            if sr is not None and host_ref not in attached_hosts(cache, sr):
                 raise NextHost(f"pool {context.name}: host {host} does not reach SR {text(sr, 'name_label')}")
         state = text(vm, "power_state")
         if state in ("Halted", "Suspended"):
@@ -149,26 +149,26 @@ class Migrations:
         await once_tools_run(move, context.name, STOP_FIRST)
 
     async def _send(
-        self, picture: Picture, ref: str, vm: Record, migration: Migration, inside: bool, progress: Progress
+        self, cache: PoolCache, ref: str, vm: Record, migration: Migration, inside: bool, progress: Progress
     ) -> tuple[str, ...]:
         """With disks. Returns what people should know."""
         context, ticket = self._context, migration.ticket
         if ticket is None:
             raise Refused(f"pool {context.name}: a move with disks needs a ticket from the receiving host")
-        wanted = {context.disk(picture, disk_id)[0]: there(ticket, "SR", sr) for disk_id, sr in migration.disks.items()}
-        host_ref = context.by_uuid(picture, "host", migration.host)[0] if inside else ""
-        vdi_map = disk_map(picture, vm, wanted, host_ref)
-        self._assert_ours(picture, vdi_map, inside)
-        vif_map = {} if inside else network_map(picture, vm, migration, ticket, context.name)
+        wanted = {context.disk(cache, disk_id)[0]: there(ticket, "SR", sr) for disk_id, sr in migration.disks.items()}
+        host_ref = context.by_uuid(cache, "host", migration.host)[0] if inside else ""
+        vdi_map = disk_map(cache, vm, wanted, host_ref)
+        self._assert_ours(cache, vdi_map, inside)
+        vif_map = {} if inside else network_map(cache, vm, migration, ticket, context.name)
         token = {key: value for key, value in ticket.token.items() if not key.startswith(OURS)}
         live = text(vm, "power_state") == "Running"
         arguments: tuple[Value, ...] = (ref, token, live, vdi_map, vif_map, {"force": "false"}, {})
-        leaving = {vdi for vdi, sr in vdi_map.items() if not inside or sr != text(picture.record("VDI", vdi), "SR")}
-        tracking = tracked(picture, vm, leaving, context.name)
+        leaving = {vdi for vdi, sr in vdi_map.items() if not inside or sr != text(cache.record("VDI", vdi), "SR")}
+        tracking = tracked(cache, vm, leaving, context.name)
         async with self._without_tracking(tracking):
             await once_tools_run(lambda: context.call("VM.assert_can_migrate", *arguments), context.name, STOP_FIRST)
             if not inside:
-                await self._arrivals.write_migration_state(picture, ref, vm)
+                await self._arrivals.write_migration_state(cache, ref, vm)
             try:
                 await once_tools_run(
                     lambda: context.task("VM.migrate_send", *arguments, progress=progress), context.name, STOP_FIRST
@@ -182,12 +182,12 @@ class Migrations:
                 raise
         if inside:
             await context.sign_moved(await context.now())
-        return (TRACKING_ENDED.format(", ".join(_names(picture, tracking))),) if tracking else ()
+        return (TRACKING_ENDED.format(", ".join(_names(cache, tracking))),) if tracking else ()
 
-    def _assert_ours(self, picture: Picture, vdi_map: dict[str, str], inside: bool) -> None:
+    def _assert_ours(self, cache: PoolCache, vdi_map: dict[str, str], inside: bool) -> None:
         """A disk that an operator has put into the server stays where it is. Raises WrongState."""
         for ref, sr in vdi_map.items():
-            vdi = picture.record("VDI", ref) or {}
+            vdi = cache.record("VDI", ref) or {}
             if not tags.disk_of(vdi, self._context.cluster) and not (inside and sr == text(vdi, "SR")):
                 raise WrongState(
                     f"pool {self._context.name}: the server has a disk that is not Ringstead's and would move with "
@@ -211,14 +211,14 @@ class Migrations:
             await self._context.quiet("VM", ref)
         except Gone:
             return not inside
-        picture = await self._context.now()
-        if inside and self._is_there(picture, ref, migration):
+        cache = await self._context.now()
+        if inside and self._is_there(cache, ref, migration):
             return True
         raise MigrationFailed(f"pool {self._context.name}: the move was interrupted; the server is where it was")
 
 
-def _names(picture: Picture, disks: list[str]) -> list[str]:
-    return sorted(f"{text(picture.record('VDI', ref), 'name_label')!r}" for ref in disks)
+def _names(cache: PoolCache, disks: list[str]) -> list[str]:
+    return sorted(f"{text(cache.record('VDI', ref), 'name_label')!r}" for ref in disks)
 
 
 def _session_refused(pool: str, host: str, error: SessionLost) -> MigrationFailed:

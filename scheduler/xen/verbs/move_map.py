@@ -16,7 +16,7 @@ from collections.abc import Iterator, Mapping
 
 from scheduler.drivers.hypervisor import Gone, Migration, MigrationTicket, Refused
 from scheduler.xen.pool.facts import attached_hosts, refs, text, uuid_of, vbds_of
-from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 
 OURS = "ringstead "
@@ -31,24 +31,24 @@ def there(ticket: MigrationTicket, kind: str, uuid: str) -> str:
     return ref
 
 
-def snapshots_of(picture: Picture, vm: Record) -> Iterator[Record]:
+def snapshots_of(cache: PoolCache, vm: Record) -> Iterator[Record]:
     """A VM's snapshots, whoever took them."""
     for ref in refs(vm, "snapshots"):
-        snapshot = picture.record("VM", ref)
+        snapshot = cache.record("VM", ref)
         if snapshot is not None:
             yield snapshot
 
 
-def disk_map(picture: Picture, vm: Record, wanted: Mapping[str, str], host: str) -> dict[str, str]:
+def disk_map(cache: PoolCache, vm: Record, wanted: Mapping[str, str], host: str) -> dict[str, str]:
     """By disk of a VM, the SR where it will be: as `wanted`; else where it is, if the receiving `host` (empty in another
     pool) reaches that; else beside those that move. Raises Refused."""
     found = dict(wanted)
-    for _, vbd in vbds_of(picture, vm):
-        vdi = picture.record("VDI", text(vbd, "VDI"))
+    for _, vbd in vbds_of(cache, vm):
+        vdi = cache.record("VDI", text(vbd, "VDI"))
         own = text(vdi, "SR")
         if text(vbd, "VDI") in found:
             continue
-        if host and host in attached_hosts(picture, picture.record("SR", own) or {}):
+        if host and host in attached_hosts(cache, cache.record("SR", own) or {}):
             found[text(vbd, "VDI")] = own
         elif wanted:
             found[text(vbd, "VDI")] = next(iter(wanted.values()))
@@ -58,34 +58,34 @@ def disk_map(picture: Picture, vm: Record, wanted: Mapping[str, str], host: str)
 
 
 def network_map(
-    picture: Picture, vm: Record, migration: Migration, ticket: MigrationTicket, pool: str
+    cache: PoolCache, vm: Record, migration: Migration, ticket: MigrationTicket, pool: str
 ) -> dict[str, str]:
     """By interface of a VM and its snapshots, the network in the receiving pool. Raises Refused, naming what it lacks."""
     mapped: dict[str, str] = {}
     addresses = set()
-    for member in (vm, *snapshots_of(picture, vm)):
+    for member in (vm, *snapshots_of(cache, vm)):
         for ref in refs(member, "VIFs"):
-            vif = picture.record("VIF", ref)
-            uuid = uuid_of(picture, "network", text(vif, "network"))
+            vif = cache.record("VIF", ref)
+            uuid = uuid_of(cache, "network", text(vif, "network"))
             if uuid in migration.networks:
                 mapped[ref] = there(ticket, "network", migration.networks[uuid])
                 addresses.add(text(vif, "MAC"))
             elif member is vm or text(vif, "MAC") not in addresses:
-                name = text(picture.record("network", text(vif, "network")), "name_label")
+                name = text(cache.record("network", text(vif, "network")), "name_label")
                 whose = "" if member is vm else f"; snapshot {text(member, 'name_label')!r} of the server is on it"
                 raise Refused(f"pool {pool}: the receiving pool has no network {name!r} ({uuid}){whose}")
     return mapped
 
 
-def tracked(picture: Picture, vm: Record, leaving: set[str], pool: str) -> list[str]:
+def tracked(cache: PoolCache, vm: Record, leaving: set[str], pool: str) -> list[str]:
     """The disks among those that leave their SRs that have changed block tracking. Raises Refused for a snapshot with it."""
-    for snapshot in snapshots_of(picture, vm):
-        for _, vbd in vbds_of(picture, snapshot):
-            vdi = picture.record("VDI", text(vbd, "VDI")) or {}
+    for snapshot in snapshots_of(cache, vm):
+        for _, vbd in vbds_of(cache, snapshot):
+            vdi = cache.record("VDI", text(vbd, "VDI")) or {}
             if vdi.get("cbt_enabled") is True and text(vdi, "snapshot_of") in leaving:
                 raise Refused(
                     f"pool {pool}: snapshot {text(snapshot, 'name_label')!r} ({text(snapshot, 'uuid')}) has changed block"
                     f" tracking, as backup tools leave it, and no pool moves such a disk: delete that snapshot first",
                     "VDI_CBT_ENABLED",
                 )
-    return [ref for ref in leaving if (picture.record("VDI", ref) or {}).get("cbt_enabled") is True]
+    return [ref for ref in leaving if (cache.record("VDI", ref) or {}).get("cbt_enabled") is True]

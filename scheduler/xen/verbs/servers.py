@@ -42,17 +42,17 @@ class Servers:
 
     async def find(self, server_id: str) -> VmFacts | None:
         """The server's VM, a whole one if there is one."""
-        picture = await self._context.now()
-        found = self._context.vms_of(picture, server_id)
-        if not found and await self._arrivals.complete(picture):
-            picture = await self._context.now()
-            found = self._context.vms_of(picture, server_id)
-        return vm_facts(picture, found[0][1], self._context.cluster) if found else None
+        cache = await self._context.now()
+        found = self._context.vms_of(cache, server_id)
+        if not found and await self._arrivals.complete(cache):
+            cache = await self._context.now()
+            found = self._context.vms_of(cache, server_id)
+        return vm_facts(cache, found[0][1], self._context.cluster) if found else None
 
     async def facts(self, server_id: str) -> VmFacts:
         """Raises Gone."""
-        picture = await self._context.now()
-        return vm_facts(picture, self._context.vm(picture, server_id)[1], self._context.cluster)
+        cache = await self._context.now()
+        return vm_facts(cache, self._context.vm(cache, server_id)[1], self._context.cluster)
 
     async def destroy(self, server_id: str) -> None:
         await self.remove(server_id, snapshots=True, whole=True)
@@ -66,51 +66,51 @@ class Servers:
         into a VM of theirs as well stays there.
         """
         context = self._context
-        picture = await context.now()
-        context.assert_no_rivals(picture, server_id)
+        cache = await context.now()
+        context.assert_no_rivals(cache, server_id)
         mine = [
             (ref, vm)
-            for ref, vm in context.vms_of(picture, server_id)
+            for ref, vm in context.vms_of(cache, server_id)
             if (build is None or tags.build_of(vm, context.cluster) <= build)
             and (whole or tags.is_unfinished(vm, context.cluster))
         ]
-        kept = [vm for ref, vm in context.vms_of(picture, server_id) if ref not in dict(mine)]
+        kept = [vm for ref, vm in context.vms_of(cache, server_id) if ref not in dict(mine)]
         if snapshots:
-            mine += context.snapshots_of(picture, server_id)
+            mine += context.snapshots_of(cache, server_id)
         for ref, vm in mine:
-            await self.remove_vm(picture, ref, vm)
+            await self.remove_vm(cache, ref, vm)
         if not kept:
-            picture = await context.now()
+            cache = await context.now()
             await self._disks.destroy(
-                ref for ref in self._disks.owned_by(picture, server_id) if not self._disks.is_in_a_vm(picture, ref)
+                ref for ref in self._disks.owned_by(cache, server_id) if not self._disks.is_in_a_vm(cache, ref)
             )
 
     async def remove_by_uuid(self, uuid: str) -> None:
         """See `Hypervisor.remove_vm`."""
         context = self._context
-        picture = await context.now()
-        for ref, vm in list(picture.table("VM").items()):
+        cache = await context.now()
+        for ref, vm in list(cache.table("VM").items()):
             if text(vm, "uuid") == uuid:
                 if not tags.server_of(vm, context.cluster):
                     raise Refused(f"pool {context.name}: VM {text(vm, 'name_label')!r} is not Ringstead's")
-                context.assert_no_rivals(picture, tags.server_of(vm, context.cluster))
+                context.assert_no_rivals(cache, tags.server_of(vm, context.cluster))
                 if text(vm, "power_state") not in ("Halted", "Suspended"):
                     raise WrongState(f"pool {context.name}: VM {uuid} runs")
-                if is_arriving(picture, vm) or vm.get("current_operations"):
+                if is_arriving(cache, vm) or vm.get("current_operations"):
                     raise TryAgain(f"pool {context.name}: VM {uuid} is busy with another operation")
-                await self.remove_vm(picture, ref, vm)
+                await self.remove_vm(cache, ref, vm)
 
-    async def remove_vm(self, picture: Owned, ref: str, vm: Record) -> None:
+    async def remove_vm(self, cache: Owned, ref: str, vm: Record) -> None:
         """Remove a VM, or a snapshot, with the disks that are its own; volumes stay, and what others put into it.
 
         Disks that were cloned with it and have no tags yet are tagged first, so that they are found again.
         """
         context, cluster = self._context, self._context.cluster
         server_id, own = tags.server_of(vm, cluster), []
-        for _, vbd in vbds_of(picture, vm):
+        for _, vbd in vbds_of(cache, vm):
             vdi_ref = text(vbd, "VDI")
-            vdi = picture.record("VDI", vdi_ref)
-            if vdi is None or any(text(other, "VM") != ref for _, other in self._disks.attachments(picture, vdi)):
+            vdi = cache.record("VDI", vdi_ref)
+            if vdi is None or any(text(other, "VM") != ref for _, other in self._disks.attachments(cache, vdi)):
                 continue
             if tags.is_untagged(vm, cluster):
                 marks = {tags.CLUSTER: cluster, tags.SERVER: server_id, tags.UNFINISHED: "true"}
@@ -118,14 +118,14 @@ class Servers:
                 own.append(vdi_ref)
             elif tags.owner_of(vdi, cluster) == server_id:
                 own.append(vdi_ref)
-        await context.sign_moved(picture, *(text(vbd, "VDI") for _, vbd in vbds_of(picture, vm)))
+        await context.sign_moved(cache, *(text(vbd, "VDI") for _, vbd in vbds_of(cache, vm)))
         try:
             if not tags.is_snapshot(vm):
                 await self.cut(ref)
             await context.settle("VM", ref, lambda: context.task("VM.destroy", ref), lambda _record: False)
         except Gone:
             pass
-        if picture.record("VDI", suspended := text(vm, "suspend_VDI")) is not None:
+        if cache.record("VDI", suspended := text(vm, "suspend_VDI")) is not None:
             own.append(suspended)
         await self._disks.destroy(own)
 
@@ -136,10 +136,10 @@ class Servers:
             await self._to(ref, "VM.hard_shutdown", "Halted")
 
     async def power(self, server_id: str, action: PowerAction, host: str = "") -> VmFacts:
-        picture = await self._context.now()
-        ref, vm = self._context.vm(picture, server_id)
+        cache = await self._context.now()
+        ref, vm = self._context.vm(cache, server_id)
         state = text(vm, "power_state")
-        host_ref = self._context.by_uuid(picture, "host", host)[0] if host else ""
+        host_ref = self._context.by_uuid(cache, "host", host)[0] if host else ""
         try:
             await self._power(ref, state, action, host_ref)
         except WrongState as error:
@@ -150,8 +150,8 @@ class Servers:
             with suppress(HypervisorError):  # it must not be rebooted twice; the keeper retries and reports
                 await self._traffic.enforce_for(ref)
         if action is PowerAction.START and state == "Halted":
-            picture = await self._context.showing("VM", ref, lambda now: text(now, "power_state") == "Running")
-            return vm_facts(picture, self._context.vm(picture, server_id)[1], self._context.cluster)
+            cache = await self._context.showing("VM", ref, lambda now: text(now, "power_state") == "Running")
+            return vm_facts(cache, self._context.vm(cache, server_id)[1], self._context.cluster)
         return await self.facts(server_id)
 
     async def _power(self, ref: str, state: str, action: PowerAction, host_ref: str) -> None:
@@ -227,7 +227,7 @@ class Servers:
 
     async def _came_up_on(self, ref: str, host_ref: str) -> bool:
         """Whether a VM that was halted is on this host. The events that ended its start usually show that."""
-        seen = self._context.follower.picture.record("VM", ref)
+        seen = self._context.follower.cache.record("VM", ref)
         if text(seen, "power_state") == "Paused" and text(seen, "resident_on") == host_ref:
             return True
         return bool(await self._context.call("VM.get_resident_on", ref) == host_ref)
@@ -240,12 +240,12 @@ class Servers:
 
     async def set_name(self, server_id: str, name: str) -> None:
         """See `Hypervisor.set_name`. Its own disks that were named after it follow."""
-        picture = await self._context.now()
-        ref, vm = self._context.vm(picture, server_id)
+        cache = await self._context.now()
+        ref, vm = self._context.vm(cache, server_id)
         before = re.escape(text(vm, "name_label").removesuffix(SUFFIX))
         named = re.compile(rf"{before}(?:{re.escape(SUFFIX)})? (root|config drive|CD|rescue|disk \d+)")
-        for vdi in self._disks.owned_by(picture, server_id):
-            if found := named.fullmatch(text(picture.record("VDI", vdi), "name_label")):
+        for vdi in self._disks.owned_by(cache, server_id):
+            if found := named.fullmatch(text(cache.record("VDI", vdi), "name_label")):
                 await self._context.call("VDI.set_name_label", vdi, disk_label(f"{name} {found[1]}"))
         await self._repeatable(lambda: self._context.call("VM.set_name_label", ref, vm_label(name)))
 
@@ -257,11 +257,11 @@ class Servers:
             await act()
 
     async def console_url(self, server_id: str) -> str:
-        picture = await self._context.now()
-        _, vm = self._context.vm(picture, server_id)
+        cache = await self._context.now()
+        _, vm = self._context.vm(cache, server_id)
         if text(vm, "power_state") not in ("Running", "Paused"):
             raise WrongState(f"pool {self._context.name}: the server does not run, so it has no console")
-        consoles = [picture.record("console", ref) for ref in refs(vm, "consoles")]
+        consoles = [cache.record("console", ref) for ref in refs(vm, "consoles")]
         consoles.sort(key=lambda console: text(console, "protocol") != "rfb")
         for console in consoles:
             if location := text(console, "location"):

@@ -1,8 +1,8 @@
-"""Keeps the flows in each host's switch equal to those that the cards on the host carry.
+"""Keeps the flows in each host's switch equal to those that the NICs on the host carry.
 
 Problem: XCP-ng's plugin tells one host at a time, and the host forgets: at a reboot, a restart of its toolstack, a move.
 
-Idea: a card's flows are stored in its VIF's `other_config`, so they travel with the VM and are known when it starts. Each
+Idea: a NIC's flows are stored in its VIF's `other_config`, so they travel with the VM and are known when it starts. Each
 flow has a cookie that is the cluster's prefix and a hash of the flow. So `dump-flows` shows what is missing and what is
 stale, with no record of what was sent. A switch is compared when something about it changed, and every VERIFY_S besides.
 
@@ -10,7 +10,7 @@ A flow without a MAC becomes one entry for each switch port that exists at that 
 `sdncontroller.py`). These flows are sent again whenever the ports change.
 
 Invariants: flows with other cookies are never touched. During a change nothing passes that neither the old nor the new flows
-allow, and cards without a filter are not cut off (`_turn`).
+allow, and NICs without a filter are not cut off (`_turn`).
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from scheduler.networks.flows import LOCK_PRIORITY_MIN, NETWORK_PRIORITIES, netw
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import NETWORK_TAG, has_host_address, mapping, refs, text, uuid_of
-from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 
 PLUGIN: Final = "sdncontroller.py"
@@ -73,54 +73,54 @@ def decode_flows(written: str) -> tuple[Flow, ...]:
 
 @dataclass
 class Switch:
-    """What a switch should hold: (bridge, encoded flows) of each card and network. A change of `ports` renews it."""
+    """What a switch should hold: (bridge, encoded flows) of each NIC and network. A change of `ports` renews it."""
 
     cards: set[tuple[str, str]] = field(default_factory=set)
     ports: set[tuple[str, ...]] = field(default_factory=set)
 
 
-def switches(picture: Picture, cluster: str) -> dict[tuple[str, str], Switch]:
+def switches(cache: PoolCache, cluster: str) -> dict[tuple[str, str], Switch]:
     """The switches by host reference and bridge. A VM on its way to a host counts there already."""
     found: dict[tuple[str, str], Switch] = {}
-    for network in _filtered_networks(picture):
+    for network in _filtered_networks(cache):
         bridge = text(network, "bridge")
-        for host, (filtered, others) in _cards_by_host(picture, network, cluster).items():
+        for host, (filtered, others) in _nics_by_host(cache, network, cluster).items():
             if not filtered:
                 continue
-            switch = found.setdefault((host, _parent_bridge(picture, host, network)), Switch())
+            switch = found.setdefault((host, _parent_bridge(cache, host, network)), Switch())
             switch.cards.update((bridge, config[FLOWS]) for config in filtered)
-            switch.ports.update(_ports(picture, host, network))
-            if not has_host_address(picture, network):  # a wrong drop there would cut the host off
+            switch.ports.update(_ports(cache, host, network))
+            if not has_host_address(cache, network):  # a wrong drop there would cut the host off
                 addresses = [config[ADDRESS] for config in filtered if _is_address(config.get(ADDRESS, ""))]
                 switch.cards.add((bridge, encode_flows(network_flows(addresses, others))))
     return found
 
 
-def _filtered_networks(picture: Picture) -> list[Record]:
-    """The networks on which a card carries flows."""
-    used = _filtered_refs(picture)
-    return [network for ref in sorted(used) if (network := picture.record("network", ref)) is not None]
+def _filtered_networks(cache: PoolCache) -> list[Record]:
+    """The networks on which a NIC carries flows."""
+    used = _filtered_refs(cache)
+    return [network for ref in sorted(used) if (network := cache.record("network", ref)) is not None]
 
 
-def _filtered_refs(picture: Picture) -> set[str]:
-    return set(picture.keys("VIF", _network_if_filtered, "").values()) - {""}
+def _filtered_refs(cache: PoolCache) -> set[str]:
+    return set(cache.keys("VIF", _network_if_filtered, "").values()) - {""}
 
 
 def _network_if_filtered(vif: Record, _cluster: str) -> str:
     return text(vif, "network") if FLOWS in mapping(vif, "other_config") else ""
 
 
-def _cards_by_host(
-    picture: Picture, network: Record, cluster: str
+def _nics_by_host(
+    cache: PoolCache, network: Record, cluster: str
 ) -> dict[str, tuple[list[Mapping[str, str]], set[str]]]:
-    """For each host: the `other_config` of our filtered cards on a network, and the MACs of all other cards on it."""
+    """For each host: the `other_config` of our filtered NICs on a network, and the MACs of all other NICs on it."""
     found: dict[str, tuple[list[Mapping[str, str]], set[str]]] = {}
     for ref in refs(network, "VIFs"):
-        vif = picture.record("VIF", ref)
-        config, vm = mapping(vif, "other_config"), picture.record("VM", text(vif, "VM"))
+        vif = cache.record("VIF", ref)
+        config, vm = mapping(vif, "other_config"), cache.record("VM", text(vif, "VM"))
         if vm is None or tags.is_snapshot(vm):
             continue
-        for host in {text(vm, "resident_on"), text(vm, "scheduled_to_be_resident_on")} & picture.table("host").keys():
+        for host in {text(vm, "resident_on"), text(vm, "scheduled_to_be_resident_on")} & cache.table("host").keys():
             filtered, others = found.setdefault(host, ([], set()))
             if FLOWS in config and config.get(OWNER) == tags.server_of(vm, cluster):
                 filtered.append(config)
@@ -130,7 +130,7 @@ def _cards_by_host(
 
 
 def _is_address(written: str) -> bool:
-    """Cards of earlier versions have none until their next update."""
+    """NICs of earlier versions have none until their next update."""
     try:
         IPv4Address(written)
     except ValueError:
@@ -138,32 +138,32 @@ def _is_address(written: str) -> bool:
     return True
 
 
-def _parent_bridge(picture: Picture, host: str, network: Record) -> str:
+def _parent_bridge(cache: PoolCache, host: str, network: Record) -> str:
     """The flows of a VLAN are in the bridge of its interface, and `dump-flows` does not look that up."""
-    own = [pif for pif in picture.table("PIF").values() if text(pif, "host") == host]
-    devices = {text(pif, "device") for pif in own if picture.record("network", text(pif, "network")) is network}
+    own = [pif for pif in cache.table("PIF").values() if text(pif, "host") == host]
+    devices = {text(pif, "device") for pif in own if cache.record("network", text(pif, "network")) is network}
     for pif in own:
         if text(pif, "device") in devices and str(pif.get("VLAN")) == "-1":
-            return text(picture.record("network", text(pif, "network")), "bridge")
+            return text(cache.record("network", text(pif, "network")), "bridge")
     return text(network, "bridge")
 
 
-def is_bonded(picture: Picture, host: str, network: str, device: str) -> bool:
+def is_bonded(cache: PoolCache, host: str, network: str, device: str) -> bool:
     """Whether a host's interface of that name, or on the network of that uuid, is a bond.
 
     The plugin finds no uplink on a bond (`update_args_from_ovs`), so an open port would be open on this host only.
     """
-    own = [pif for pif in picture.table("PIF").values() if text(pif, "host") == host]
-    devices = {text(pif, "device") for pif in own if uuid_of(picture, "network", text(pif, "network")) == network}
+    own = [pif for pif in cache.table("PIF").values() if text(pif, "host") == host]
+    devices = {text(pif, "device") for pif in own if uuid_of(cache, "network", text(pif, "network")) == network}
     return any(refs(pif, "bond_master_of") for pif in own if text(pif, "device") in (devices or {device}))
 
 
-def _ports(picture: Picture, host: str, network: Record) -> Iterator[tuple[str, ...]]:
+def _ports(cache: PoolCache, host: str, network: Record) -> Iterator[tuple[str, ...]]:
     """Whatever changes when a network's switch ports on a host are made anew. A port's entry starts with its bridge."""
-    yield _life(picture.record("host", host))
+    yield _life(cache.record("host", host))
     for ref in refs(network, "VIFs"):
-        vif = picture.record("VIF", ref) or {}
-        vm = picture.record("VM", text(vif, "VM")) or {}
+        vif = cache.record("VIF", ref) or {}
+        vm = cache.record("VM", text(vif, "VM")) or {}
         if vif.get("currently_attached") is True and text(vm, "resident_on") == host:
             yield (
                 text(network, "bridge"),
@@ -237,21 +237,21 @@ class Traffic:
 
     async def enforce_for(self, vm_ref: str) -> None:
         """Bring the switches of a VM's host up to date, if it is on a network with flows. NextHost."""
-        picture = self._context.follower.picture
-        vifs = (picture.record("VIF", ref) for ref in refs(picture.record("VM", vm_ref), "VIFs"))
-        if _filtered_refs(picture) & {text(vif, "network") for vif in vifs}:
+        cache = self._context.follower.cache
+        vifs = (cache.record("VIF", ref) for ref in refs(cache.record("VM", vm_ref), "VIFs"))
+        if _filtered_refs(cache) & {text(vif, "network") for vif in vifs}:
             await self.enforce(text((await self._context.now()).record("VM", vm_ref), "resident_on"))
 
     async def enforce(self, only_host: str | None = None) -> None:
         """Bring the switches of all live hosts up to date, side by side; or of one, whatever is known of it. NextHost."""
         context = self._context
-        self._sweep(context.follower.picture)
-        if not self._verified and not _filtered_refs(context.follower.picture):
+        self._sweep(context.follower.cache)
+        if not self._verified and not _filtered_refs(context.follower.cache):
             return
-        picture = await context.now()
-        wanted = switches(picture, context.cluster)
-        self._sweep(picture)
-        hosts = {ref for ref, host in picture.table("host").items() if context.follower.is_live(ref, host)}
+        cache = await context.now()
+        wanted = switches(cache, context.cluster)
+        self._sweep(cache)
+        hosts = {ref for ref, host in cache.table("host").items() if context.follower.is_live(ref, host)}
         keys = [key for key in {*wanted, *self._verified} if key[0] in (hosts if only_host is None else {only_host})]
         self._problems = {key: problem for key, problem in self._problems.items() if key in wanted}
         async with trio.open_nursery() as nursery:
@@ -263,22 +263,22 @@ class Traffic:
                     or trio.current_time() > until
                     or key in self._problems
                 ):
-                    nursery.start_soon(self._try, key, picture.table("host")[key[0]], key in wanted)
+                    nursery.start_soon(self._try, key, cache.table("host")[key[0]], key in wanted)
         for key in keys:
             if key in self._problems and key in wanted:
                 raise NextHost(self._problems[key], NOT_ENFORCED)
 
-    def _sweep(self, picture: Picture) -> None:
+    def _sweep(self, cache: PoolCache) -> None:
         """Have each switch of a filtered network or of one of our VLANs compared once.
 
-        Its cards may have left while no controller ran, and a drop that stayed would cut off the network's next servers.
+        Its NICs may have left while no controller ran, and a drop that stayed would cut off the network's next servers.
         """
-        vlans = [each for each in picture.table("network").values() if NETWORK_TAG in mapping(each, "other_config")]
-        for network in (*_filtered_networks(picture), *vlans):
+        vlans = [each for each in cache.table("network").values() if NETWORK_TAG in mapping(each, "other_config")]
+        for network in (*_filtered_networks(cache), *vlans):
             for pif in set(refs(network, "PIFs")) - self._swept_pifs:
                 self._swept_pifs.add(pif)
-                host = text(picture.record("PIF", pif), "host")
-                self._verified.setdefault((host, _parent_bridge(picture, host, network)), (Switch(), 0.0))
+                host = text(cache.record("PIF", pif), "host")
+                self._verified.setdefault((host, _parent_bridge(cache, host, network)), (Switch(), 0.0))
 
     async def _try(self, key: tuple[str, str], host: Record, filters: bool) -> None:
         async with self._locks[key]:

@@ -197,7 +197,7 @@ class Transfers:
         """The bytes of a VDI, checked at their end to be all; `length` is what a raw disk must have."""
         async with self._task("export", vdi, image_format) as (task, base, query):
             address, target = base, f"/export_raw_vdi?{query}"
-            size_bytes = number(self._context.follower.picture.record("VDI", vdi), "virtual_size")
+            size_bytes = number(self._context.follower.cache.record("VDI", vdi), "virtual_size")
             for _ in range(REDIRECTS_MAX + 1):
                 connection = await self._begin(address, "GET", target, None)
                 connection.patience_s = START_S_MAX + SILENT_S_PER_GIB * size_bytes / (1 << 30)
@@ -376,7 +376,7 @@ class Transfers:
             address = base.beside(parts.netloc if same else f"{parts.scheme}://{parts.netloc}")
         except BadPoolSettings:
             raise NoAnswer(f"pool {self._context.name}: a redirect has no valid location") from None
-        hosts = {text(host, "address") for host in self._context.follower.picture.table("host").values()}
+        hosts = {text(host, "address") for host in self._context.follower.cache.table("host").values()}
         hosts |= {known.host for known in self._context.session.whereabouts.all()}
         names = {base.beside(host).host for host in hosts if host}
         if address.host not in names or (base.scheme == "https" and address.scheme != "https"):

@@ -16,7 +16,7 @@ from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import disk_facts, is_unplugged, number, text
 from scheduler.xen.pool.names import disk_label
-from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.disks import Disks
 from scheduler.xen.verbs.transfer import Transfers
@@ -30,18 +30,18 @@ class Volumes:
         self._transfers = transfers
 
     async def _facts(self, disk_id: str) -> DiskFacts:
-        picture = await self._context.now()
-        return disk_facts(picture, self._context.disk(picture, disk_id)[1], self._context.cluster)
+        cache = await self._context.now()
+        return disk_facts(cache, self._context.disk(cache, disk_id)[1], self._context.cluster)
 
     async def create(self, spec: DiskSpec, progress: Progress = nothing) -> DiskFacts:
         context = self._context
-        picture = await context.now()
-        found = context.find_disk(picture, spec.disk_id)
+        cache = await context.now()
+        found = context.find_disk(cache, spec.disk_id)
         if found is not None and not tags.is_unfinished(found[1], context.cluster):
-            return disk_facts(picture, found[1], context.cluster)
-        await self._remove_unfinished(picture, spec.disk_id)
-        sr = context.sr_at(picture, spec.sr, "")
-        await self._disks.check(picture, spec)
+            return disk_facts(cache, found[1], context.cluster)
+        await self._remove_unfinished(cache, spec.disk_id)
+        sr = context.sr_at(cache, spec.sr, "")
+        await self._disks.check(cache, spec)
         async with undoing() as undo:
             undo.push(f"disk {spec.disk_id}", lambda: self._undo(spec.disk_id))
             await self._disks.make(spec, sr, progress=progress)
@@ -51,23 +51,23 @@ class Volumes:
     async def _undo(self, disk_id: str) -> None:
         await self._remove_unfinished(await self._context.now(), disk_id)
 
-    async def _remove_unfinished(self, picture: Picture, disk_id: str) -> None:
+    async def _remove_unfinished(self, cache: PoolCache, disk_id: str) -> None:
         cluster = self._context.cluster
         await self._disks.destroy(
             ref
-            for ref, vdi in list(picture.table("VDI").items())
+            for ref, vdi in list(cache.table("VDI").items())
             if tags.disk_of(vdi, cluster) == disk_id and tags.is_unfinished(vdi, cluster)
         )
 
     async def resize(self, disk_id: str, size_bytes: int) -> DiskFacts:
         context = self._context
-        picture = await self._disks.released(disk_id)
-        ref, vdi = context.disk(picture, disk_id)
+        cache = await self._disks.released(disk_id)
+        ref, vdi = context.disk(cache, disk_id)
         has = number(vdi, "virtual_size")
         if size_bytes < has:
             raise Refused(f"pool {context.name}: disk {disk_id} has {has} bytes; disks do not shrink")
         if size_bytes > has:
-            for _, vbd in self._disks.attachments(picture, vdi):
+            for _, vbd in self._disks.attachments(cache, vdi):
                 if vbd.get("currently_attached") is True:
                     raise WrongState(f"pool {context.name}: disk {disk_id} is attached to a running server")
             await context.settle(
@@ -80,11 +80,11 @@ class Volumes:
 
     async def snapshot(self, disk_id: str, snapshot_id: str, name: str) -> DiskFacts:
         context = self._context
-        picture = await context.now()
-        made = context.find_disk(picture, snapshot_id)
+        cache = await context.now()
+        made = context.find_disk(cache, snapshot_id)
         if made is None:
-            source, _ = context.disk(picture, disk_id)
-            snapshot = self._pending(picture, snapshot_id) or await self._snapshot(source, snapshot_id)
+            source, _ = context.disk(cache, disk_id)
+            snapshot = self._pending(cache, snapshot_id) or await self._snapshot(source, snapshot_id)
             # One write from "a snapshot of" to "a disk of its own": it is never both, and never neither.
             uuid = str(await context.call("VDI.get_uuid", snapshot))
             marks = tags.for_snapshot(context.cluster, snapshot_id, disk_id, uuid)
@@ -93,14 +93,14 @@ class Volumes:
         await self._announced(await context.now(), snapshot_id)
         return await self._facts(snapshot_id)
 
-    async def _announced(self, picture: Picture, snapshot_id: str) -> None:
+    async def _announced(self, cache: PoolCache, snapshot_id: str) -> None:
         """The disk that was to get this snapshot says so no longer: what others take of it would look like the snapshot."""
-        for ref, vdi in picture.table("VDI").items():
+        for ref, vdi in cache.table("VDI").items():
             if not tags.is_snapshot(vdi) and tags.ours(vdi, self._context.cluster).get(tags.SNAPSHOT) == snapshot_id:
                 await self._context.put_tags("VDI", ref, {}, drop=(tags.SNAPSHOT,))
 
-    def _pending(self, picture: Picture, snapshot_id: str) -> str:
-        for ref, vdi in picture.table("VDI").items():
+    def _pending(self, cache: PoolCache, snapshot_id: str) -> str:
+        for ref, vdi in cache.table("VDI").items():
             if tags.pending_snapshot_of(vdi, self._context.cluster) == snapshot_id:
                 return ref
         return ""
@@ -118,16 +118,16 @@ class Volumes:
 
     async def delete(self, disk_id: str) -> None:
         context = self._context
-        picture = await context.now()
+        cache = await context.now()
         found = [
             (ref, vdi)
-            for ref, vdi in picture.table("VDI").items()
+            for ref, vdi in cache.table("VDI").items()
             if disk_id in (tags.disk_of(vdi, context.cluster), tags.pending_snapshot_of(vdi, context.cluster))
         ]
         for _, vdi in found:
-            self._assert_unattached(picture, vdi, but=self._may_go_with_its_disk)
+            self._assert_unattached(cache, vdi, but=self._may_go_with_its_disk)
         await self._disks.destroy(ref for ref, _ in found)
-        await self._announced(picture, disk_id)
+        await self._announced(cache, disk_id)
 
     def _may_go_with_its_disk(self, vdi: Record, vbd: Record, vm: Record) -> bool:
         """Whether a VBD is no reason to keep a disk.
@@ -144,49 +144,49 @@ class Volumes:
         return vm.get("is_control_domain") is True or (runs and is_our_volume and is_unplugged(vbd))
 
     def _assert_unattached(
-        self, picture: Picture, vdi: Record, but: Callable[[Record, Record, Record], bool] = lambda *_: False
+        self, cache: PoolCache, vdi: Record, but: Callable[[Record, Record, Record], bool] = lambda *_: False
     ) -> None:
-        for _, vbd in self._disks.attachments(picture, vdi):
-            if not but(vdi, vbd, vm := picture.table("VM")[text(vbd, "VM")]):
+        for _, vbd in self._disks.attachments(cache, vdi):
+            if not but(vdi, vbd, vm := cache.table("VM")[text(vbd, "VM")]):
                 disk, name = text(vdi, "name_label"), text(vm, "name_label")
                 raise WrongState(f"pool {self._context.name}: disk {disk!r} is in the VM {name!r}; detach it there")
 
     async def remove_by_uuid(self, uuid: str) -> None:
         """See `Hypervisor.remove_disk`."""
         context = self._context
-        picture = await context.now()
-        for ref, vdi in list(picture.table("VDI").items()):
+        cache = await context.now()
+        for ref, vdi in list(cache.table("VDI").items()):
             if text(vdi, "uuid") == uuid:
-                claim = picture.claims.get(ref)
-                self._assert_no_copy_under_way(picture, claim.disk_id if claim else tags.disk_of(vdi, context.cluster))
+                claim = cache.claims.get(ref)
+                self._assert_no_copy_under_way(cache, claim.disk_id if claim else tags.disk_of(vdi, context.cluster))
                 if not tags.ours(vdi, context.cluster):
                     raise Refused(f"pool {context.name}: disk {text(vdi, 'name_label')!r} is not Ringstead's")
-                self._assert_unattached(picture, vdi)
+                self._assert_unattached(cache, vdi)
                 await self._disks.destroy([ref])
 
-    def _assert_no_copy_under_way(self, picture: Picture, disk_id: str) -> None:
+    def _assert_no_copy_under_way(self, cache: PoolCache, disk_id: str) -> None:
         """A disk of the same id as one on which something is going on is not left over: it is what a move is making."""
-        for other in picture.table("VDI").values():
-            if disk_id and tags.disk_of(other, self._context.cluster) == disk_id and self._is_busy(picture, other):
+        for other in cache.table("VDI").values():
+            if disk_id and tags.disk_of(other, self._context.cluster) == disk_id and self._is_busy(cache, other):
                 raise TryAgain(f"pool {self._context.name}: disk {disk_id} is busy with another operation")
 
-    def _is_busy(self, picture: Picture, vdi: Record) -> bool:
-        vms = (picture.record("VM", text(vbd, "VM")) for _, vbd in self._disks.attachments(picture, vdi))
+    def _is_busy(self, cache: PoolCache, vdi: Record) -> bool:
+        vms = (cache.record("VM", text(vbd, "VM")) for _, vbd in self._disks.attachments(cache, vdi))
         return any(record is not None and record.get("current_operations") for record in (vdi, *vms))
 
     @asynccontextmanager
     async def export(self, disk_id: str, image_format: ImageFormat) -> AsyncIterator[AsyncIterator[bytes]]:
         context = self._context
-        picture = await context.now()
-        ref, vdi = context.disk(picture, disk_id)
-        if self._is_written(picture, vdi):
+        cache = await context.now()
+        ref, vdi = context.disk(cache, disk_id)
+        if self._is_written(cache, vdi):
             raise WrongState(f"pool {context.name}: a running server writes to disk {disk_id}; take a snapshot first")
         length = number(vdi, "virtual_size") if image_format == "raw" else None
         async with self._transfers.get(ref, image_format, length) as pieces:
             yield pieces
 
-    def _is_written(self, picture: Picture, vdi: Record) -> bool:
+    def _is_written(self, cache: PoolCache, vdi: Record) -> bool:
         return any(
             vbd.get("currently_attached") is True and text(vbd, "mode") == "RW"
-            for _, vbd in self._disks.attachments(picture, vdi)
+            for _, vbd in self._disks.attachments(cache, vdi)
         )

@@ -21,7 +21,7 @@ from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.failure import Failure
 from scheduler.xensim.model.jobs import Steps
 from scheduler.xensim.model.messages import message
-from scheduler.xensim.model.migration import Plan, make_plan
+from scheduler.xensim.model.migration import MigrationPlan, make_plan
 from scheduler.xensim.model.pool import Call, Pool
 from scheduler.xensim.model.schema import words
 from scheduler.xensim.model.undo import Undo
@@ -162,7 +162,7 @@ _SYNCED_OF_A_DISK = words("config-drive")
 """The keys of a disk's `other_config` that go along (`xapi_globs.ml`, `vdi_other_config_sync_keys`); all others are lost."""
 
 
-def _twin(call: Call, vm: Row, plan: Plan, undo: Undo) -> Row:
+def _twin(call: Call, vm: Row, plan: MigrationPlan, undo: Undo) -> Row:
     """The VM's record in the other pool, halted until the VM has arrived."""
     values = {name: value for name, value in vm.values.items() if name not in _OWN_TO_A_POOL}
     if plan.keep_original:
@@ -174,7 +174,7 @@ def _twin(call: Call, vm: Row, plan: Plan, undo: Undo) -> Row:
     return twin
 
 
-def _mirror(call: Call, vm: Row, plan: Plan, undo: Undo, held: contextlib.ExitStack) -> Any:
+def _mirror(call: Call, vm: Row, plan: MigrationPlan, undo: Undo, held: contextlib.ExitStack) -> Any:
     """Copy the disks; by VDI reference, the copy, which nobody else can use as long as `held` is."""
     pool = call.pool
     source = call.database.find("host", vm["resident_on"])
@@ -197,7 +197,7 @@ def _mirror(call: Call, vm: Row, plan: Plan, undo: Undo, held: contextlib.ExitSt
     return copies
 
 
-def _commit_inside(call: Call, vm: Row, plan: Plan, copies: Mapping[str, Row], runs: bool) -> None:
+def _commit_inside(call: Call, vm: Row, plan: MigrationPlan, copies: Mapping[str, Row], runs: bool) -> None:
     database = call.database
     for vdi, _sr in plan.moves.values():
         copy = copies[vdi.ref]
@@ -216,7 +216,7 @@ def _commit_inside(call: Call, vm: Row, plan: Plan, copies: Mapping[str, Row], r
         guest.move(call.pool, vm, plan.host)
 
 
-def _commit_across(call: Call, twin: Row, plan: Plan, copies: Mapping[str, Row], runs: bool) -> None:
+def _commit_across(call: Call, twin: Row, plan: MigrationPlan, copies: Mapping[str, Row], runs: bool) -> None:
     """Give the VM's record over there its devices, and it its snapshots; then forget all of it here."""
     pool, target = call.pool, plan.target
     vm, *snapshots = plan.members
@@ -242,7 +242,7 @@ def _commit_across(call: Call, twin: Row, plan: Plan, copies: Mapping[str, Row],
         remove_vm(pool, member)
 
 
-def _settle(call: Call, member: Row, twin: Row, plan: Plan, copies: Mapping[str, Row]) -> None:
+def _settle(call: Call, member: Row, twin: Row, plan: MigrationPlan, copies: Mapping[str, Row]) -> None:
     """The devices and the memory of a VM or snapshot, in the other pool."""
     pool, target = call.pool, plan.target
     for vbd in pool.database.all("VBD", member["VBDs"]):

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class MigrationPlan:
     """A checked storage migration."""
 
     target: Pool
@@ -52,7 +52,7 @@ def make_plan(
     vdi_map: Mapping[str, str],
     vif_map: Mapping[str, str],
     options: Mapping[str, str],
-) -> Plan:
+) -> MigrationPlan:
     """What a migration would do. Raises the Failure that says why it cannot."""
     target, host = _destination(site, dest)
     copy = options.get("copy") == "true"
@@ -83,7 +83,7 @@ def make_plan(
         if not memory.sees_sr(target, host, sr):
             raise Failure("VM_REQUIRES_SR", vm.ref, sr.ref)
     networks = _networks(pool, target, host, members, vif_map)
-    return Plan(target, host, members, moves, networks, copy)
+    return MigrationPlan(target, host, members, moves, networks, copy)
 
 
 def disks_of(pool: Pool, vm: Row) -> Iterator[Row]:

@@ -243,7 +243,7 @@ async def _send(pool: Pool, vdi: Row, task: Row | None, exchange: Exchange, kind
         if kind == "vhd":
             if NBD_ONLY in pool.database.get("SR", vdi["SR"])["other_config"]:
                 await _scan_over_nbd(pool, disk, exchange)
-            plan = vhd.Plan(disk.size_bytes, pool.disks.extents(key), vdi.uuid)
+            plan = vhd.VhdPlan(disk.size_bytes, pool.disks.extents(key), vdi.uuid)
             length, parts = plan.length_bytes, plan.parts(disk.read)
         else:
             length, parts = disk.size_bytes, _raw_parts(disk)

@@ -199,7 +199,7 @@ def _read_header(data: bytes) -> tuple[int, int, int]:
     return fields[2], fields[4], block_bytes
 
 
-class Plan:
+class VhdPlan:
     """A dynamic image of a disk, of which only blocks with data are written."""
 
     def __init__(self, size_bytes: int, extents: Sequence[tuple[int, int]], disk_uuid: str) -> None:

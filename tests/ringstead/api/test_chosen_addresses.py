@@ -7,7 +7,7 @@ import pytest
 from scheduler.errors import ServiceError
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.networks.layout import read_layout
-from scheduler.networks.ports import ADDRESSES_MAX, NewCard
+from scheduler.networks.ports import ADDRESSES_MAX, NewNic
 from scheduler.records import store
 from scheduler.records.networks import PortRecord
 from scheduler.requests import backups, servers
@@ -29,7 +29,7 @@ async def xcp(tmp_path):
 
 
 async def test_xcp_ng_gets_no_flow_for_a_mac_that_a_member_chose(xcp):
-    """Such a flow holds on all VLANs: not as a server's card, not as a router's, and not as a member of a group."""
+    """Such a flow holds on all VLANs: not as a server's NIC, not as a router's, and not as a member of a group."""
     cloud, neutron = xcp.cloud, Neutron(await xcp.user())
     network, _ = await neutron.lan()
     group = (await neutron.create("security_group"))["id"]
@@ -38,17 +38,17 @@ async def test_xcp_ng_gets_no_flow_for_a_mac_that_a_member_chose(xcp):
     member = {"network_id": network, "security_groups": [group]}
     port = await neutron.create("port", **member, mac_address=MAC)
     with pytest.raises(ServiceError, match="all VLANs"):
-        await cloud.create("web", cards=[NewCard("", port=port["id"])])
+        await cloud.create("web", cards=[NewNic("", port=port["id"])])
     router = await neutron.create("router", name="r")
     assert "all VLANs" in message(await connect(neutron, router["id"], "add", 400, port_id=port["id"]))
 
     usual = await neutron.create("port", **member)
     root = Neutron(await xcp.user("ops", "root", admin=True))
     given = await root.create("port", **member, project_id="demo", mac_address="00:00:5e:00:53:02")
-    await cloud.create("web", cards=[NewCard("", port=given["id"])])
+    await cloud.create("web", cards=[NewNic("", port=given["id"])])
     layout = await cloud.controller.read(read_layout)
-    [card] = [layout.card(each) for each in layout.all_ports() if each.id == given["id"]]
-    assert {flow.mac for flow in card.flows} == {given["mac_address"], usual["mac_address"]}
+    [nic] = [layout.nic(each) for each in layout.all_ports() if each.id == given["id"]]
+    assert {flow.mac for flow in nic.flows} == {given["mac_address"], usual["mac_address"]}
 
 
 async def test_a_restore_keeps_a_chosen_mac_and_address_only_on_the_own_network(xcp):
@@ -57,7 +57,7 @@ async def test_a_restore_keeps_a_chosen_mac_and_address_only_on_the_own_network(
     own = (await neutron.create("network", name="lan", port_security_enabled=False))["id"]
     await neutron.create("subnet", network_id=own, cidr="10.1.0.0/24")
     port = await neutron.create("port", network_id=own, mac_address=MAC, fixed_ips=[{"ip_address": "10.1.0.9"}])
-    await cloud.create("web", cards=[NewCard("", port=port["id"])])
+    await cloud.create("web", cards=[NewNic("", port=port["id"])])
     await cloud.do(backups.CreateBackup("night", "demo", server="web"))
     await cloud.do(servers.DeleteServer("web", "demo"))
     await neutron.send("DELETE", f"ports/{port['id']}", 204)

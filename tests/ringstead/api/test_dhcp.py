@@ -77,7 +77,7 @@ async def add_server(cloud, key, name, created_s=0.0, project="demo", **first_bo
         server = ServerRecord(key, name, project, ServerState.STOPPED, 1, 1, 1, f"{key}-disk", "small", created_s)
         store.add(connection, server)
         record_first_boot(connection, server, FirstBoot(**first_boot))
-        ports.add_cards(connection, lambda: f"{key}-port", server, [ports.NewCard("lan")], [])
+        ports.add_nics(connection, lambda: f"{key}-port", server, [ports.NewNic("lan")], [])
 
     await transact(cloud, add)
 
@@ -287,11 +287,13 @@ async def test_a_restored_server_gets_its_old_addresses_on_a_network_with_slaac(
     await create(cloud)
     await cloud.ask(networks.CreateSubnet("six", "demo", "lan", NewSubnet("fd00::/64", ipv6_address_mode="slaac")))
     mac = "02:00:00:00:00:07"
-    card = description.SavedCard(mac, "lan", True, ["10.0.0.77", autoconfigured("fd00::/64", mac)])
+    nic = description.SavedNic(mac, "lan", True, ["10.0.0.77", autoconfigured("fd00::/64", mac)])
     server = ServerRecord("a", "web", "demo", ServerState.BUILDING, 1, 1, 1, "a-disk", "small", 0.0)
 
-    def restore(desk):
-        return description._add_port(desk, server, card, {}, same=True), read_ports(desk.connection, server.id)
+    def restore(transaction):
+        return description._add_port(transaction, server, nic, {}, same=True), read_ports(
+            transaction.connection, server.id
+        )
 
     notice, [port] = await cloud.controller.request(restore)
-    assert (notice, port.record.mac, [each.address for each in port.fixed]) == ("", mac, card.addresses)
+    assert (notice, port.record.mac, [each.address for each in port.fixed]) == ("", mac, nic.addresses)

@@ -187,8 +187,8 @@ async def test_security_groups_and_addresses(api):
     assert shown["IpPermissions"] == [{**ssh, "UserIdGroupPairs": []}]
 
     [subnet] = (await ec2("DescribeSubnets", Filters=[{"Name": "cidr", "Values": ["10.1.*"]}]))["Subnets"]
-    card = {"DeviceIndex": 0, "SubnetId": subnet["SubnetId"], "PrivateIpAddress": "10.1.0.9", "Groups": [group]}
-    [instance] = await ec2.launch(NetworkInterfaces=[card])
+    nic = {"DeviceIndex": 0, "SubnetId": subnet["SubnetId"], "PrivateIpAddress": "10.1.0.9", "Groups": [group]}
+    [instance] = await ec2.launch(NetworkInterfaces=[nic])
     address = await ec2("AllocateAddress", Domain="vpc")
     joined = await ec2("AssociateAddress", AllocationId=address["AllocationId"], InstanceId=instance)
     [shown] = await ec2.instances(**{"instance.group-id": group, "vpc-id": subnet["VpcId"]})

@@ -37,7 +37,7 @@ class Failure:
     async def silence(self) -> None:
         """The host stops answering."""
         self.api.cloud.pool.kill_host("h1")
-        await self.api.cloud.look()
+        await self.api.cloud.poll()
 
     async def host_of_web(self) -> str:
         """Once no task is open."""

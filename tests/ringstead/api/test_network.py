@@ -15,7 +15,7 @@ import trio
 from scheduler.errors import ServiceError
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.self_service import SelfService
-from scheduler.networks.ports import NewCard
+from scheduler.networks.ports import NewNic
 from scheduler.requests import networks, servers
 from tests.ringstead.api.support import ServedApi, served_api
 from tests.scheduler.networks.test_pools import find, open_ports
@@ -106,13 +106,13 @@ async def test_a_port_outlives_its_servers(api: ServedApi, alice: Neutron) -> No
     [default] = (await alice.send("GET", "security-groups?name=default"))["security_groups"]
     assert port["security_groups"] == [default["id"]]
 
-    card = NewCard("", port=port["id"])
-    await cloud.create("web", cards=[card])
+    nic = NewNic("", port=port["id"])
+    await cloud.create("web", cards=[nic])
     assert ([vif["MAC"] for vif in find(cloud, "web")[2]], open_ports(cloud)) == ([port["mac_address"]], set())
     await alice.update("port", port["id"], security_groups=[group])
     assert open_ports(cloud) == {80}
     with pytest.raises(ServiceError, match="detach it first"):
-        await cloud.create("second", cards=[card])
+        await cloud.create("second", cards=[nic])
     await alice.send("DELETE", f"ports/{port['id']}", 409)
     await alice.update("port", port["id"], 409, fixed_ips=[{"ip_address": "10.1.0.9"}])
 
@@ -120,11 +120,11 @@ async def test_a_port_outlives_its_servers(api: ServedApi, alice: Neutron) -> No
     freed = await alice.update("port", port["id"], security_groups=[default["id"]])
     assert freed == port | {name: freed[name] for name in ("updated_at", "revision_number")}
     await alice.update("port", port["id"], fixed_ips=[{"ip_address": "10.1.0.9"}])
-    await cloud.create("second", cards=[card])
+    await cloud.create("second", cards=[nic])
     assert b"10.1.0.9" in cloud.disk("second config drive")
 
 
-async def test_a_router_gets_its_cards_in_any_order(api: ServedApi, alice: Neutron) -> None:
+async def test_a_router_gets_its_nics_in_any_order(api: ServedApi, alice: Neutron) -> None:
     """It starts with none, takes subnets at once and a gateway later, and keeps what a floating IP needs."""
     wanted = NewNetwork(vlan=9, external=True)
     await api.cloud.do(networks.CreateNetwork("public", "ops", wanted, NewSubnet("203.0.113.0/24")))
@@ -220,7 +220,7 @@ async def test_fields_that_release_0_2_lacked_are_refused_with_its_status(api: S
 
 
 async def test_quotas_hold_for_every_way_in(api: ServedApi, alice: Neutron) -> None:
-    """A server's card counts like a port from the API."""
+    """A server's NIC counts like a port from the API."""
     root, (network, _) = Neutron(await api.user("ops", "root", admin=True)), await alice.lan()
     await root.update("quota", "demo", network=1, port=1, router=0)
     await alice.create("port", network_id=network)

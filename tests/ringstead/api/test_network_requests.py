@@ -13,7 +13,7 @@ from scheduler.errors import ServiceError
 from scheduler.lifecycle.networking import keeper
 from scheduler.lifecycle.networking.subnet_pools import lowest_free
 from scheduler.lifecycle.self_service import SelfService
-from scheduler.networks.ports import NewCard
+from scheduler.networks.ports import NewNic
 from tests.ringstead.api.support import served_api
 from tests.ringstead.api.test_network import Neutron
 from tests.ringstead.api.test_routers import api, connect, edge, hosts, message, planned  # noqa: F401 (fixtures)
@@ -259,7 +259,7 @@ async def test_xcp_ng_takes_only_what_it_can_enforce(tmp_path):
         ):
             port = await neutron.create("port", network_id=network, **fields)
             with pytest.raises(ServiceError, match=says):
-                await cloud.create("web", cards=[NewCard("", port=port["id"])])
+                await cloud.create("web", cards=[NewNic("", port=port["id"])])
         port, router = await neutron.create("port", network_id=network), await neutron.create("router", name="r")
         await connect(neutron, router["id"], port_id=port["id"])
         assert [vif["MAC"] for vif in find(cloud, "r")[2]] == [port["mac_address"]]

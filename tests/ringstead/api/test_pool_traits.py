@@ -122,7 +122,7 @@ async def test_each_front_end_asks_for_the_ring(demo):
     """Each server and volume that names it lies there, and so do those that follow the operator's default."""
     cloud = demo.api.cloud
     cloud.pool.add_ring()
-    await cloud.look()
+    await cloud.poll()
     await ringstead("volume create cli --size 1G --storage ring --project demo")
     await demo.call("POST", VOLUMES, {"volume": {"name": "cinder", "size": 1, "volume_type": "ring"}})
     hint = {"os:scheduler_hints": {"storage": "ring"}}

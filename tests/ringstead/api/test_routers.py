@@ -356,7 +356,7 @@ async def test_a_cluster_with_both_kinds_of_pool(hosts, tmp_path):
         record = PoolRecord("hosts", "hosts", "libvirt://cluster", "", "cluster-key", 0, 0, 0.0)
         await cloud.controller.request(lambda transaction: store.add(transaction.connection, record))
         cloud.controller.link(record, hosts.pool())
-        await cloud.controller.refresher.look()
+        await cloud.controller.refresher.poll()
         await cloud.ask(networks.CreateNetwork("lan", "demo", NewNetwork(overlay=True), NewSubnet("10.1.0.0/24")))
 
         async def is_on_hosts(name, **fields):

@@ -64,7 +64,7 @@ async def plug(api, hosts, port_id):
 
     await api.cloud.controller.tools.database.transact(record)
     hosts[0].add_guest("web")
-    await api.cloud.controller.refresher.look(fresh=True)
+    await api.cloud.controller.refresher.poll(fresh=True)
     await keeper.apply_for(api.cloud.controller.tools, ["web"])
 
 

@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from ringstead.node.controllers.assignment import FILE_NAME, Assignment, Peer
-from ringstead.node.controllers.choice import WITH_HOSTS, Controllers, Entry
+from ringstead.node.controllers.choice import WITH_HOSTS, ControllerEntry, Controllers
 from ringstead.node.planning import first_ring
 from ringstead.node.record import NewDisk, Place, Record
 from ringstead.node.settings import settings_of
 from ringstead.node.state import Node
 
-PINNED, RUNS, FREE = Entry(runs=True, pinned=True), Entry(runs=True), Entry()
+PINNED, RUNS, FREE = ControllerEntry(runs=True, pinned=True), ControllerEntry(runs=True), ControllerEntry()
 
 
 def cluster(*zones: int) -> Record:
@@ -24,7 +24,7 @@ def cluster(*zones: int) -> Record:
     return record
 
 
-def stored(*entries: Entry, policy: str = "automatic") -> Controllers:
+def stored(*entries: ControllerEntry, policy: str = "automatic") -> Controllers:
     return Controllers.loads(Controllers(policy, dict(enumerate(entries, 1))).dumps())
 
 
@@ -35,7 +35,7 @@ def stored(*entries: Entry, policy: str = "automatic") -> Controllers:
         ((1, 2, 3, 4), (PINNED, FREE, RUNS, RUNS), {1, 3, 4}),
         ((1, 1, 2, 3), (PINNED, RUNS, RUNS, FREE), {1, 3, 4}),
         ((1, 1, 1, 1), (PINNED, FREE, FREE, FREE), {1, 2, 3}),
-        ((1, 2, 3, 3), (PINNED, Entry(willing=False), FREE, FREE), {1, 3, 4}),
+        ((1, 2, 3, 3), (PINNED, ControllerEntry(willing=False), FREE, FREE), {1, 3, 4}),
         ((1, 2, 3), (PINNED, FREE), {1, 2}),
         ((1, 1, 1, 1), (PINNED,) * 4, {1, 2, 3, 4}),
     ],

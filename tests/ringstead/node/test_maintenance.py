@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ringstead.node.maintenance import CONFIRM_S, LOOK_S, Permission, wait_for_permission
+from ringstead.node.maintenance import CONFIRM_S, POLL_S, Permission, wait_for_permission
 
 YES, NO = Permission(True, "served"), Permission(False, "behind")
 
@@ -15,8 +15,8 @@ YES, NO = Permission(True, "served"), Permission(False, "behind")
         ([NO], 0, [], []),
         ([YES, YES], 0, [CONFIRM_S], []),
         ([YES, NO], 0, [CONFIRM_S], []),
-        ([NO, YES, NO, YES, YES], 60, [LOOK_S, CONFIRM_S, LOOK_S, CONFIRM_S], ["behind"]),
-        ([NO, NO, NO], 3, [LOOK_S, LOOK_S], ["behind"]),
+        ([NO, YES, NO, YES, YES], 60, [POLL_S, CONFIRM_S, POLL_S, CONFIRM_S], ["behind"]),
+        ([NO, NO, NO], 3, [POLL_S, POLL_S], ["behind"]),
     ],
 )
 def test_a_yes_counts_once_it_is_repeated(answers, wait_s, pauses, said):

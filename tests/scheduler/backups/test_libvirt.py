@@ -92,7 +92,7 @@ async def holds(site: Site, name: str) -> dict[int, int]:
 async def is_clean(site: Site) -> bool:
     """After a sweep: whether the reconciler is content, and no temporary disk, server or claim is left."""
     found = await site.leftovers()
-    seen = await site.tools.pools.look("hosts", fresh=True)
+    seen = await site.tools.pools.poll("hosts", fresh=True)
     ids = [
         *(d.disk_id for d in seen.disks),
         *(vm.server_id for vm in seen.vms),

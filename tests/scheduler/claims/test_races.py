@@ -53,7 +53,7 @@ def at_once(count: int, work: Callable[[int], object]) -> list[object]:
 
 
 def booking(engine: Engine, hosts, srs, seed: int) -> Booking:
-    """A controller's scheduler, with the picture of an empty cloud."""
+    """A controller's scheduler, with the snapshot of an empty cloud."""
     return Booking(Inventory(hosts, srs, seed=1), SqlClaims(engine, lambda: 0.0), seed=seed)
 
 

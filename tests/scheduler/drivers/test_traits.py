@@ -35,12 +35,12 @@ async def test_overhead_takes_room_and_changes_no_claim(
 ) -> None:
     """Four servers of 128 MiB fit into 1100 MiB, not seven, whether or not the pool is read in between."""
     cloud.pool.hosts["h3"] = replace(cloud.pool.hosts["h3"], memory_total_bytes=1100 * MIB)
-    await cloud.look()
+    await cloud.poll()
     await cloud.ask(images.CreateFlavor("tiny", 128, 1, GIB))
     for number in range(4):
         await cloud.create(f"web{number}", flavor="tiny", zone="z3")
         if looks:
-            await cloud.look()
+            await cloud.poll()
     with pytest.raises(ServiceError, match="lack free memory"):
         await cloud.create("fifth", flavor="tiny", zone="z3")
     assert (await cloud.ask(hosts.ListHosts("z3")))[0].memory_mib == 4 * memory_claim_mib(128, 1)
@@ -51,7 +51,7 @@ async def test_qemus_overhead_grows_with_vcpus(autojump_clock: trio.abc.Clock, c
     cloud.pool.hosts["h3"] = replace(
         cloud.pool.hosts["h3"], memory_total_bytes=(140 + QEMU.overhead_mib) * MIB, hypervisor="kvm"
     )
-    await cloud.look()
+    await cloud.poll()
     for vcpus in (1, 4):
         await cloud.ask(images.CreateFlavor(f"c{vcpus}", 128, vcpus, GIB))
     with pytest.raises(ServiceError, match="lack free memory"):
@@ -62,7 +62,7 @@ async def test_qemus_overhead_grows_with_vcpus(autojump_clock: trio.abc.Clock, c
 async def test_a_pool_limits_the_size_and_number_of_disks(autojump_clock: trio.abc.Clock, cloud: SpanningCloud) -> None:
     """For new servers and volumes, and for later growth and attachment."""
     cloud.pool.traits = replace(QEMU, disks_max=2, disk_bytes_max=2 * GIB)
-    await cloud.look()
+    await cloud.poll()
     with pytest.raises(ServiceError, match="the pool takes no disk of that size"):
         await cloud.ask(volumes.CreateVolume("large", "demo", 3 * GIB))
     with pytest.raises(ServiceError, match="the pool takes no disk of that size"):
@@ -89,7 +89,7 @@ async def test_a_pool_limits_storage_moves(autojump_clock: trio.abc.Clock, cloud
     widest = []
     for most in (3, 1):
         cloud.pool.traits = replace(QEMU, storage_moves_max=most)
-        await cloud.look()
+        await cloud.poll()
         widest.append(max(map(len, (await plan_moves(cloud.controller.tools, list(cloud.pool.hosts))).waves)))
     assert widest == [2, 1]
 
@@ -98,7 +98,7 @@ async def test_the_driver_says_what_is_thin(autojump_clock: trio.abc.Clock, clou
     """Its word counts before the SR's type."""
     cloud.pool.srs["h1-local"] = replace(cloud.pool.srs["h1-local"], type="dir", thin=True)
     cloud.pool.srs["shared"] = replace(cloud.pool.srs["shared"], thin=False)
-    await cloud.look()
+    await cloud.poll()
     assert [sr.sr_id for sr in cloud.controller.chooser.srs() if not sr.thin] == ["shared"]
 
 
@@ -121,7 +121,7 @@ async def test_an_attached_volume_grows_only_where_the_pool_can(
     assert volume.size_bytes == server.disk_bytes == cloud.pool.disk_of(volume.id).size_bytes == 2 * GIB
     assert await cloud.differences() == []
     cloud.pool.traits = replace(QEMU, grows_attached_disks=False)
-    await cloud.look()
+    await cloud.poll()
     with pytest.raises(ServiceError, match="cannot grow attached volumes; detach it first"):
         await cloud.ask(volumes.ExtendVolume("system", "demo", 3 * GIB))
 

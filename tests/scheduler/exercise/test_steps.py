@@ -94,7 +94,7 @@ class Recorded:
 
 
 async def test_an_exercise_passes_and_uses_every_operation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Or the operation is listed with a reason. Meanwhile no card leaves its host, and the reconciler finds nothing."""
+    """Or the operation is listed with a reason. Meanwhile no NIC leaves its host, and the reconciler finds nothing."""
     used: set[str] = set()
     # Hosts keep a disk for a while after each export, as real ones do.
     async with checked_cloud(tmp_path, latencies=Latencies(factor=0.001, release_s=500.0)) as cloud:
@@ -109,11 +109,11 @@ async def test_an_exercise_passes_and_uses_every_operation(tmp_path: Path, monke
                 differences.extend(await repair.compare(cloud.tools, pause_s=0))
             return result
 
-        def note_cards() -> None:
+        def note_nics() -> None:
             joined.update(len(network["PIFs"]) for network in cloud.sim.rows("network") if network["VIFs"])
 
         monkeypatch.setattr(steps, "_run", run_and_compare)
-        monkeypatch.setattr(cloud.sim.server, "_note", note_cards)
+        monkeypatch.setattr(cloud.sim.server, "_note", note_nics)
         findings = await cloud.exercise("debian")
         assert not (wrong := with_status(findings, Status.FAILURE, Status.WARNING)), repr(wrong)
         assert with_status(findings, Status.SKIPPED).keys() == {"disable a host", "declare a host dead"}

@@ -16,7 +16,7 @@ def main(packages: str, label: str, folder: str) -> None:
     from cloudinit.sources import DataSourceConfigDrive, DataSourceNoCloud
     from cloudinit.sources.helpers import openstack
 
-    net.get_ib_hwaddrs_by_interface = dict  # would list this machine's cards
+    net.get_ib_hwaddrs_by_interface = dict  # would list this machine's NICs
     if label == "cidata":
         source = DataSourceNoCloud.DataSourceNoCloud
         files = util.pathprefix2dict(folder, required=["user-data", "meta-data"], optional=["network-config"])

@@ -59,7 +59,7 @@ def read_with_cloud_init(drive: bytes, folder: Path) -> list[Any]:
 
 @needs_cloud_init
 async def test_cloud_init_reads_the_drive_in_the_pool(tmp_path: Path) -> None:
-    """Both data sources find the host name, each key once, the user data and the VM's card."""
+    """Both data sources find the host name, each key once, the user data and the VM's NIC."""
     async with served_cloud(tmp_path) as cloud:
         await cloud.ask(guests.CreateKeyPair("zoe", "demo", KEY))
         user_data = "#cloud-config\r\npackages: [nginx]\r\n".encode("utf-16")
@@ -79,18 +79,18 @@ async def test_cloud_init_reads_the_drive_in_the_pool(tmp_path: Path) -> None:
 
 @needs_cloud_init
 def test_cloud_init_renders_static_addresses(tmp_path: Path) -> None:
-    """IPv4 and IPv6 on several cards, one default route for each family, and words that YAML would take for other types."""
+    """IPv4 and IPv6 on several NICs, one default route for each family, and words that YAML would take for other types."""
 
     def address(own: str, gateway: str) -> GuestAddress:
         return GuestAddress(ip_interface(own), ip_address(gateway))
 
     both = (address("10.1.0.5/24", "10.1.0.1"), address("fd00::5/64", "fd00::1"))
-    cards = (
+    nics = (
         GuestInterface("12:34:56:12:34:56", both, (ip_address("10.1.0.53"),), mtu=1400),
         GuestInterface("02:00:00:00:00:02", (address("10.2.0.5/16", "10.2.0.1"),)),
     )
-    for found in read_with_cloud_init(config_drive(Guest("1", "no", interfaces=cards)).content, tmp_path):
-        assert (found["id"], found["hostname"], found["macs"]) == ("1", "no", [card.mac for card in cards])
+    for found in read_with_cloud_init(config_drive(Guest("1", "no", interfaces=nics)).content, tmp_path):
+        assert (found["id"], found["hostname"], found["macs"]) == ("1", "no", [nic.mac for nic in nics])
         for wanted in ("10.1.0.5/24", "10.1.0.1", "fd00::5/64", "fd00::1", "10.1.0.53", "mtu 1400", "10.2.0.5/16"):
             assert wanted in found["interfaces"]
         assert "10.2.0.1" not in found["interfaces"]

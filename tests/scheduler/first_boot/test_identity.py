@@ -15,7 +15,7 @@ from scheduler.first_boot.guest import Guest
 from scheduler.first_boot.read_back import read_guest
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
-from scheduler.networks.ports import NewCard
+from scheduler.networks.ports import NewNic
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.networks import PortRecord, Protection, RouterRecord
 from scheduler.records.types import Firmware, ServerRecord
@@ -68,11 +68,11 @@ async def test_user_data_does_not_run_on_restored_disks(site: Site) -> None:
 
 
 @full_size_only
-async def test_a_rebuild_configures_unmanaged_cards_too(site: Site) -> None:
-    """The card on the pool's own network stays eth0 with DHCP, beside one that was added."""
+async def test_a_rebuild_configures_unmanaged_nics_too(site: Site) -> None:
+    """The NIC on the pool's own network stays eth0 with DHCP, beside one that was added."""
     await network(site, "lan", 1)
     await site.server("web")
-    await site.do(networks.AddCard("web", "demo", NewCard("lan")))
+    await site.do(networks.AddCard("web", "demo", NewNic("lan")))
     await site.do(server_changes.RebuildServer("web", "demo"))
     assert [each["type"] for each in told(site, "web")["network_data.json"]["networks"]] == ["ipv4_dhcp", "ipv4"]
 

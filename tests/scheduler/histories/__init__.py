@@ -1,6 +1,6 @@
 """Random histories of claims, with every refusal and every acceptance held against the rule in plain Python.
 
-Problem: a scheduler filters by a picture that is almost right, so what the claims must refuse seldom comes to them. A
+Problem: a scheduler filters by a cache that is almost right, so what the claims must refuse seldom comes to them. A
 broken check at commit can hide behind that for thousands of steps.
 
 Idea: small clouds, nearly full; three schedulers that look again seldom, and to whom what others do is not told; and

@@ -10,7 +10,7 @@ from tests.scheduler.histories.world import World
 
 
 class Promises(World):
-    """Limits, policies, quotas, sums and pictures."""
+    """Limits, policies, quotas, sums and caches."""
 
     allowed: dict[str, tuple[int, int]]
     """(memory, vCPUs) claimed of each host when last looked: a limit may fall below that."""
@@ -95,7 +95,7 @@ class Promises(World):
             assert limit is None or getattr(usage, name) <= limit
 
     @invariant()
-    def pictures_are_whole(self):
-        """What a picture derives from what it knows is right, however old that is."""
+    def caches_are_whole(self):
+        """What a cache derives from what it knows is right, however old that is."""
         for booking in getattr(self, "schedulers", ()):
             booking.inventory.check()

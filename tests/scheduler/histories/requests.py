@@ -171,7 +171,7 @@ class Requests(World):
             if not isinstance(request, VolumeRequest):
                 assert booked.host_id == claims[0].host.host_id
         except KeyReused:
-            # What is asked depends on which disks had to move when it was asked; another picture may say otherwise.
+            # What is asked depends on which disks had to move when it was asked; another cache may say otherwise.
             assert other or role is Role.TARGET or any(disk.movable for disk in request.disks)
         except KeySpent:
             pass

@@ -48,7 +48,7 @@ class World(RuleBasedStateMachine):
     key_count: int
 
     def new_scheduler(self, number: int) -> Booking:
-        """A scheduler with a fresh picture."""
+        """A scheduler with a fresh cache."""
         inventory = Inventory(self.hosts, self.srs, seed=SEED)
         booking = Booking(inventory, self.claims[number], PlacementSettings(), seed=number)
         booking.read()
@@ -73,6 +73,6 @@ class World(RuleBasedStateMachine):
         return []
 
     def read(self, which: int) -> None:
-        """A new picture for a scheduler."""
+        """A new cache for a scheduler."""
         self.schedulers[which] = self.new_scheduler(which)
         self.knows_limits[which] = True

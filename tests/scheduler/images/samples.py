@@ -14,7 +14,7 @@ import xxhash
 
 from scheduler.first_boot.drive import config_drive
 from scheduler.first_boot.guest import Guest
-from scheduler.xensim.network.vhd import Plan
+from scheduler.xensim.network.vhd import VhdPlan
 
 MIB = 1 << 20
 DISK = config_drive(Guest("id", "host")).content + bytes(2 * MIB - 70_000) + random.Random(1).randbytes(70_000)
@@ -25,7 +25,7 @@ DATA = b"data".ljust(2 * MIB, b"\0")
 
 def vhd() -> bytes:
     """DATA twice, as a dynamic VHD with its header at 512, its table at 1536 and its blocks from 2048."""
-    return b"".join(Plan(4 * MIB, [(0, 4 * MIB)], "0" * 32).parts(lambda *_: DATA))
+    return b"".join(VhdPlan(4 * MIB, [(0, 4 * MIB)], "0" * 32).parts(lambda *_: DATA))
 
 
 def unstreamable_vhds() -> dict[str, bytes]:

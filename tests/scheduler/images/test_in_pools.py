@@ -34,7 +34,7 @@ async def test_an_image_is_uploaded_once_and_attracts_servers(tmp_path: Path) ->
         await cloud.do(volumes.CreateVolume("v", "demo", 4 * MIB, zone="z1", image="debian"))
         assert uploads.left == 99
         assert await cloud.differences() == []
-        await cloud.controller.refresher.look()
+        await cloud.controller.refresher.poll()
         await sweep(cloud.controller.tools)
         report = await cloud.ask(servers.ExplainPlacement(NewServer("c", "demo", "small", "debian")))
         drawn = {report.hosts[each.host_id].pool_id for each in report.verdicts if dict(each.weights).get("image")}

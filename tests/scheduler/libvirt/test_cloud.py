@@ -75,7 +75,7 @@ async def libvirt_cloud(hosts, folder, may):
     controller = Controller("one", tools, chooser, connect, ControllerSettings(executor=ExecutorSettings(lease_s=600)))
     async with trio.open_nursery() as nursery:
         await nursery.start(controller.run)
-        await controller.refresher.look()
+        await controller.refresher.poll()
         cloud = ServedCloud(
             None, controller, CloudService(controller, shelf, PoolSecrets(bytes(32)), connect, may), shelf
         )

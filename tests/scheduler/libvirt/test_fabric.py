@@ -12,8 +12,8 @@ import trio
 
 from scheduler.drivers.fabric import BalancerStatus, BuiltPlan
 from scheduler.drivers.hypervisor import HypervisorError, Migration, PowerAction, PowerState, Unreachable
-from scheduler.drivers.network_plan import Cluster, Group, Network, Plan, Port, Router, Rule
-from scheduler.drivers.networking import Card
+from scheduler.drivers.network_plan import Cluster, Group, Network, NetworkPlan, Port, Router, Rule
+from scheduler.drivers.networking import WantedNic
 from scheduler.drivers.notes import MemoryNotes
 from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, NetworkStatus
 from scheduler.libvirt.verbs.fabric import GRACE_S, QUIET_POLL_S
@@ -33,7 +33,7 @@ def allowing(port: int) -> Group:
 class Records:
     """What all controllers read."""
 
-    plan: Plan = field(default_factory=lambda: Plan(networks={"lan": LAN}, groups={"g": allowing(1)}))
+    plan: NetworkPlan = field(default_factory=lambda: NetworkPlan(networks={"lan": LAN}, groups={"g": allowing(1)}))
 
     def allow(self, port: int) -> None:
         self.plan = replace(self.plan, groups={"g": allowing(port)})
@@ -96,7 +96,7 @@ async def test_a_rule_change_reads_and_sends_only_its_group(autojump_clock, host
         await pool.fabric.apply(["web"], group_id="g")
         assert source.whole_reads == reads
     for host in hosts:
-        assert host.changes[-1].change.changed == Plan(host.plan.cluster, groups={"g": allowing(2)})
+        assert host.changes[-1].change.changed == NetworkPlan(host.plan.cluster, groups={"g": allowing(2)})
         assert (host.status.serial, host.plan.networks) == (serial + 1, {"lan": LAN})
 
 
@@ -266,7 +266,7 @@ async def test_a_host_that_rebooted_or_lost_its_plan_is_served_unasked(autojump_
     """The first gets an empty change, which confirms its plan. The second gets all of it."""
     async with controller(hosts, Source(records)):
         hosts[0].boot = "second"
-        hosts[1].plan, hosts[1].status = Plan(), NetworkStatus()
+        hosts[1].plan, hosts[1].status = NetworkPlan(), NetworkStatus()
         await trio.sleep(SETTLED_S)
     assert [call.whole for call in hosts[0].changes] == [True, False]
     assert hosts[1].plan == hosts[0].plan
@@ -290,7 +290,7 @@ async def test_a_host_has_the_current_plan_before_a_guest_is_on_its_networks(aut
         if verb == "migrate":
             await pool.migrate("db", Migration("h3"))
         elif verb == "plug":
-            await pool.networking.set_cards("db", [(pool.fabric.network.uuid, Card("02:00:00:00:00:02"))])
+            await pool.networking.set_cards("db", [(pool.fabric.network.uuid, WantedNic("02:00:00:00:00:02"))])
             assert hosts[1].calls[-1][0].wanted == (("02:00:00:00:00:02", SWITCHED),)
         else:
             await pool.power("db", PowerAction(verb))

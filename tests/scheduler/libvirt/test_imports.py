@@ -101,12 +101,14 @@ async def test_a_repetition_finishes_the_server_and_never_overwrites_it(cloud, h
     assert (done.id, done.state) == (half.id, ServerState.STOPPED)
     await refused(cloud, upload(other), "there is a server 'web' already")
     await cloud.controller.request(
-        lambda desk: store.change(desk.connection, ServerRecord, half.id, state=half.state, options=half.options)
+        lambda transaction: store.change(
+            transaction.connection, ServerRecord, half.id, state=half.state, options=half.options
+        )
     )
     again = upload(other[:-1])
     assert await hosts.pool().imports.fill(half.id, describe(other).fingerprint, again.size_bytes, again.pieces) == ""
-    await cloud.controller.refresher.look(fresh=True)
-    await cloud.controller.watcher.look()
+    await cloud.controller.refresher.poll(fresh=True)
+    await cloud.controller.watcher.poll()
     found = (await cloud.server("web")).record
     assert (found.state, found.options) == (ServerState.STOPPED, done.options)
     assert await contents(hosts, half.id) == [ROOT, DATA]

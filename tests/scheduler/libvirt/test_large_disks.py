@@ -91,7 +91,7 @@ async def test_a_large_volume_is_backed_up_restored_and_moved(hosts: TestHosts, 
         assert "2040 GiB" in await site.refused(backups.RestoreNewVolume("full", "demo", "far", zone="z1"))
         assert "2040 GiB" in await site.refused(volumes.MoveVolume("data", "demo", zone="z1"))
         site.tools.pools.links[copy.pool_id].is_upgraded = lambda: False
-        await site.controller.refresher.look()
+        await site.controller.refresher.poll()
         assert "finish any upgrade" in await site.refused(volumes.CreateVolume("early", "demo", 3 * TIB, zone="z3"))
 
     every = list(range(DISK_BYTES_MAX // BLOCK_BYTES))

@@ -198,14 +198,14 @@ async def test_an_agent_that_dies_while_a_volume_moves_loses_no_write(site: Site
 @only_iscsi
 async def test_a_guest_is_unpaused_only_on_the_extent_that_the_catalog_names(site: Site) -> None:
     """The agent has died in a growth, the mirror has broken, and the guest stops before the periodic clean-up."""
-    without_tending = "import trio\nstorage.IscsiStorage.tend = lambda self: trio.sleep(0)\nrunpy.run_module"
+    without_maintenance = "import trio\nstorage.IscsiStorage.maintain = lambda self: trio.sleep(0)\nrunpy.run_module"
     site.host.kill_agent()
     site.host.start_agent(("-c", DYING_AGENT.format(where="storage.IscsiStorage, '_commit'")))
     with pytest.raises(Unreachable):
         await site.pool.resize_disk("d", 32 * MIB)
     site.host.kill_agent()
     site.host.virsh("blockjob", DOMAIN, "vdb", "--abort")
-    program = DYING_AGENT.format(where="mirror, 'catch_up'").replace("runpy.run_module", without_tending)
+    program = DYING_AGENT.format(where="mirror, 'catch_up'").replace("runpy.run_module", without_maintenance)
     site.host.start_agent(("-c", program))
     await site.pool.inventory(fresh=True)
     await site.pool.power("s1", PowerAction.UNPAUSE)

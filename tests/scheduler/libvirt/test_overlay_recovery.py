@@ -17,7 +17,7 @@ from scheduler.libvirt.network.local import port_device
 from scheduler.libvirt.network.sites import namespace_of
 from scheduler.lifecycle.networking.subnets import NewSubnet
 from scheduler.networks import ports
-from scheduler.networks.ports import NewCard
+from scheduler.networks.ports import NewNic
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, ServerState, TaskState
 from scheduler.requests import servers
@@ -62,12 +62,12 @@ async def cards_of(cloud):
 
 async def assert_connected(cloud, host, *networks):
     """The domain has one NIC on each of these networks, and each is a port of its network's bridge."""
-    server, cards = (await cloud.server("web")).record, await cards_of(cloud)
-    assert (server.state, [card.network for card in cards]) == (ServerState.ACTIVE, list(networks))
-    assert set(host.virsh("domiflist", server.vm_uuid).split()[4::5]) == {card.mac for card in cards}
-    for card in cards:
-        shown = host.run("bridge", "-netns", namespace_of("network", card.network_id).name, "-json", "link").stdout
-        assert port_device(card.mac) in {each["ifname"] for each in json.loads(shown)}
+    server, nics = (await cloud.server("web")).record, await cards_of(cloud)
+    assert (server.state, [nic.network for nic in nics]) == (ServerState.ACTIVE, list(networks))
+    assert set(host.virsh("domiflist", server.vm_uuid).split()[4::5]) == {nic.mac for nic in nics}
+    for nic in nics:
+        shown = host.run("bridge", "-netns", namespace_of("network", nic.network_id).name, "-json", "link").stdout
+        assert port_device(nic.mac) in {each["ifname"] for each in json.loads(shown)}
 
 
 async def lose_records(cloud):
@@ -84,7 +84,7 @@ async def lose_records(cloud):
 async def test_a_server_whose_records_were_lost_is_adopted_with_its_nics(cloud, hosts):
     """Addresses name the networks, a standalone port is found by its MAC, and a refusal leaves the domain as it is."""
     port = await cloud.ask(CreatePort("kept", "demo", "lan", security_groups=()))
-    await cloud.create("web", cards=(NewCard("back"), NewCard("", port=port.id), NewCard("lan")))
+    await cloud.create("web", cards=(NewNic("back"), NewNic("", port=port.id), NewNic("lan")))
     host, before = host_with_guest(hosts), await cards_of(cloud)
     addresses = tuple(before[index].addresses[0].partition("/")[0] for index in (0, 2))
     domain = host.virsh("list", "--transient", "--id")
@@ -109,7 +109,7 @@ async def test_a_server_whose_records_were_lost_is_adopted_with_its_nics(cloud, 
 
 async def test_a_start_makes_the_nics_match_restored_records(cloud, hosts):
     """Since the database's backup, one NIC has gone and another has come."""
-    await cloud.create("web", cards=(NewCard("lan"),))
+    await cloud.create("web", cards=(NewNic("lan"),))
     host, server = host_with_guest(hosts), (await cloud.server("web")).record
     await cloud.do(servers.SwitchServer("web", "demo", PowerAction.CUT))
     await host.agent.call(SetNics(server.id, (("02:00:00:00:00:01", SWITCHED),), "", 0))
@@ -119,7 +119,7 @@ async def test_a_start_makes_the_nics_match_restored_records(cloud, hosts):
 
 async def test_a_server_restarts_elsewhere_although_its_host_died_while_it_got_a_nic(cloud, hosts):
     """The host has taken the NIC and reported it. The task is undone without that host, and the NIC's address is free."""
-    await cloud.create("web", cards=(NewCard("lan"),), zone="")
+    await cloud.create("web", cards=(NewNic("lan"),), zone="")
     host = host_with_guest(hosts)
     (other,) = (each for each in hosts.hosts if each is not host)
     networking = cloud.controller.tools.pools.hypervisor("hosts").networking
@@ -131,11 +131,11 @@ async def test_a_server_restarts_elsewhere_although_its_host_died_while_it_got_a
         raise Refused("the host has died")
 
     async def is_silent():
-        return not all(each.live for each in (await cloud.controller.tools.pools.look("hosts", fresh=True)).hosts)
+        return not all(each.live for each in (await cloud.controller.tools.pools.poll("hosts", fresh=True)).hosts)
 
     networking.set_cards = die_afterwards
     try:
-        adding = await cloud.ask(AddCard("web", "demo", NewCard("back")))
+        adding = await cloud.ask(AddCard("web", "demo", NewNic("back")))
         await until(is_silent)
         await cloud.ask(FenceHost(host.name, is_off=True))
         with trio.fail_after(TIMEOUT_S):

@@ -60,7 +60,7 @@ class Site:
             return good()
 
         await until(check)
-        await self.cloud.controller.refresher.look()
+        await self.cloud.controller.refresher.poll()
 
     async def cut_off(self, host: TestHost) -> None:
         """The controller no longer reaches the agent. The host, its disk service and its guests run on."""

@@ -172,12 +172,12 @@ async def test_uefi_servers_start_with_a_cd_and_take_volumes(hosts, pool, firmwa
 async def test_no_domain_gets_a_disk_that_another_host_holds(hosts, pool):
     """The disk's own record decides, whatever the VM's says."""
     from scheduler.libvirt.agent.files import read_record, write_record
-    from scheduler.libvirt.agent.storage.layers import Entry
+    from scheduler.libvirt.agent.storage.layers import DiskEntry
 
     uuid, sr = await place_of(pool, hosts[0])
     await pool.create_server(idle_spec("s1", sr), uuid)
     (path,) = hosts[0].folder.rglob("s1-root.json")
-    entry = read_record(path, Entry)
+    entry = read_record(path, DiskEntry)
     write_record(path, replace(entry, disk=replace(entry.disk, holder="another host")))
     with pytest.raises(Refused, match="belongs to another host"):
         await pool.power("s1", PowerAction.START, uuid)

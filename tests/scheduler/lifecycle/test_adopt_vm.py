@@ -91,7 +91,7 @@ async def test_an_adopted_server_moves_and_is_restored(site: Site) -> None:
 
 
 async def test_what_cannot_be_adopted_stays_as_it_was(site: Site) -> None:
-    """No quota or a wrong address undoes it; a card whose address does not fit is left alone."""
+    """No quota or a wrong address undoes it; a NIC whose address does not fit is left alone."""
     await operators_vm(site, "192.168.0.0/24")
     before = state(site)
     await site.ask(projects.SetQuota("poor", volumes=0))

@@ -82,7 +82,7 @@ async def test_no_host_has_more_room_than_its_pool_reports(tmp_path: Path) -> No
         host = pool.database.get("host", web["resident_on"])
 
         async def withheld_mib() -> int:
-            await cloud.controller.refresher.look(fresh=True)
+            await cloud.controller.refresher.poll(fresh=True)
             [usage] = [each for each in cloud.controller.tools.claims.usage()[0] if each.limit.host_id == host.uuid]
             return (memory.free_bytes(pool, host) >> 20) - (usage.limit.memory_mib - usage.memory_mib)
 

@@ -38,36 +38,38 @@ def build(world: World) -> list[TaskRecord]:
 
 def remove(world: World) -> list[TaskRecord]:
     """A server deleted."""
-    return [world.ask(lambda desk: server_operations.delete_server(desk, "first", "demo"))[1]]
+    return [world.ask(lambda transaction: server_operations.delete_server(transaction, "first", "demo"))[1]]
 
 
 def move(world: World) -> list[TaskRecord]:
     """A server with its volume, to the other pool."""
     away = "r1z2" if world.server("first").pool_id == "p1" else "r1z1"
-    return [world.ask(lambda desk: server_operations.migrate_server(desk, "first", "demo", [], away))[1]]
+    return [world.ask(lambda transaction: server_operations.migrate_server(transaction, "first", "demo", [], away))[1]]
 
 
 def evacuate(world: World) -> list[TaskRecord]:
     """A server whose host has died."""
     server = world.server("first")
     world.pools[server.pool_id].kill_host(server.host_id)
-    return [world.ask(lambda desk: desk.submit("evacuate", server.id, "demo", copy_disks=False))]
+    return [world.ask(lambda transaction: transaction.submit("evacuate", server.id, "demo", copy_disks=False))]
 
 
 def volume(world: World) -> list[TaskRecord]:
     """A volume."""
-    return [world.ask(lambda desk: volume_operations.create_volume(desk, "more", "demo", GIB))[1]]
+    return [world.ask(lambda transaction: volume_operations.create_volume(transaction, "more", "demo", GIB))[1]]
 
 
 def small_things(world: World) -> list[TaskRecord]:
     """What takes one stage, one after the other: a detachment, a snapshot, a restart, and the image of a disk."""
     name = ("first", "demo")
     return [
-        world.ask(lambda desk: volume_operations.detach_volume(desk, "data", "demo"))[1],
-        world.ask(lambda desk: snapshot_operations.snapshot_server(desk, *name, "before"))[1],
-        world.ask(lambda desk: desk.submit("power", world.ids["first"], "demo", action=PowerAction.REBOOT.name)),
+        world.ask(lambda transaction: volume_operations.detach_volume(transaction, "data", "demo"))[1],
+        world.ask(lambda transaction: snapshot_operations.snapshot_server(transaction, *name, "before"))[1],
         world.ask(
-            lambda desk: desk.submit(
+            lambda transaction: transaction.submit("power", world.ids["first"], "demo", action=PowerAction.REBOOT.name)
+        ),
+        world.ask(
+            lambda transaction: transaction.submit(
                 "capture", world.ids["first"], "demo", image=world.ids["image"], object="x", frozen="f1", format="vhd"
             )
         ),
@@ -80,8 +82,8 @@ def offload(world: World) -> list[TaskRecord]:
     away = "r1z2" if server.pool_id == "p1" else "r1z1"
     data = PowerData(action=PowerAction.CUT, shelve=True, offload=True)
     return [
-        world.ask(lambda desk: desk.submit("power", server.id, "demo", **data)),
-        world.ask(lambda desk: server_operations.submit_unshelve(desk, server, away)),
+        world.ask(lambda transaction: transaction.submit("power", server.id, "demo", **data)),
+        world.ask(lambda transaction: server_operations.submit_unshelve(transaction, server, away)),
     ]
 
 
@@ -123,11 +125,13 @@ async def a_world(*, with_volume: bool) -> World:
     world.create("first")
     await hands.run_until_idle()
     if with_volume:
-        world.ask(lambda desk: volume_operations.create_volume(desk, "data", "demo", GIB, near="first"))
+        world.ask(lambda transaction: volume_operations.create_volume(transaction, "data", "demo", GIB, near="first"))
         await hands.run_until_idle()
-        world.ask(lambda desk: volume_operations.attach_volume(desk, "data", "demo", "first"))
+        world.ask(lambda transaction: volume_operations.attach_volume(transaction, "data", "demo", "first"))
         await hands.run_until_idle()
-    image = world.ask(lambda desk: volume_operations.register_image(desk, "saved", "vhd", 1, GIB, "x", "md5"))
+    image = world.ask(
+        lambda transaction: volume_operations.register_image(transaction, "saved", "vhd", 1, GIB, "x", "md5")
+    )
     world.ids = {"first": world.server("first").id, "image": image.id}
     check_settled(world)
     return world

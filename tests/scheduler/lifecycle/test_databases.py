@@ -33,17 +33,17 @@ async def live(world: World) -> None:
         for controller in (one, two):
             await nursery.start(controller.run)
         await trio.sleep(3)
-        world.ask(lambda desk: group_operations.create_group(desk, "apart", "demo", "anti-affinity"))
+        world.ask(lambda transaction: group_operations.create_group(transaction, "apart", "demo", "anti-affinity"))
         for number in range(3):
             world.create(f"s{number}", group="apart")
         world.create("plain", zone="z1")
         await settle(world)
-        world.ask(lambda desk: volume_operations.create_volume(desk, "data", "demo", GIB, near="plain"))
+        world.ask(lambda transaction: volume_operations.create_volume(transaction, "data", "demo", GIB, near="plain"))
         await settle(world)
-        world.ask(lambda desk: volume_operations.attach_volume(desk, "data", "demo", "plain"))
+        world.ask(lambda transaction: volume_operations.attach_volume(transaction, "data", "demo", "plain"))
         await settle(world)
-        world.ask(lambda desk: server_operations.migrate_server(desk, "plain", "demo", [], "z2"))
-        world.ask(lambda desk: server_operations.delete_server(desk, "s1", "demo"))
+        world.ask(lambda transaction: server_operations.migrate_server(transaction, "plain", "demo", [], "z2"))
+        world.ask(lambda transaction: server_operations.delete_server(transaction, "s1", "demo"))
         await settle(world)
         await leave_a_host(world, one)
         nursery.cancel_scope.cancel()
@@ -55,7 +55,7 @@ async def live(world: World) -> None:
 async def leave_a_host(world: World, controller: Controller) -> None:
     """The host of the server that has the volume is emptied."""
     host = world.server("plain").host_id
-    world.ask(lambda desk: desk.submit("drain", f"host:{host}", "demo", hosts=[host], any_zone=True))
+    world.ask(lambda transaction: transaction.submit("drain", f"host:{host}", "demo", hosts=[host], any_zone=True))
     controller.executor.wake()
     await settle(world)
     assert world.server("plain").host_id != host
@@ -100,7 +100,7 @@ async def _overtaken(world: World) -> None:
     await (await world.hands()).run_until_idle()
     held = world.claims.of(server.id)
     assert held
-    world.ask(lambda desk: server_operations.delete_server(desk, "one", "demo"))
+    world.ask(lambda transaction: server_operations.delete_server(transaction, "one", "demo"))
 
     stopped, later = _taken_twice(world)
     tools, _ = world.tools()
@@ -136,11 +136,11 @@ async def _claiming_late(world: World) -> None:
 
     server, _ = world.create("one")
     await only_the_later_may(server_build.claim_server)
-    world.ask(lambda desk: desk.submit("migrate", server.id, "demo"))
+    world.ask(lambda transaction: transaction.submit("migrate", server.id, "demo"))
     await only_the_later_may(move.claim_target)
-    world.ask(lambda desk: volume_operations.create_volume(desk, "data", "demo", GIB))
+    world.ask(lambda transaction: volume_operations.create_volume(transaction, "data", "demo", GIB))
     await only_the_later_may(volumes.claim_volume)
-    world.ask(lambda desk: volume_operations.create_volume(desk, "more", "demo", GIB))
+    world.ask(lambda transaction: volume_operations.create_volume(transaction, "more", "demo", GIB))
     await (await world.hands()).run_until_idle()
-    world.ask(lambda desk: volume_operations.extend_volume(desk, "more", "demo", 2 * GIB))
+    world.ask(lambda transaction: volume_operations.extend_volume(transaction, "more", "demo", 2 * GIB))
     await only_the_later_may(volumes.extend_volume, size_bytes=2 * GIB)

@@ -94,7 +94,9 @@ async def test_failover_does_not_queue_behind_earlier_tasks(cloud, host):
         await cloud.create(name, host)
     await cloud.until_none(30, cloud.open_tasks)
     key = cloud.database.server("busy").id
-    task = cloud.database.ask(lambda desk: tasks.submit(desk.connection, "capture", key, "demo", {"held": "test"}, 0))
+    task = cloud.database.ask(
+        lambda transaction: tasks.submit(transaction.connection, "capture", key, "demo", {"held": "test"}, 0)
+    )
     host.kill(power_too=True)
     await cloud.ask(servers.SwitchServer("stopping", "demo", PowerAction.CUT))
     cloud.site.starts.clear()

@@ -22,11 +22,14 @@ def test_a_volume_says_what_failed() -> None:
     async def history() -> None:
         world = World(step=step)
         executor = await world.hands()
-        world.ask(lambda desk: volume_operations.create_volume(desk, "data", "demo", GIB))
+        world.ask(lambda transaction: volume_operations.create_volume(transaction, "data", "demo", GIB))
         await executor.run_until_idle()
         for verb, ask in (
-            ("resize_disk", lambda desk: volume_operations.extend_volume(desk, "data", "demo", 2 * GIB)),
-            ("snapshot_disk", lambda desk: volume_operations.snapshot_volume(desk, "data", "demo", "monday")),
+            ("resize_disk", lambda transaction: volume_operations.extend_volume(transaction, "data", "demo", 2 * GIB)),
+            (
+                "snapshot_disk",
+                lambda transaction: volume_operations.snapshot_volume(transaction, "data", "demo", "monday"),
+            ),
         ):
             broken.add(verb)
             world.ask(ask)
@@ -38,7 +41,7 @@ def test_a_volume_says_what_failed() -> None:
             await executor.run_until_idle()
             assert world.volume("data").fault == ""
         broken.add("delete_disk")
-        _, task = world.ask(lambda desk: volume_operations.delete_volume(desk, "data", "demo"))
+        _, task = world.ask(lambda transaction: volume_operations.delete_volume(transaction, "data", "demo"))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(executor.run)
             with trio.fail_after(600):
@@ -64,12 +67,12 @@ def test_a_server_says_what_failed() -> None:
         executor = await world.hands()
         world.create("web")
         await executor.run_until_idle()
-        world.ask(lambda desk: snapshot_operations.snapshot_server(desk, "web", "demo", "monday"))
+        world.ask(lambda transaction: snapshot_operations.snapshot_server(transaction, "web", "demo", "monday"))
         await executor.run_until_idle()
         assert "no room for a snapshot" in world.server("web").fault
         assert world.server("web").state.value == "active"
         broken.clear()
-        world.ask(lambda desk: snapshot_operations.snapshot_server(desk, "web", "demo", "monday"))
+        world.ask(lambda transaction: snapshot_operations.snapshot_server(transaction, "web", "demo", "monday"))
         await executor.run_until_idle()
         assert world.server("web").fault == ""
 

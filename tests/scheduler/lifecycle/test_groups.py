@@ -19,7 +19,7 @@ from tests.scheduler.lifecycle.world import World, work_until_closed
 
 async def three_together(world: World) -> str:
     """Three servers of an affinity group, started; the host that they share."""
-    world.ask(lambda desk: group_operations.create_group(desk, "crew", "demo", "affinity"))
+    world.ask(lambda transaction: group_operations.create_group(transaction, "crew", "demo", "affinity"))
     for name in "abc":
         world.create(name, group="crew", zone="z1")
     await (await world.hands()).run_until_idle()
@@ -29,7 +29,9 @@ async def three_together(world: World) -> str:
 
 def drain(world: World, host: str) -> TaskRecord:
     """The task that empties a host."""
-    return world.ask(lambda desk: desk.submit("drain", f"host:{host}", "demo", hosts=[host], any_zone=True))
+    return world.ask(
+        lambda transaction: transaction.submit("drain", f"host:{host}", "demo", hosts=[host], any_zone=True)
+    )
 
 
 def test_a_group_leaves_a_host_as_one() -> None:
@@ -40,14 +42,14 @@ def test_a_group_leaves_a_host_as_one() -> None:
         world = World(hosts=3)
         host = await three_together(world)
 
-        async def look(verb: str, step: str, subject: str) -> None:
+        async def poll(verb: str, step: str, subject: str) -> None:
             targets = {
                 claim.host.host_id for claim in world.claims.all() if claim.host and claim.role.value == "target"
             }
             if len(targets) > 1:
                 split.append(targets)
 
-        task = await work_until_closed(await world.hands(step=look), world, drain(world, host))
+        task = await work_until_closed(await world.hands(step=poll), world, drain(world, host))
         assert (task.state, task.error) == (TaskState.DONE, "")
         assert task.data["moved"] == 3
         (new,) = {server.host_id for server in world.records(ServerRecord)}
@@ -126,7 +128,7 @@ def test_one_member_is_not_moved_alone() -> None:
         world = World(hosts=3)
         await three_together(world)
         with pytest.raises(RequestError, match=r"share its host with b, c \(affinity group crew\).*host evacuate"):
-            world.ask(lambda desk: server_operations.migrate_server(desk, "a", "demo", [], ""))
+            world.ask(lambda transaction: server_operations.migrate_server(transaction, "a", "demo", [], ""))
         return world
 
     check_settled(trio.run(history, clock=MockClock(autojump_threshold=0)))

@@ -77,7 +77,7 @@ async def test_single_copies_are_named_with_their_backups(autojump_clock):
     """A failed backup protects nothing, and is reported until a later one succeeds. So is a late one."""
     async with ring_cloud() as cloud:
         await cloud.create("db", storage="local")
-        await cloud.look()
+        await cloud.poll()
         db = (await cloud.server("db")).record
         add_backup(cloud, db, BackupState.FAILED, 9000)
         assert await texts(cloud, "single-copy") == ["server db has a disk with a single copy, and no backup"]
@@ -178,7 +178,7 @@ async def test_the_reserve_keeps_what_status_promises(autojump_clock, monkeypatc
         await cloud.ask(CreateFlavor("large", 2048, 1, 8 * GIB))
         for name in "ab":
             await cloud.create(name, storage="ring", zone="", flavor="large")
-        await cloud.look()
+        await cloud.poll()
         assert (await cloud.ask(ShowCloudHealth())).text == "2 running; the other hosts have room if a zone fails"
         third = CreateServer(NewServer("c", "demo", flavor="large", image="debian", storage="ring"))
         if kind == "none":

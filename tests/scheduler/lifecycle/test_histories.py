@@ -126,23 +126,23 @@ def ask(world: World, request: Request) -> None:
             case "create-together":
                 world.create(name, group="together")
             case "delete":
-                world.ask(lambda desk: server_operations.delete_server(desk, name, "demo"))
+                world.ask(lambda transaction: server_operations.delete_server(transaction, name, "demo"))
             case "migrate":
-                world.ask(lambda desk: server_operations.migrate_server(desk, name, "demo", [], ""))
+                world.ask(lambda transaction: server_operations.migrate_server(transaction, name, "demo", [], ""))
             case "stop":
-                world.ask(lambda desk: server_operations.power(desk, name, "demo", PowerAction.SHUT_DOWN))
+                world.ask(lambda transaction: server_operations.power(transaction, name, "demo", PowerAction.SHUT_DOWN))
             case "start":
-                world.ask(lambda desk: server_operations.power(desk, name, "demo", PowerAction.START))
+                world.ask(lambda transaction: server_operations.power(transaction, name, "demo", PowerAction.START))
             case "volume":
-                world.ask(lambda desk: volume_operations.create_volume(desk, name, "demo", GIB))
+                world.ask(lambda transaction: volume_operations.create_volume(transaction, name, "demo", GIB))
             case "attach":
-                world.ask(lambda desk: volume_operations.attach_volume(desk, name, "demo", name))
+                world.ask(lambda transaction: volume_operations.attach_volume(transaction, name, "demo", name))
             case "detach":
-                world.ask(lambda desk: volume_operations.detach_volume(desk, name, "demo"))
+                world.ask(lambda transaction: volume_operations.detach_volume(transaction, name, "demo"))
             case "extend":
-                world.ask(lambda desk: volume_operations.extend_volume(desk, name, "demo", 2 * GIB))
+                world.ask(lambda transaction: volume_operations.extend_volume(transaction, name, "demo", 2 * GIB))
             case "drain":
-                world.ask(lambda desk: desk.submit("drain", "host:p1h1", "demo", hosts=["p1h1"]))
+                world.ask(lambda transaction: transaction.submit("drain", "host:p1h1", "demo", hosts=["p1h1"]))
             case "kill-host":
                 world.pools["p1"].kill_host("p1h2")
 
@@ -150,8 +150,8 @@ def ask(world: World, request: Request) -> None:
 async def live(history: History) -> World:
     """The history, and the healing after it."""
     world = World(hosts=2, memory_gib=2, sr_gib=6)
-    world.ask(lambda desk: group_operations.create_group(desk, "apart", "demo", "anti-affinity"))
-    world.ask(lambda desk: group_operations.create_group(desk, "together", "demo", "affinity"))
+    world.ask(lambda transaction: group_operations.create_group(transaction, "apart", "demo", "anti-affinity"))
+    world.ask(lambda transaction: group_operations.create_group(transaction, "together", "demo", "affinity"))
     fate = Fate(world, history)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(keep_controller, world, fate, "one")

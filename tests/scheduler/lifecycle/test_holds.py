@@ -34,12 +34,12 @@ from tests.scheduler.lifecycle.world import GIB, Step, World
 
 ROOT = Caller("root", admin=True)
 REQUESTS: dict[str, Callable[[TransactionContext], tuple[object, TaskRecord]]] = {
-    "revert": lambda desk: snapshot_operations.revert_server(desk, "db", "demo", "monday"),
-    "reset": lambda desk: server_operations.power(desk, "db", "demo", PowerAction.RESET),
-    "migrate": lambda desk: server_operations.migrate_server(desk, "db", "demo", [], ""),
-    "delete": lambda desk: server_operations.delete_server(desk, "db", "demo"),
-    "snapshot-delete": lambda desk: snapshot_operations.delete_snapshot(desk, "db", "demo", "monday"),
-    "volume-create": lambda desk: volume_operations.create_volume(desk, "data", "demo", GIB),
+    "revert": lambda transaction: snapshot_operations.revert_server(transaction, "db", "demo", "monday"),
+    "reset": lambda transaction: server_operations.power(transaction, "db", "demo", PowerAction.RESET),
+    "migrate": lambda transaction: server_operations.migrate_server(transaction, "db", "demo", [], ""),
+    "delete": lambda transaction: server_operations.delete_server(transaction, "db", "demo"),
+    "snapshot-delete": lambda transaction: snapshot_operations.delete_snapshot(transaction, "db", "demo", "monday"),
+    "volume-create": lambda transaction: volume_operations.create_volume(transaction, "data", "demo", GIB),
 }
 
 
@@ -54,7 +54,7 @@ async def a_world() -> World:
     world.create("db")
     await work(world)
     write(world, b"monday")
-    world.ask(lambda desk: snapshot_operations.snapshot_server(desk, "db", "demo", "monday"))
+    world.ask(lambda transaction: snapshot_operations.snapshot_server(transaction, "db", "demo", "monday"))
     await work(world)
     return world
 
@@ -107,7 +107,7 @@ async def test_a_task_that_has_run_is_held(name: str, autojump_clock: MockClock)
     for _ in range(2):
         world.go_back(older)
         await work(world)
-        world.ask(lambda desk: tasks.hurry(desk.connection, task.subject))
+        world.ask(lambda transaction: tasks.hurry(transaction.connection, task.subject))
         await work(world)
         assert holds.is_held(world.task(task.id))
         assert pools_state(world) == before
@@ -153,20 +153,20 @@ async def crash_before_end_mark(world: World, task: TaskRecord, meanwhile: Step 
 async def test_a_restart_writes_the_end_mark(beside: str, autojump_clock: MockClock) -> None:
     """So a copy from the last stage of a detachment does not take the volume from the guest that has it again."""
     world = await a_world()
-    world.ask(lambda desk: volume_operations.create_volume(desk, "data", "demo", GIB, near="db"))
+    world.ask(lambda transaction: volume_operations.create_volume(transaction, "data", "demo", GIB, near="db"))
     await work(world)
-    world.ask(lambda desk: volume_operations.attach_volume(desk, "data", "demo", "db"))
+    world.ask(lambda transaction: volume_operations.attach_volume(transaction, "data", "demo", "db"))
     await work(world)
 
     async def meanwhile(verb: str, step: str, subject: str) -> None:
         if beside == "another task" and (verb, step) == ("detach_disk", "answer"):
-            world.ask(lambda desk: volume_operations.create_volume(desk, "other", "demo", GIB, near="db"))
+            world.ask(lambda transaction: volume_operations.create_volume(transaction, "other", "demo", GIB, near="db"))
             await work(world)
 
-    _, task = world.ask(lambda desk: volume_operations.detach_volume(desk, "data", "demo"))
+    _, task = world.ask(lambda transaction: volume_operations.detach_volume(transaction, "data", "demo"))
     older = await crash_before_end_mark(world, task, meanwhile)
     assert len(world.records(VolumeRecord)) == 1 + (beside == "another task")
-    world.ask(lambda desk: volume_operations.attach_volume(desk, "data", "demo", "db"))
+    world.ask(lambda transaction: volume_operations.attach_volume(transaction, "data", "demo", "db"))
     await work(world)
     before = pools_state(world)
     world.go_back(older)
@@ -210,7 +210,7 @@ async def test_a_reset_without_a_result_is_held(autojump_clock: MockClock) -> No
     await trio.sleep(60)
     await (await world.hands(step=count)).run_until_idle()
     assert (len(resets), holds.is_held(world.task(task.id))) == (1, True)
-    world.ask(lambda desk: held_operations.run_task(desk, task.id, []))
+    world.ask(lambda transaction: held_operations.run_task(transaction, task.id, []))
     await (await world.hands(step=count)).run_until_idle()
     assert (len(resets), world.task(task.id).state) == (2, TaskState.DONE)
 
@@ -250,12 +250,12 @@ async def test_new_requests_are_not_held_and_clear_no_older_one(autojump_clock: 
     """A task from after the restore runs, and the one that waited in the older database is still held."""
     world = await a_world()
     _, task = world.ask(REQUESTS["revert"])
-    world.ask(lambda desk: tasks.take(desk.connection, "dead", world.now_s(), 20))
+    world.ask(lambda transaction: tasks.take(transaction.connection, "dead", world.now_s(), 20))
     older = world.save()
     await trio.sleep(30)
     await work(world)
     world.go_back(older)
-    world.ask(lambda desk: tasks.take(desk.connection, "dead", world.now_s(), 20))
+    world.ask(lambda transaction: tasks.take(transaction.connection, "dead", world.now_s(), 20))
     await trio.sleep(1)
     _, build = world.create("new", zone=f"r1z{world.server('db').pool_id[1]}")
     await work(world)
@@ -288,7 +288,7 @@ async def test_a_task_that_the_operator_has_run_is_held_again(autojump_clock: Mo
     world, task = await held_revert()
     tools, _ = world.tools()
     await repair.compare(tools, pause_s=0)
-    world.ask(lambda desk: held_operations.run_task(desk, task.id, seen_marks(tools.pools)))
+    world.ask(lambda transaction: held_operations.run_task(transaction, task.id, seen_marks(tools.pools)))
     older = world.save()
     await work(world)
     write(world, b"wednesday")
@@ -300,9 +300,9 @@ async def test_a_task_that_the_operator_has_run_is_held_again(autojump_clock: Mo
 async def test_the_operator_drops_a_held_task(autojump_clock: MockClock) -> None:
     """No pool changes, and the server takes requests again."""
     world, task = await held_revert()
-    assert world.ask(lambda desk: held_operations.drop_task(desk, task.id)).state is TaskState.FAILED
+    assert world.ask(lambda transaction: held_operations.drop_task(transaction, task.id)).state is TaskState.FAILED
     await trio.sleep(1)
-    _, stop = world.ask(lambda desk: server_operations.power(desk, "db", "demo", PowerAction.SHUT_DOWN))
+    _, stop = world.ask(lambda transaction: server_operations.power(transaction, "db", "demo", PowerAction.SHUT_DOWN))
     await work(world)
     assert (world.task(stop.id).state, read(world)) == (TaskState.DONE, b"tuesday")
     check_settled(world)
@@ -312,14 +312,14 @@ async def test_a_dropped_deletion_leaves_a_usable_server(autojump_clock: MockClo
     """It was held although it had not run, because a later task had."""
     world = await a_world()
     _, task = world.ask(REQUESTS["delete"])
-    world.ask(lambda desk: tasks.take(desk.connection, "dead", world.now_s(), 20))
+    world.ask(lambda transaction: tasks.take(transaction.connection, "dead", world.now_s(), 20))
     older = world.save()
     world.create("other")
     await work(world)
     world.go_back(older)
     await trio.sleep(30)
     await work(world)
-    world.ask(lambda desk: held_operations.drop_task(desk, task.id))
+    world.ask(lambda transaction: held_operations.drop_task(transaction, task.id))
     tools, _ = world.tools()
     await repair.repair(tools, await repair.compare(tools))
     assert (world.server("db").state, read(world)) == (ServerState.ACTIVE, b"monday")
@@ -349,7 +349,7 @@ async def test_what_was_forgotten_stays_and_can_be_adopted(autojump_clock: MockC
     world.create("db")
     world.ask(REQUESTS["volume-create"])
     await work(world)
-    world.ask(lambda desk: volume_operations.snapshot_volume(desk, "data", "demo", "monday"))
+    world.ask(lambda transaction: volume_operations.snapshot_volume(transaction, "data", "demo", "monday"))
     await work(world)
     server, volume, before = world.server("db"), world.volume("data"), pools_state(world)
     world.go_back(older)
@@ -377,13 +377,15 @@ async def test_what_was_forgotten_stays_and_can_be_adopted(autojump_clock: MockC
 async def test_only_an_attached_volume_goes_with_its_server(detached: bool, autojump_clock: MockClock) -> None:
     """The database may have forgotten that it was detached."""
     world = await a_world()
-    world.ask(lambda desk: volume_operations.create_volume(desk, "data", "demo", GIB, near="db"))
+    world.ask(lambda transaction: volume_operations.create_volume(transaction, "data", "demo", GIB, near="db"))
     await work(world)
-    world.ask(lambda desk: volume_operations.attach_volume(desk, "data", "demo", "db", delete_with_server=True))
+    world.ask(
+        lambda transaction: volume_operations.attach_volume(transaction, "data", "demo", "db", delete_with_server=True)
+    )
     await work(world)
     older = world.save()
     if detached:
-        world.ask(lambda desk: volume_operations.detach_volume(desk, "data", "demo"))
+        world.ask(lambda transaction: volume_operations.detach_volume(transaction, "data", "demo"))
         await work(world)
     world.go_back(older)
     await trio.sleep(1)
@@ -396,12 +398,14 @@ async def test_only_an_attached_volume_goes_with_its_server(detached: bool, auto
 async def test_a_detached_volume_outlives_a_troubled_deletion(trouble: str, autojump_clock: MockClock) -> None:
     """It stays also if the first attempt fails, or if the database has forgotten the server's deletion too."""
     world = await a_world()
-    world.ask(lambda desk: volume_operations.create_volume(desk, "data", "demo", GIB, near="db"))
+    world.ask(lambda transaction: volume_operations.create_volume(transaction, "data", "demo", GIB, near="db"))
     await work(world)
-    world.ask(lambda desk: volume_operations.attach_volume(desk, "data", "demo", "db", delete_with_server=True))
+    world.ask(
+        lambda transaction: volume_operations.attach_volume(transaction, "data", "demo", "db", delete_with_server=True)
+    )
     await work(world)
     older = world.save()
-    world.ask(lambda desk: volume_operations.detach_volume(desk, "data", "demo"))
+    world.ask(lambda transaction: volume_operations.detach_volume(transaction, "data", "demo"))
     await work(world)
     if trouble == "VM is gone":
         world.ask(REQUESTS["delete"])

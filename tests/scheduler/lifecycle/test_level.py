@@ -23,9 +23,13 @@ async def crowd(world: World) -> None:
     await executor.run_until_idle()
     for server in world.records(ServerRecord):
         if server.host_id != "p1h1":
-            world.ask(lambda desk, name=server.name: server_operations.migrate_server(desk, name, "demo", ["p1h1"], ""))  # type: ignore[misc]
+            world.ask(
+                lambda transaction, name=server.name: server_operations.migrate_server(
+                    transaction, name, "demo", ["p1h1"], ""
+                )
+            )  # type: ignore[misc]
     await executor.run_until_idle()
-    world.ask(lambda desk: snapshot_operations.snapshot_server(desk, "s0", "demo", "before"))
+    world.ask(lambda transaction: snapshot_operations.snapshot_server(transaction, "s0", "demo", "before"))
     await executor.run_until_idle()
     assert crowd_sizes(world) == {"p1h1": 6}
 
@@ -38,7 +42,7 @@ def crowd_sizes(world: World) -> dict[str, int]:
 
 def level(world: World) -> TaskRecord:
     """The task."""
-    return world.ask(lambda desk: desk.submit("level", "level", "demo", hosts=HOSTS))
+    return world.ask(lambda transaction: transaction.submit("level", "level", "demo", hosts=HOSTS))
 
 
 def test_a_crowded_host_is_relieved() -> None:

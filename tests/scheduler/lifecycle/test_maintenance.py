@@ -24,7 +24,7 @@ MAY_LEAVE = Labels(metadata={LEAVE_ZONE: "true"})
 
 @pytest.fixture(autouse=True)
 def short_waits(monkeypatch) -> None:
-    monkeypatch.setattr(returns, "LOOK_S", 2.0)
+    monkeypatch.setattr(returns, "POLL_S", 2.0)
     monkeypatch.setattr(returns, "HEALTHY_S", 20.0)
 
 

@@ -28,16 +28,16 @@ def test_snapshots_move_with_their_server(monkeypatch: pytest.MonkeyPatch) -> No
         hands = await world.hands()
         _, task = world.create("web", zone="r1z1")
         await work_until_closed(hands, world, task)
-        _, task, _ = world.ask(lambda desk: snapshot_server(desk, "web", "demo", "before"))
+        _, task, _ = world.ask(lambda transaction: snapshot_server(transaction, "web", "demo", "before"))
         assert (await work_until_closed(hands, world, task)).state is TaskState.DONE
-        _, task = world.ask(lambda desk: migrate_server(desk, "web", "demo", [], "r1z2"))
+        _, task = world.ask(lambda transaction: migrate_server(transaction, "web", "demo", [], "r1z2"))
         task = await work_until_closed(hands, world, task)
         assert task.state is TaskState.DONE
         assert task.data["notices"] == ["the next backup is a full one"]
         assert [snapshot.pool_id for snapshot in world.records(SnapshotRecord)] == ["p2"]
         assert world.pools["p1"].vms == {}
         assert world.pools["p1"].disks == {}
-        _, task = world.ask(lambda desk: revert_server(desk, "web", "demo", "before"))
+        _, task = world.ask(lambda transaction: revert_server(transaction, "web", "demo", "before"))
         assert (await work_until_closed(hands, world, task)).state is TaskState.DONE
 
     in_mock_time(work)

@@ -41,7 +41,7 @@ def test_a_server_moves_with_its_network(there: str, names: Mapping[str, str], m
         hands = await world.hands()
         _, task = world.create("web", zone="r1z1", network="DMZ")
         assert (await work_until_closed(hands, world, task)).state is TaskState.DONE
-        _, task = world.ask(lambda desk: migrate_server(desk, "web", "demo", [], "r1z2"))
+        _, task = world.ask(lambda transaction: migrate_server(transaction, "web", "demo", [], "r1z2"))
         task = await work_until_closed(hands, world, task)
         [vm] = [vm for pool in world.pools.values() for vm in pool.vms.values()]
         assert vm.networks == (("dmz2",) if moves else ("dmz1",))
@@ -61,7 +61,7 @@ def test_two_networks_of_one_name(names: Mapping[str, str], moves: bool) -> None
         hands = await world.hands()
         _, task = world.create("web", zone="r1z1", network="DMZ")
         assert (await work_until_closed(hands, world, task)).state is TaskState.DONE
-        _, task = world.ask(lambda desk: migrate_server(desk, "web", "demo", [], "r1z2"))
+        _, task = world.ask(lambda transaction: migrate_server(transaction, "web", "demo", [], "r1z2"))
         task = await work_until_closed(hands, world, task)
         [vm] = [vm for pool in world.pools.values() for vm in pool.vms.values()]
         assert vm.networks == (("dmz2",) if moves else ("dmz1",))

@@ -35,7 +35,7 @@ async def cloud() -> AsyncIterator[SpanningCloud]:
         await made.create("web", flavor="big", zone="", host="h1", storage="local")
         await made.do(server_changes.ShelveServer(*WEB))
         await made.do(OffloadServer(*WEB))
-        await made.look()
+        await made.poll()
         yield made
 
 
@@ -97,8 +97,8 @@ async def test_without_room_or_quota_it_stays_offloaded(cloud: SpanningCloud) ->
     assert (no_quota.value.kind, no_room.value.kind) == (ErrorKind.QUOTA, ErrorKind.CAPACITY)
     assert (cloud.world.server("web").is_offloaded, held(cloud)) == (True, ("h1", 0))
     await cloud.do(servers.DeleteServer("on-h3", "demo"))
-    await cloud.look()
-    await cloud.look()
+    await cloud.poll()
+    await cloud.poll()
     await cloud.do(servers.SwitchServer(*WEB, PowerAction.START))
     assert held(cloud) == ("h3", 2)
 
@@ -149,8 +149,8 @@ async def test_a_start_by_others_is_claimed(cloud: SpanningCloud, is_recorded: b
             lambda d: store.change(d.connection, ServerRecord, web.id, state=ServerState.ACTIVE, shelved=False)
         )
     for _ in range(3):
-        await cloud.look()
-        await cloud.controller.watcher.look()
+        await cloud.poll()
+        await cloud.controller.watcher.poll()
     assert (cloud.world.server("web").offloaded, held(cloud)) == (False, ("h1", 2))
 
 
@@ -158,7 +158,7 @@ async def test_a_start_by_others_is_claimed(cloud: SpanningCloud, is_recorded: b
 async def test_an_offloading_that_was_never_recorded_is_undone(cloud: SpanningCloud, by_start: bool) -> None:
     """As after `task drop`, between the claim's change and the record's."""
     web, tools = cloud.world.server("web"), cloud.controller.tools
-    cloud.world.ask(lambda desk: store.change(desk.connection, ServerRecord, web.id, offloaded=False))
+    cloud.world.ask(lambda transaction: store.change(transaction.connection, ServerRecord, web.id, offloaded=False))
     (difference,) = await compare(tools, pause_s=0)
     await (cloud.do(UnshelveServer(*WEB)) if by_start else repair(tools, [difference]))
     assert (held(cloud), await cloud.differences()) == (("h1", 2), [])
@@ -167,9 +167,9 @@ async def test_an_offloading_that_was_never_recorded_is_undone(cloud: SpanningCl
 async def test_messages_speak_of_shelving(cloud: SpanningCloud) -> None:
     """An unshelve is not called a resize, and whoever offloads a running server is not told to stop it."""
 
-    def twice(desk) -> None:
-        assert answers.task(unshelve_server(desk, *WEB, "")[1])["verb"] == "unshelve"
-        unshelve_server(desk, *WEB, "")
+    def twice(transaction) -> None:
+        assert answers.task(unshelve_server(transaction, *WEB, "")[1])["verb"] == "unshelve"
+        unshelve_server(transaction, *WEB, "")
 
     with pytest.raises(Busy, match=", unshelve server, "):
         cloud.world.ask(twice)

@@ -35,18 +35,18 @@ async def test_a_read_is_not_replaced_by_an_older_one(
     pool = SlowPool()
     pools = Pools(lambda _: pool, {"p": PoolLink(PoolRecord("p", "p", "", "", "off", 1, 1, 0.0), pool)})
 
-    async def look(fresh: bool) -> None:
-        await pools.look("p", fresh=fresh)
+    async def poll(fresh: bool) -> None:
+        await pools.poll("p", fresh=fresh)
 
     async with trio.open_nursery() as nursery:
         for each in fresh:
-            nursery.start_soon(look, each)
+            nursery.start_soon(poll, each)
             await trio.testing.wait_all_tasks_blocked()
         for number in answer_order:
             pool.reads[number].set()
             await trio.testing.wait_all_tasks_blocked()
         assert pools.seen("p").name == kept
-        nursery.start_soon(look, False)
+        nursery.start_soon(poll, False)
         await trio.testing.wait_all_tasks_blocked()
         pool.reads[2].set()
     assert pools.seen("p").name == "2"

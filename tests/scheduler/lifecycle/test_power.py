@@ -13,9 +13,9 @@ async def test_a_hard_stop_replaces_a_clean_one(site: Site) -> None:
     """It is not refused while the guest keeps the first one waiting."""
     await site.server("web")
 
-    def stop_twice(desk: TransactionContext) -> None:
-        power(desk, "web", "demo", PowerAction.SHUT_DOWN)
-        power(desk, "web", "demo", PowerAction.CUT)
+    def stop_twice(transaction: TransactionContext) -> None:
+        power(transaction, "web", "demo", PowerAction.SHUT_DOWN)
+        power(transaction, "web", "demo", PowerAction.CUT)
 
     await site.controller.request(stop_twice)
     await site.settle()

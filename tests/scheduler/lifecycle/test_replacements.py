@@ -10,9 +10,9 @@ from scheduler.lifecycle.ring_upkeep.replacements import (
     MOVES_MAX,
     STALL_S_MAX,
     Group,
-    after_look,
+    after_poll,
     plan_replacements,
-    stalls_after_look,
+    stalls_after_poll,
 )
 
 STATES = {"?": CopyState.AWAY, "!": CopyState.FAILED, "~": CopyState.BEHIND}
@@ -34,8 +34,8 @@ def plan(*groups, absent_s=600.0, leaving=(), stores=("4", "5"), after_s=600.0, 
                 return sr
         raise NoValidSr("no store", {})
 
-    absences = dict.fromkeys(after_look({}, groups, 0.0), absent_s)
-    stalls = dict.fromkeys(stalls_after_look({}, groups, 0.0), (None, stalled_s))
+    absences = dict.fromkeys(after_poll({}, groups, 0.0), absent_s)
+    stalls = dict.fromkeys(stalls_after_poll({}, groups, 0.0), (None, stalled_s))
     return plan_replacements(groups, absences, stalls, leaving, after_s, choose)
 
 
@@ -55,10 +55,10 @@ def test_only_time_that_was_watched_counts():
     """A pause of the controller counts little. Failures add up until the copy is current again."""
     seen = {}
     for copies, elapsed_s in (("3?", 1e9), ("3?", 1e9), ("3~", 5), ("3!", 2)):
-        seen = after_look(seen, [group(f"1 2 {copies}")], elapsed_s)
+        seen = after_poll(seen, [group(f"1 2 {copies}")], elapsed_s)
     assert seen == {("web", "3"): INTERVAL_S_MAX + 2}
-    assert after_look(seen, [group("1 2? 3?")], 2) == seen, "not without a majority"
-    assert after_look(seen, [group("1 2 3")], 2) == {}
+    assert after_poll(seen, [group("1 2? 3?")], 2) == seen, "not without a majority"
+    assert after_poll(seen, [group("1 2 3")], 2) == {}
 
 
 def test_nothing_is_replaced_without_two_current_copies():
@@ -116,6 +116,6 @@ def test_any_progress_ends_a_stall():
     """A pause of the controller counts little."""
     stalls, seen = {}, []
     for progress, elapsed_s in ((0.1, 5), (0.1, 5), (0.1, 1e9), (0.2, 5)):
-        stalls = stalls_after_look(stalls, [with_last_copy(progress=progress)], elapsed_s)
+        stalls = stalls_after_poll(stalls, [with_last_copy(progress=progress)], elapsed_s)
         seen.append(stalls["web", "3"][1])
     assert seen == [0, 5, 5 + INTERVAL_S_MAX, 0]

@@ -59,12 +59,12 @@ async def test_a_disk_is_claimed_in_three_stores_and_counts_once(cloud: Spanning
 async def test_disks_are_made_with_one_host_down_but_not_with_two(cloud: SpanningCloud) -> None:
     """The host that is down gets the third copy; a refusal says what to do, and leaves nothing."""
     cloud.pool.kill_host("h3")
-    await cloud.look()
+    await cloud.poll()
     await cloud.create("web", storage="ring")
     await cloud.new_volume("data", storage="ring")
     await cloud.do(volumes.ExtendVolume("data", "demo", 2 * GIB))
     cloud.pool.kill_host("h2")
-    await cloud.look()
+    await cloud.poll()
     with pytest.raises(ServiceError, match="answer in 2 zones, and has them in 1; bring a host back"):
         await cloud.create("late", storage="ring")
     assert [each.record.name for each in await cloud.ask(servers.ListServers())] == ["web"]
@@ -84,7 +84,7 @@ async def test_the_ring_is_refused_with_the_reason_until_hosts_report_it(autojum
     async with spanning_cloud() as cloud:
         for host, reason in (("h1", "in 3 zones, and this cluster has them in 1"), ("h2", "in 2"), ("h3", "finish")):
             cloud.pool.srs[f"{host}-local"] = replace(cloud.pool.srs[f"{host}-local"], is_store=True)
-            await cloud.look()
+            await cloud.poll()
             for request in (volumes.CreateVolume("data", "demo", GIB, storage="ring"), SetDefaultStorage("ring")):
                 with pytest.raises(ServiceError, match=reason):
                     await cloud.ask(request)
@@ -96,7 +96,7 @@ async def test_the_ring_is_refused_with_the_reason_until_hosts_report_it(autojum
 async def test_an_earlier_cloud_keeps_its_default_until_the_operator_changes_it(cloud: SpanningCloud) -> None:
     """Status suggests the ring only until the operator has chosen, and `shared` never means the ring."""
     await cloud.controller.add_default_flavors()
-    await cloud.look()
+    await cloud.poll()
     await cloud.create("old")
     assert (await cloud.ask(ShowStatistics())).suggests_ring
     assert (await cloud.ask(SetDefaultStorage("ring"))).is_ring
@@ -120,7 +120,7 @@ async def test_a_new_cloud_uses_the_ring_unless_it_has_shared_storage(cloud: Spa
     with pytest.raises(ServiceError, match="the ring needs 1024 MiB free in each of 3 zones"):
         await cloud.create("web")
     cloud.pool.add_sr("nas", 40 * GIB, frozenset(cloud.pool.hosts), shared=True)
-    await cloud.look()
+    await cloud.poll()
     await cloud.create("web")
     assert places(cloud) == {"first": ALL, "filler": ("h3-local",), "web root": ("nas",)}
 
@@ -157,8 +157,8 @@ async def test_a_server_stays_near_its_copies_and_claims_follow_them(autojump_cl
         for change, old_gib in (({"incoming": new, "outgoing": old.sr}, 2), ({"copies": (new, *kept)}, 1)):
             cloud.pool.disks[root.uuid] = replace(root, replication=replace(root.replication, **change))
             assert len(await cloud.differences()) == 1
-            await cloud.look()
-            await cloud.controller.watcher.look()
+            await cloud.poll()
+            await cloud.controller.watcher.poll()
             assert claimed_gib(cloud) == {**dict.fromkeys(stores, 2), old.sr: old_gib, new.sr: 1}
             assert await cloud.differences() == []
 
@@ -221,7 +221,7 @@ async def test_a_volume_does_not_leave_the_ring_to_be_attached(cloud: SpanningCl
     await cloud.create("web")
     await cloud.new_volume("data", storage="ring")
     cloud.pool.srs[RING_SR] = replace(cloud.pool.srs[RING_SR], hosts=frozenset({"h2", "h3"}))
-    await cloud.look()
+    await cloud.poll()
     with pytest.raises(ServiceError, match="does not reach the ring"):
         await cloud.ask(volumes.AttachVolume("data", "demo", "web", bring=True))
 
@@ -253,7 +253,7 @@ async def test_no_move_leaves_one_copy_unasked(cloud: SpanningCloud) -> None:
     await cloud.create("db", storage="local", zone=f"z{other[1]}")
     await cloud.new_volume("data", storage="ring")
     cloud.pool.srs[RING_SR] = replace(cloud.pool.srs[RING_SR], hosts=frozenset({home}))
-    await cloud.look()
+    await cloud.poll()
     with pytest.raises(ServiceError, match="would have to leave the ring for that; add `--storage local`"):
         await cloud.do(volumes.MoveVolume("data", "demo", near="db"))
     with pytest.raises(ServiceError):
@@ -265,10 +265,10 @@ async def test_no_move_leaves_one_copy_unasked(cloud: SpanningCloud) -> None:
 async def test_the_automatic_default_needs_three_zones(cloud: SpanningCloud) -> None:
     """A host that is down counts, and one that has left does not. An operator's choice of the ring stands."""
     cloud.pool.kill_host("h3")
-    await cloud.look()
+    await cloud.poll()
     assert (await cloud.ask(SetDefaultStorage("automatic"))).is_ring
     del cloud.pool.hosts["h3"], cloud.pool.srs["h3-local"]
-    await cloud.look()
+    await cloud.poll()
     await cloud.create("web")
     assert places(cloud) == {"web root": ("h1-local",)}
     await cloud.ask(SetDefaultStorage("ring"))

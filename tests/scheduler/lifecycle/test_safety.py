@@ -51,7 +51,7 @@ async def test_local_shared_and_ring_disks_are_judged(autojump_clock):
         assert found == {"data": True, "scratch": False}
         await cloud.do(AttachVolume("scratch", "demo", "web", bring=True))
         await cloud.do(SnapshotVolume("data", "demo", "before"))
-        await cloud.look()
+        await cloud.poll()
         assert worst((await cloud.server("web")).disk_safety).name == "scratch"
         health = await cloud.ask(ShowRingHealth())
         assert (health.text, health.troubles) == ("2 safe", ())
@@ -67,7 +67,7 @@ async def test_a_local_disk_that_somebody_else_has_attached_counts(autojump_cloc
         (vm,) = cloud.pool.vms.values()
         cloud.pool.disks["theirs"] = DiskFacts("theirs", "h1-local", "theirs", 1 << 20)
         cloud.pool.vms[vm.uuid] = replace(vm, disks=(*vm.disks, AttachedDisk("theirs", "vdb", True)))
-        await cloud.look()
+        await cloud.poll()
         assert worst((await cloud.server("web")).disk_safety).survives_host is False
 
 

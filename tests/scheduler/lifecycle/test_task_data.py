@@ -51,7 +51,7 @@ RELEASED: list[tuple[str, type[TaskData], dict[str, Any]]] = [
     ("attach", storage.AttachData, {"server": "s", "read_only": False, "delete_with_server": False}),
     ("extend", storage.ExtendData, {"size_bytes": 1 << 30}),
     ("volume-move", storage.VolumeMoveData, {**PLACE, "scratch": "s", "to_attach": True, "sr": "sr2", "pool": "p1"}),
-    ("nic-add nic-remove", networks.CardData, {"mac": "02:00:00:00:00:01"}),
+    ("nic-add nic-remove", networks.NicData, {"mac": "02:00:00:00:00:01"}),
     ("network-create network-extend", networks.VlanData, {"pools": ["p1"], "notices": []}),
     ("backup", backups.NewBackupData, {"backup": "b", "lock_s": 0, "full": False, "described": {}, "untracked": [0]}),
     ("backup", backups.BackupProgress, {"has_base": False, "reason": "cancelled"}),
@@ -111,7 +111,7 @@ def test_a_task_of_another_version_is_finished_with_its_keys() -> None:
     async def build() -> None:
         _, task = world.create("one")
         stored = {"stopped": True, "newer": {"gpu": 1}}
-        world.ask(lambda desk: store.change(desk.connection, TaskRecord, task.id, data=stored))
+        world.ask(lambda transaction: store.change(transaction.connection, TaskRecord, task.id, data=stored))
         await (await world.hands()).run_until_idle()
         done = world.task(task.id)
         assert (done.state, world.server("one").state) == (TaskState.DONE, ServerState.STOPPED)

@@ -20,7 +20,7 @@ async def test_types_decide_where_volumes_are_made_and_moved(site: Site) -> None
     assert site.vdi("data")["SR"] == here.ref
     assert "no SR of type fast" in await site.refused(volumes.MoveVolume("data", "demo", zone="z2"))
     site.xe[1]("SR.add_tags", there.ref, "nvme")
-    await site.controller.refresher.look()
+    await site.controller.refresher.poll()
     await site.do(volumes.MoveVolume("data", "demo", pool="p2"))
     assert (site.vdi("data")["SR"], site.read("data")) == (there.ref, content)
 

@@ -110,7 +110,7 @@ async def test_a_resize_finds_room_in_another_zone(autojump_clock: trio.abc.Cloc
     await cloud.create("bound", zone=(await cloud.server("web")).zone, storage="shared")
     other = ({"h1", "h2"} - {(await cloud.server("web")).host}).pop()
     cloud.pool.hosts[other] = replace(cloud.pool.hosts[other], memory_total_bytes=16 * GIB)
-    await cloud.look()
+    await cloud.poll()
     await cloud.ask(images.CreateFlavor("large", 6000, 1, GIB))
     with pytest.raises(ServiceError, match="no other host of its zone"):
         await cloud.do(server_changes.ResizeServer("bound", "demo", "large"))
@@ -121,7 +121,7 @@ async def test_a_resize_finds_room_in_another_zone(autojump_clock: trio.abc.Cloc
 async def test_hosts_stand_beside_their_nodes_disks(autojump_clock: trio.abc.Clock, cloud: SpanningCloud) -> None:
     """A host and its local SR share a node's place in the topology with its disks, also after a change of address."""
     cloud.pool.hosts["h2"] = replace(cloud.pool.hosts["h2"], address="10.9.0.2")
-    await cloud.look()
+    await cloud.poll()
     records = ({each.id: each for each in cloud.world.records(kind)} for kind in (HostRecord, SrRecord))
     found = topology_devices(cloud.controller.tools.pools.links["hosts"], *records)
     topology = with_compute(Topology.of([Device(0, 1, 2, "10.9.0.2", 443, "d1", 100.0)]), found, [])
@@ -163,5 +163,7 @@ async def test_a_removed_pool_leaves_no_notes(autojump_clock: trio.abc.Clock, cl
 
 async def test_zones_are_known_before_the_first_look(autojump_clock: trio.abc.Clock, cloud: SpanningCloud) -> None:
     """A controller that has just started takes a request for a zone whose hosts it has not heard from yet."""
-    found = await cloud.controller.request(lambda desk: check_zone(replace(desk, zones=frozenset()), "z2"))
+    found = await cloud.controller.request(
+        lambda transaction: check_zone(replace(transaction, zones=frozenset()), "z2")
+    )
     assert found == "r1z2"

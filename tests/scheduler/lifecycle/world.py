@@ -146,10 +146,10 @@ class World:
             record = PoolRecord(f"p{zone}", f"p{zone}", "memory", "root", "off", 1, zone, EPOCH_S)
             with self.engine.begin() as connection:
                 store.add(connection, record)
-        desk_image = b"an image"
-        self.shelf.objects["image-1"] = desk_image
-        self.ask(lambda desk: create_flavor(desk, "small", 512, 1, GIB))
-        self.ask(lambda desk: register_image(desk, "debian", "raw", len(desk_image), GIB, "image-1", "md5"))
+        image_in = b"an image"
+        self.shelf.objects["image-1"] = image_in
+        self.ask(lambda transaction: create_flavor(transaction, "small", 512, 1, GIB))
+        self.ask(lambda transaction: register_image(transaction, "debian", "raw", len(image_in), GIB, "image-1", "md5"))
 
     def now_s(self) -> float:
         """The time of day, by the mock clock where there is one."""
@@ -181,7 +181,7 @@ class World:
     def create(self, name: str, **wanted: object) -> tuple[ServerRecord, TaskRecord]:
         """A server of the small flavor from the image."""
         defaults: dict[str, object] = {"project": "demo", "flavor": "small", "image": "debian"}
-        return self.ask(lambda desk: create_server(desk, NewServer(name, **{**defaults, **wanted})))  # type: ignore[arg-type]
+        return self.ask(lambda transaction: create_server(transaction, NewServer(name, **{**defaults, **wanted})))  # type: ignore[arg-type]
 
     def tools(self, step: Step | None = None) -> tuple[Tools, RingChooser]:
         """What a controller of its own would have."""
@@ -200,7 +200,7 @@ class World:
     async def hands(self, owner: str = "one", step: Step | None = None, lease_s: float = 20.0) -> Executor:
         """An executor that has looked at all pools."""
         tools, chooser = self.tools(step)
-        await Refresher(tools.database, tools.claims, tools.pools, chooser).look()
+        await Refresher(tools.database, tools.claims, tools.pools, chooser).poll()
         return Executor(tools, owner, ExecutorSettings(lease_s=lease_s))
 
     def controller(self, name: str = "one", step: Step | None = None, lease_s: float = 20.0) -> Controller:

@@ -15,7 +15,7 @@ from scheduler.lifecycle.operations import TransactionContext
 from scheduler.networks import ports
 from scheduler.networks.errors import AddressTaken, SubnetExhausted
 from scheduler.networks.layout import read_layout
-from scheduler.networks.ports import NewCard
+from scheduler.networks.ports import NewNic
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, ServerState
 from tests.scheduler.lifecycle.world import memory_engine
@@ -38,10 +38,10 @@ def with_network(engine: Engine, *wanted: NewSubnet) -> Engine:
 
 
 def join(engine: Engine, name: str, *fixed: str) -> list[str]:
-    """The addresses of a new card."""
+    """The addresses of a new NIC."""
     server = ServerRecord(name, name, "demo", ServerState.BUILDING, 1, 1, 1, "d", "f", 0.0)
     with engine.begin() as connection:
-        ports.add_cards(connection, new_id, server, [NewCard("lan", fixed)], ())
+        ports.add_nics(connection, new_id, server, [NewNic("lan", fixed)], ())
         return [each.address for each in read_layout(connection).ports[name][-1].fixed]
 
 
@@ -58,7 +58,7 @@ def test_racing_requests_get_different_addresses(engine: Engine) -> None:
 
 
 def test_subnets_fill_in_order_and_addresses_come_back() -> None:
-    """A card gets one address of each version; a fixed one may lie outside the range."""
+    """A NIC gets one address of each version; a fixed one may lie outside the range."""
     small = NewSubnet("10.0.0.0/24", range_start="10.0.0.9", range_end="10.0.0.9")
     engine = with_network(memory_engine(), small, NewSubnet("10.1.0.0/30"), NewSubnet("FD00::/64"))
     assert join(engine, "a") == ["10.0.0.9", "fd00::2"]
@@ -86,7 +86,7 @@ def test_subnets_fill_in_order_and_addresses_come_back() -> None:
     ],
 )
 def test_a_bad_fixed_address_takes_nothing(fixed: list[str], error: type[Exception], says: str) -> None:
-    """The next card gets the next addresses."""
+    """The next NIC gets the next addresses."""
     engine = with_network(memory_engine(), NewSubnet("10.0.0.0/24"), NewSubnet("fd00::/64"))
     join(engine, "a")
     with pytest.raises(error, match=says):

@@ -17,7 +17,7 @@ from scheduler.networks.errors import Unenforceable
 from scheduler.networks.flows import Member, check_enforceable, compile_flows, enforceable_rules
 from scheduler.records.networks import Direction, RuleRecord
 
-CARD = Member("02:00:00:00:00:01", "10.0.0.2")
+NIC = Member("02:00:00:00:00:01", "10.0.0.2")
 PEER = Member("02:00:00:00:00:02", "10.0.0.3", ("peers",))
 REMOTES = [PEER, *(Member("02:00:00:00:00:09", each) for each in ("10.0.0.9", "10.1.0.1", "192.0.2.7", "203.0.113.1"))]
 PORTS = (22, 23, 80, 40000)
@@ -71,15 +71,15 @@ def allowed(rules: Iterable[RuleRecord], protocol: str, local_port: int, remote:
 def test_flows_pass_exactly_what_the_rules_allow(rules: tuple[RuleRecord, ...]) -> None:
     """In both directions, and also when the sender shares the switch and may send anything."""
     try:
-        flows = compile_flows(CARD, rules, (PEER,))
+        flows = compile_flows(NIC, rules, (PEER,))
     except Unenforceable:
         assert any(each.remote_cidr == "192.0.2.7/32" for each in rules)  # all other blocks are nested
         return
     open_peer = compile_flows(PEER, (rule(Direction.INGRESS, "any", (0, 0), "0.0.0.0/0"),))
     for remote, (protocol, here, there) in itertools.product(REMOTES, PACKETS):
         expected = allowed(rules, protocol, here, (remote, there))
-        assert switched((*flows, *open_peer), protocol, (remote, there), (CARD, here)) == expected
-        assert switched(flows, protocol, (CARD, here), (remote, there)) == expected
+        assert switched((*flows, *open_peer), protocol, (remote, there), (NIC, here)) == expected
+        assert switched(flows, protocol, (NIC, here), (remote, there)) == expected
 
 
 def test_too_many_flows_are_refused() -> None:
@@ -111,7 +111,7 @@ def test_a_rule_without_flows_is_taken_only_inside_a_wider_one(says: str) -> Non
         with pytest.raises(Unenforceable, match=says):
             check_enforceable((bad, *others))
     with pytest.raises(Unenforceable, match=says):
-        compile_flows(CARD, (bad,))
+        compile_flows(NIC, (bad,))
     check_enforceable((bad, ANY_FROM_TEN))
     assert enforceable_rules((bad, ANY_FROM_TEN)) == (ANY_FROM_TEN,)
 
@@ -129,7 +129,7 @@ def test_ranges_are_limited_only_by_the_flows() -> None:
 @settings(max_examples=60, derandomize=True, deadline=None)
 def test_any_rules_give_flows_that_allow_no_more(rules: tuple[RuleRecord, ...], bad: list[RuleRecord]) -> None:
     """And no less, if they were accepted."""
-    flows = compile_flows(CARD, enforceable_rules((*rules, *bad)), (PEER,))
+    flows = compile_flows(NIC, enforceable_rules((*rules, *bad)), (PEER,))
     try:
         check_enforceable((*rules, *bad))
         accepted = True
@@ -137,5 +137,5 @@ def test_any_rules_give_flows_that_allow_no_more(rules: tuple[RuleRecord, ...], 
         accepted = False
     for remote, (protocol, here, there) in itertools.product(REMOTES, PACKETS):
         expected = allowed(rules, protocol, here, (remote, there))
-        passed = switched(flows, protocol, (remote, there), (CARD, here))
+        passed = switched(flows, protocol, (remote, there), (NIC, here))
         assert passed == expected if accepted else passed <= expected

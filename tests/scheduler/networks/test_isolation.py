@@ -99,7 +99,7 @@ async def host(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pyte
             if request.param == "real":
                 made.real = openvswitch.RealSwitch(made.pool, made.row, tmp_path / "ovs", stack)
             monkeypatch.setattr(traffic, "call", made.call)
-            await cloud.controller.refresher.look(fresh=True)
+            await cloud.controller.refresher.poll(fresh=True)
             await vlan(cloud, "dmz", 1, protection=FILTERED)
             await cloud.ask(groups.CreateSecurityGroup("web", "demo"))
             for rule in (
@@ -123,8 +123,8 @@ async def web_and_locked(host: Host) -> None:
     await host.cloud.create("locked", network="lan")
 
 
-async def test_a_lock_holds_against_the_macs_of_filtered_cards(host: Host) -> None:
-    """Neither as the sender's MAC nor as the receiver's does one open a locked card on another VLAN."""
+async def test_a_lock_holds_against_the_macs_of_filtered_nics(host: Host) -> None:
+    """Neither as the sender's MAC nor as the receiver's does one open a locked NIC on another VLAN."""
     await web_and_locked(host)
     web, own = host.mac("web"), host.mac("locked")
     assert host.passes("web", tcp(web, WEB, PROXY, 3128))
@@ -157,7 +157,7 @@ async def test_a_new_neighbour_opens_no_gap(host: Host, monkeypatch: pytest.Monk
 
 
 async def test_a_router_on_the_same_host_works_but_not_for_a_changed_mac(host: Host) -> None:
-    """It serves the cards of other hosts from its start on, and at each step of later changes."""
+    """It serves the NICs of other hosts from its start on, and at each step of later changes."""
     await host.cloud.create("web", network="dmz", security_groups=["web"])
     await vlan(host.cloud, "public", 9, external=True)
     await host.cloud.do(routers.CreateRouter("edge", "demo", "public", "small", "debian", ("dmz",), zone="z1"))
@@ -181,7 +181,7 @@ async def test_a_router_on_the_same_host_works_but_not_for_a_changed_mac(host: H
 
 
 async def test_what_the_manual_admits_is_what_forging_gains(host: Host) -> None:
-    """The rules of a card on the host whose MAC a guest takes, and open ports without their limit on remote addresses."""
+    """The rules of a NIC on the host whose MAC a guest takes, and open ports without their limit on remote addresses."""
     await host.cloud.create("web", network="dmz", security_groups=["web"])
     await host.cloud.ask(groups.CreateSecurityGroup("closed", "demo"))
     await host.cloud.create("app", network="dmz", security_groups=["closed"])
@@ -227,7 +227,7 @@ async def test_flows_of_released_versions_are_replaced_without_a_gap(
 
 
 @pytest.mark.parametrize("host", ["model"], indirect=True)
-async def test_a_new_controller_clears_a_switch_that_the_cards_have_left(host: Host) -> None:
+async def test_a_new_controller_clears_a_switch_that_the_nics_have_left(host: Host) -> None:
     """The network's drop would cut off a router that comes there later."""
     await host.cloud.create("web", network="dmz", security_groups=["web"])
     host.pool.flows[host.other.ref] = list(host.pool.flows[host.row.ref])
@@ -254,7 +254,7 @@ async def test_the_network_of_the_hosts_is_never_closed(host: Host) -> None:
 
 
 @pytest.mark.parametrize("host", ["model"], indirect=True)
-async def test_flows_go_although_no_controller_saw_their_last_card_go(host: Host) -> None:
+async def test_flows_go_although_no_controller_saw_their_last_nic_go(host: Host) -> None:
     """The network's drop would otherwise cut off the servers of the next network on that VLAN."""
     await host.cloud.create("web", network="dmz", security_groups=["web"])
     await host.update()

@@ -16,7 +16,7 @@ from scheduler.lifecycle.networking.security_groups import NewRule
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.new_server import NewServer
 from scheduler.networks import router_agent, router_config
-from scheduler.networks.ports import NewCard
+from scheduler.networks.ports import NewNic
 from scheduler.records.networks import Direction, Protection
 from scheduler.requests import hosts, networks, routers, server_changes, servers
 from scheduler.requests import security_groups as groups
@@ -95,11 +95,11 @@ async def filtered_web(cloud: ServedCloud) -> None:
     await cloud.create("web", network="dmz", security_groups=["web"])
 
 
-async def test_cards_keep_their_addresses_and_locks(cloud: ServedCloud) -> None:
+async def test_nics_keep_their_addresses_and_locks(cloud: ServedCloud) -> None:
     """Through a move to another pool, and against another tool; deleting leaves nothing in the pools."""
     await vlan(cloud, "front", 1)
     await vlan(cloud, "back", 2)
-    await cloud.create("web", cards=[NewCard("front"), NewCard("back", ("10.2.0.77",))])
+    await cloud.create("web", cards=[NewNic("front"), NewNic("back", ("10.2.0.77",))])
     assert b"10.2.0.77" in cloud.disk("web config drive")
     await cloud.do(servers.MigrateServer("web", "demo", zone="z2"))
     pool, _, vifs = find(cloud, "web")
@@ -119,11 +119,11 @@ async def test_cards_keep_their_addresses_and_locks(cloud: ServedCloud) -> None:
     assert [(len(cloud.sim.rows("network", n)), len(cloud.sim.rows("PIF", n))) for n in (0, 1)] == [(2, 2)] * 2
 
 
-async def test_cards_come_and_go_while_the_server_runs(cloud: ServedCloud) -> None:
-    """A failed plug leaves nothing, a lost answer makes no second card, and a snapshot brings no released card back."""
+async def test_nics_come_and_go_while_the_server_runs(cloud: ServedCloud) -> None:
+    """A failed plug leaves nothing, a lost answer makes no second NIC, and a snapshot brings no released NIC back."""
     await vlan(cloud, "lan", 1)
     await cloud.create("web")
-    add = networks.AddCard("web", "demo", NewCard("lan"))
+    add = networks.AddCard("web", "demo", NewNic("lan"))
     cloud.sim.fault("VIF.plug", error=["OPERATION_NOT_ALLOWED", "no"], count=1)
     assert "OPERATION_NOT_ALLOWED" in (await cloud.attempt(add)).error
     assert len(find(cloud, "web")[2]) == 1
@@ -136,7 +136,7 @@ async def test_cards_come_and_go_while_the_server_runs(cloud: ServedCloud) -> No
     await cloud.do(servers.SnapshotServer("web", "demo", "before"))
     await cloud.do(networks.RemoveCard("web", "demo", "10.1.0.2"))
     await cloud.do(servers.RevertServer("web", "demo", "before"))
-    assert [card.network for card in (await cloud.server("web")).status.cards] == [ETH0]
+    assert [nic.network for nic in (await cloud.server("web")).status.cards] == [ETH0]
     assert (await cloud.ask(networks.ShowNetwork("lan"))).users == ()
 
 
@@ -144,9 +144,9 @@ async def test_a_refused_request_leaves_nothing(cloud: ServedCloud) -> None:
     """No server, address or half of a VLAN."""
     await cloud.ask(networks.CreateNetwork("lan", "demo", NewNetwork(ETH0), NewSubnet("10.0.0.0/30")))
     await refused(cloud, create("a", network="lan", required_traits=["gpu"]), "not created")
-    assert await refused(cloud, create("a", cards=[NewCard("lan")] * 2), "no free address") is ErrorKind.CAPACITY
-    assert await refused(cloud, create("a", cards=[NewCard("lan", ("10.0.0.2",))] * 2), "in use") is ErrorKind.CONFLICT
-    await refused(cloud, create("a", "other", cards=[NewCard("lan")]), "no network 'lan'")
+    assert await refused(cloud, create("a", cards=[NewNic("lan")] * 2), "no free address") is ErrorKind.CAPACITY
+    assert await refused(cloud, create("a", cards=[NewNic("lan", ("10.0.0.2",))] * 2), "in use") is ErrorKind.CONFLICT
+    await refused(cloud, create("a", "other", cards=[NewNic("lan")]), "no network 'lan'")
     await refused(cloud, create("a", "other", network=ETH0), "is managed")
     await refused(cloud, networks.CreateNetwork("twin", "demo", NewNetwork(ETH0)), "already")
     await refused(cloud, networks.CreateNetwork("typo", "demo"), "no pool has")
@@ -204,15 +204,15 @@ async def test_rules_return_after_moves_and_reboots(cloud: ServedCloud) -> None:
     await until(lambda: not any(cloud.sim.pool(0).flows.values()))
 
 
-async def test_a_restored_vm_gets_the_card_of_its_server(cloud: ServedCloud) -> None:
-    """Its own card has another MAC, which no flow would match."""
+async def test_a_restored_vm_gets_the_nic_of_its_server(cloud: ServedCloud) -> None:
+    """Its own NIC has another MAC, which no flow would match."""
     await filtered_web(cloud)
     await cloud.do(servers.SwitchServer("web", "demo", PowerAction.CUT))
     pool, vm, _ = find(cloud, "web")
     disks = [vbd["VDI"] for vbd in pool.database.all("VBD", vm["VBDs"])]
     for call in (("VM.clone", vm.ref, "web"), ("VM.destroy", vm.ref), *(("VDI.destroy", each) for each in disks)):
         operator(cloud, pool, *call)
-    await cloud.controller.refresher.look(fresh=True)
+    await cloud.controller.refresher.poll(fresh=True)
     await cloud.do(servers.AdoptServer("web", "demo", "web"))
     await cloud.do(servers.SwitchServer("web", "demo", PowerAction.START))
     assert open_ports(cloud) == {80}
@@ -233,7 +233,7 @@ async def test_a_failing_plugin_is_not_hidden(cloud: ServedCloud) -> None:
 
 
 async def test_what_a_pool_cannot_enforce_is_refused(cloud: ServedCloud) -> None:
-    """No create, move, drain or new card takes a protected server to XenServer without a licence."""
+    """No create, move, drain or new NIC takes a protected server to XenServer without a licence."""
     database = cloud.sim.pool(1).database
     for host in database.rows("host"):
         database.set(host, software_version={"product_brand": "XenServer"})
@@ -245,7 +245,7 @@ async def test_what_a_pool_cannot_enforce_is_refused(cloud: ServedCloud) -> None
     for request in (
         create("a", network="dmz", zone="z2"),
         servers.MigrateServer("web", "demo", zone="z2"),
-        networks.AddCard("plain", "demo", NewCard("dmz")),
+        networks.AddCard("plain", "demo", NewNic("dmz")),
     ):
         await refused(cloud, request, "cannot enforce security-groups: that needs XCP-ng")
     await refused(cloud, create("a", network="lan", zone="z2"), "cannot enforce anti-spoofing")
@@ -255,12 +255,12 @@ async def test_what_a_pool_cannot_enforce_is_refused(cloud: ServedCloud) -> None
     for pif in cloud.sim.rows("PIF"):
         cloud.sim.pool().database.set(pif, bond_master_of=("OpaqueRef:bond",) if pif["physical"] else ())
     cloud.sim.settle()
-    await cloud.controller.refresher.look(fresh=True)
+    await cloud.controller.refresher.poll(fresh=True)
     await refused(cloud, create("a", network="dmz", zone="z1"), "bond")
     await refused(cloud, networks.CreateNetwork("b", "demo", NewNetwork(vlan=3, protection=FILTERED)), "bond")
 
 
-async def test_a_router_gets_its_cards_and_configuration(cloud: ServedCloud) -> None:
+async def test_a_router_gets_its_nics_and_configuration(cloud: ServedCloud) -> None:
     """It counts as working only while its agent has confirmed the current configuration."""
     await vlan(cloud, "public", 9, external=True)
     await vlan(cloud, "lan", 1)
@@ -277,7 +277,7 @@ async def test_a_router_gets_its_cards_and_configuration(cloud: ServedCloud) -> 
     assert "not confirmed" in (await cloud.ask(routers.ListFloatingIps()))[0].problem
     status = vm["xenstore_data"]["vm-data/ringstead/config"].split()[0] + " ok"
     operator(cloud, pool, "VM.add_to_xenstore_data", vm.ref, "vm-data/ringstead/status", status)
-    await cloud.controller.refresher.look(fresh=True)
+    await cloud.controller.refresher.poll(fresh=True)
     assert (await cloud.ask(routers.ListRouters()))[0].problem == ""
     assert (await cloud.server("web")).status.addresses == ["10.1.0.2", address]
     await refused(cloud, routers.DeleteRouter("edge", "demo"), "detach it first")
@@ -313,5 +313,5 @@ async def test_a_router_confirms_a_change_while_it_runs(cloud: ServedCloud, monk
     await keeper.apply_for(cloud.controller.tools, [(await cloud.server("edge")).record.id])
     assert "not confirmed" in (await cloud.ask(routers.ListRouters()))[0].problem
     router_agent.Agent().round()
-    await cloud.controller.refresher.look(fresh=True)
+    await cloud.controller.refresher.poll(fresh=True)
     assert (await cloud.ask(routers.ListRouters()))[0].problem == ""

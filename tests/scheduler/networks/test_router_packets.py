@@ -34,7 +34,7 @@ SILENCE_S = 0.3
 
 
 class Lab:
-    """A router, `outside` on its first card, `web` and `app` on the second, `db` on the third."""
+    """A router, `outside` on its first NIC, `web` and `app` on the second, `db` on the third."""
 
     def __init__(self, folder: Path, stack: ExitStack) -> None:
         self.folder, self.stack, self.prefix = folder, stack, f"rs{os.getpid()}"
@@ -55,9 +55,9 @@ class Lab:
         files = json.loads(router_config.user_data().removeprefix("#cloud-config"))["write_files"]
         (folder / "agent").write_text(files[0]["content"])
 
-    def _wire(self, machine: str, card: str, port: str, bridge: int) -> None:
+    def _wire(self, machine: str, nic: str, port: str, bridge: int) -> None:
         self.ip(
-            "hub", f"link add name {port} up master br{bridge} type veth peer name {card} netns {self.prefix}{machine}"
+            "hub", f"link add name {port} up master br{bridge} type veth peer name {nic} netns {self.prefix}{machine}"
         )
 
     def ip(self, machine: str, *lines: str) -> None:
@@ -124,7 +124,7 @@ def test_the_router_translates_and_routes(lab: Lab) -> None:
 
 
 def test_a_router_without_a_gateway_connects_its_subnets(lab: Lab) -> None:
-    """Nothing comes in from outside, and a router without any card has a valid configuration."""
+    """Nothing comes in from outside, and a router without any NIC has a valid configuration."""
     assert lab.configure(RouterPlan(None, "", (), {})) == ""
     assert lab.configure(RouterPlan(None, "", PLAN.inside, {})) == ""
     assert lab.seen_as("web", MACHINES["db"], "db") == MACHINES["web"]
@@ -150,7 +150,7 @@ def test_a_floating_address_moves_and_goes(lab: Lab) -> None:
 
 
 def test_trouble_is_reported_and_traffic_goes_on(lab: Lab) -> None:
-    """A torn configuration, a card that is not plugged in, and addresses that the guest has flushed."""
+    """A torn configuration, a NIC that is not plugged in, and addresses that the guest has flushed."""
     assert "its agent reports" in lab.configure(replace(PLAN, floating={}), part0="AAAA")
     assert lab.seen_as("outside", FLOATING, "web") == MACHINES["outside"]
     lab.ip("router", "address flush dev enX0")

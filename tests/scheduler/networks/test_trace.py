@@ -13,7 +13,7 @@ from scheduler.drivers.network_plan import (
     Interface,
     Listener,
     Member,
-    Plan,
+    NetworkPlan,
     Pool,
     Route,
     Router,
@@ -60,7 +60,7 @@ DATA = Group("data", (Rule("postgres", "ingress", 4, 6, 5432, 5432),))
 
 def steps(target, *, back=BACK, hidden=(), active=("edge", "lb"), members=None, **scene):
     networks = {"front": FRONT, "back": back}
-    plan = Plan(Cluster(metadata_address="10.0.1.250"), networks, {"data": DATA}, {"edge": EDGE}, {"lb": LB})
+    plan = NetworkPlan(Cluster(metadata_address="10.0.1.250"), networks, {"data": DATA}, {"edge": EDGE}, {"lb": LB})
     ids = {*networks, "data", "edge", *(each.id for network in networks.values() for each in network.ports)}
     status = FabricStatus({}, dict.fromkeys(active, "host"), {"lb": BalancerStatus(members or {})})
     scene = Scene(plan, status, {each: each for each in ids - set(hidden)}, networks, {}, **scene)

@@ -13,7 +13,7 @@ from scheduler.lifecycle.actions import server_build as building
 from scheduler.lifecycle.networking import keeper
 from scheduler.lifecycle.networking.port_security import WantedPair
 from scheduler.lifecycle.new_server import NewServer
-from scheduler.networks.ports import NewCard
+from scheduler.networks.ports import NewNic
 from scheduler.networks.rules import NewRule
 from scheduler.records import store
 from scheduler.records.networks import Direction, RuleRecord
@@ -43,7 +43,7 @@ async def record_as_libvirt(cloud: ServedCloud) -> None:
 
 
 async def test_the_limits_apply_only_to_servers_in_xcp_pools(cloud: ServedCloud) -> None:
-    """Others may have any rule, pair or policy. Placement and new cards then keep away from XCP-ng, and say why."""
+    """Others may have any rule, pair or policy. Placement and new NICs then keep away from XCP-ng, and say why."""
     await record_as_libvirt(cloud)
     await filtered_web(cloud)
     await cloud.ask(groups.CreateSecurityGroup("wide", "demo"))
@@ -54,8 +54,8 @@ async def test_the_limits_apply_only_to_servers_in_xcp_pools(cloud: ServedCloud)
     for request, says in (
         (groups.AddRule("web", "demo", ALL_EGRESS), "no connection state"),
         (groups.ChangeServerGroups("web", "demo", add=("wide",)), "no connection state"),
-        (networks.AddCard("web", "demo", NewCard("dmz"), ("wide",)), "no connection state"),
-        (networks.AddCard("web", "demo", NewCard("", port="shared")), "address pairs"),
+        (networks.AddCard("web", "demo", NewNic("dmz"), ("wide",)), "no connection state"),
+        (networks.AddCard("web", "demo", NewNic("", port="shared")), "address pairs"),
         (ports.UpdatePort(own.record.id, "demo", security_groups=("wide",)), "no connection state"),
         (ports.UpdatePort(own.record.id, "demo", security_groups=(), protected=False), "unknown MACs"),
         (ports.UpdatePort(own.record.id, "demo", qos_policy="slow"), "needs libvirt hosts"),
@@ -63,7 +63,7 @@ async def test_the_limits_apply_only_to_servers_in_xcp_pools(cloud: ServedCloud)
     ):
         await refused(cloud, request, f"server web is in an XCP-ng pool, and .*{says}")
     await refused(cloud, create("a", zone="z1", network="dmz", security_groups=["wide"]), "no connection state")
-    await refused(cloud, create("a", zone="z1", cards=[NewCard("", port="shared")]), "address pairs")
+    await refused(cloud, create("a", zone="z1", cards=[NewNic("", port="shared")]), "address pairs")
 
     wanted = NewServer("app", "demo", "small", "debian", network="dmz", security_groups=["wide"])
     verdicts = (await cloud.ask(servers.ExplainPlacement(wanted))).verdicts
@@ -121,7 +121,7 @@ async def test_a_vif_lock_takes_single_addresses_or_is_lifted(cloud: ServedCloud
     """On an anti-spoofing network. CIDRs, other MACs and bandwidth limits are refused."""
     await vlan(cloud, "lan", 1)
     await cloud.ask(ports.CreatePort("front", "demo", "lan", address_pairs=(WantedPair("10.1.0.99"),)))
-    await cloud.create("web", cards=[NewCard("", port="front")])
+    await cloud.create("web", cards=[NewNic("", port="front")])
     [vif] = find(cloud, "web")[2]
     assert (vif["locking_mode"], *vif["ipv4_allowed"]) == ("locked", "10.1.0.2", "10.1.0.99")
     for pair in (WantedPair("10.1.0.0/30"), WantedPair("10.1.0.99", "02:00:00:00:00:05")):

@@ -383,8 +383,8 @@ def test_a_new_host_unsettles_only_its_share():
     assert 0 < moved < 2 * 2000 / 30
 
 
-def test_commit_refuses_what_the_picture_does_not_know():
-    """A choice made on an old picture that no longer fits is refused with the reason, and claims nothing."""
+def test_commit_refuses_what_the_cache_does_not_know():
+    """A choice made on an old cache that no longer fits is refused with the reason, and claims nothing."""
     hosts = [host(0)]
     claims = claims_of(hosts, [])
     old = inventory_of(hosts, [], claims)

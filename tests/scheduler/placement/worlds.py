@@ -190,7 +190,7 @@ def requests(hosts: list[Host], srs: list[Sr], server_ids: st.SearchStrategy[str
 
 
 def inventory_of(hosts, srs, claims, seed: int = 3) -> Inventory:
-    """The picture of these hosts and SRs with all that is claimed."""
+    """The cache of these hosts and SRs with all that is claimed."""
     inventory = Inventory(hosts, srs, seed=seed)
     inventory.load(claims.all(), *claims.usage())
     return inventory

@@ -30,7 +30,7 @@ from scheduler.networks.balancers.wanted import (
     Vip,
 )
 from scheduler.networks.guest_services import store_settings
-from scheduler.networks.ports import NewCard
+from scheduler.networks.ports import NewNic
 from scheduler.records import store
 from scheduler.records.guest_services import GuestServicesRecord
 from scheduler.records.networks import AddressRecord, PortRecord, Protection, SubnetRecord
@@ -57,7 +57,7 @@ async def site(tmp_path, monkeypatch) -> AsyncIterator[Site]:
     async with running_site(tmp_path, may) as made:
         wanted = NewNetwork(vlan=1, protection=Protection.SECURITY_GROUPS)
         await made.do(networks.CreateNetwork("lan", "demo", wanted, NewSubnet("10.1.0.0/24")))
-        await made.controller.refresher.look()
+        await made.controller.refresher.poll()
         yield made
 
 
@@ -138,7 +138,7 @@ async def test_its_port_is_its_own_and_is_filtered_only_with_groups(site):
     await site.ask(balancers.UpdateBalancer(*WEB, security_groups=()))
     assert await protection() == (True, False)
     assert "web listens on this port" in await site.refused(ports.DeletePort("vip", "demo"))
-    assert "detach it first" in await site.refused(networks.AddCard("other", "demo", NewCard("", port="vip")))
+    assert "detach it first" in await site.refused(networks.AddCard("other", "demo", NewNic("", port="vip")))
     assert "name a free port" in await site.refused(balancers.CreateBalancer("two", "demo", Vip(port="vip")))
     await site.ask(balancers.DeleteBalancer(*WEB))
     assert site.records(PortRecord, id=given.id) == [given]

@@ -146,7 +146,7 @@ def add_backup(site: Site, name: str, created_s: float, state: BackupState = Bac
     """A record of a backup of the server `db`."""
     source = site.world.server("db").id
     record = BackupRecord(name, name, "demo", SourceKind.SERVER, source, "db", state, created_s)
-    site.world.ask(lambda desk: store.add(desk.connection, record))
+    site.world.ask(lambda transaction: store.add(transaction.connection, record))
 
 
 def test_fencing_restarts_shared_servers_and_offers_a_backup(monkeypatch: pytest.MonkeyPatch) -> None:

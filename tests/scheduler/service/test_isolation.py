@@ -25,7 +25,7 @@ from scheduler.lifecycle.new_server import DefaultNetwork, NewServer
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.metadata import METADATA
 from scheduler.networks.balancers.wanted import NewListener, NewMember, NewPool, Vip
-from scheduler.networks.ports import NewCard, WantedAddress
+from scheduler.networks.ports import NewNic, WantedAddress
 from scheduler.records import store
 from scheduler.records.balancers import (
     ListenerRecord,
@@ -160,14 +160,14 @@ async def as_bob(site: Site, request: Request[Any]) -> Any:
 async def add_network(site: Site, name: str, project: str, tag: int, **wanted: Any) -> None:
     """A VLAN with a subnet of the same name."""
     await site.do(networks.CreateNetwork(name, project, NewNetwork(vlan=tag, **wanted), NewSubnet(f"10.{tag}.0.0/24")))
-    await site.controller.refresher.look()
+    await site.controller.refresher.poll()
 
 
 async def add_template(site: Site, name: str) -> str:
     """A template of the operator's own in the first pool; its uuid."""
     [blank] = [vm for vm in site.sim.rows("VM") if vm["name_label"] == "Other install media"]
     made = site.xe[0]("VM.clone", blank.ref, name)
-    await site.tools.pools.look("p1", fresh=True)
+    await site.tools.pools.poll("p1", fresh=True)
     return site.xe[0]("VM.get_uuid", made)
 
 
@@ -177,7 +177,7 @@ async def furnish(site: Site, project: str, tag: int) -> None:
     await site.do(
         networks.CreateNetwork(name["network"], project, NewNetwork(vlan=tag, protection=Protection.SECURITY_GROUPS))
     )
-    await site.controller.refresher.look()
+    await site.controller.refresher.poll()
     with site.engine.begin() as connection:  # the service creates none without libvirt hosts
         store.add(connection, QosPolicyRecord(str(uuid.UUID(int=tag << 100)), name["qos-policy"], project))
     listener = NewListener(80, new_pool=NewPool(members=(NewMember(server=name["server"]),)))
@@ -271,7 +271,7 @@ async def test_no_field_of_any_request_reaches_another_project(site: Site, monke
     own: dict[Any, Any] = {each: record_of(site, "bob", each).id for each in KINDS}
     own |= {"project": "bob", "snapshot": "bob-snapshot", "flavor": "small", "format": "raw", "cidr": "10.99.0.0/24"}
     own |= {int: MIB, float: 1.0, PowerAction: PowerAction.RESET}
-    await site.controller.refresher.look()
+    await site.controller.refresher.poll()
     before, wrong, tried = tables(site), [], 0
     for request in REQUESTS:
         if (noun := request.action.partition(".")[0]) in OPERATORS:
@@ -315,7 +315,7 @@ async def test_no_field_of_any_request_reaches_another_project(site: Site, monke
 
 
 async def test_a_name_does_not_catch_an_id(site: Site) -> None:
-    """A network that is called like the id of a shared one takes nobody's cards, and breaks nobody's lists."""
+    """A network that is called like the id of a shared one takes nobody's NICs, and breaks nobody's lists."""
     await add_network(site, "lan", "admin", 1, shared=True)
     [lan] = site.records(NetworkRecord)
     await site.server("web", network="lan")
@@ -336,7 +336,7 @@ async def test_an_id_stays_taken_while_anything_has_it(site: Site) -> None:
         connection.execute(store.TABLES[VolumeRecord].delete())
         connection.execute(store.TABLES[TaskRecord].delete())
         connection.execute(METADATA.tables["claim_spans"].delete())
-    await site.tools.pools.look("p1", fresh=True)
+    await site.tools.pools.poll("p1", fresh=True)
     for taken in ids:
         with pytest.raises(ServiceError, match="is in use"):
             await as_bob(site, volumes.CreateVolume("mine", "bob", MIB, id=taken))
@@ -348,7 +348,7 @@ async def test_an_id_stays_taken_while_anything_has_it(site: Site) -> None:
 
 
 def networks_of(site: Site, name: str) -> list[str]:
-    """What the pool calls the networks of a VM's cards."""
+    """What the pool calls the networks of a VM's NICs."""
     names = {row.ref: row["name_label"] for row in site.rows("network")}
     return [names[vif["network"]] for vif in site.rows("VIF") if vif["VM"] == site.vm(name).ref]
 
@@ -357,7 +357,7 @@ def networks_of(site: Site, name: str) -> list[str]:
 async def test_a_server_that_names_no_network(site: Site, default: DefaultNetwork) -> None:
     """A member's gets a network that was offered to the project, or none. The operator's gets what its request states."""
 
-    async def cards(name: str, caller: Caller = BOB) -> list[str]:
+    async def nics(name: str, caller: Caller = BOB) -> list[str]:
         wanted = NewServer(name, "bob", "small", "debian", stopped=True, default_network=default)
         await site.service.ask(caller, CreateServer(wanted))
         await site.settle()
@@ -365,26 +365,26 @@ async def test_a_server_that_names_no_network(site: Site, default: DefaultNetwor
 
     root = Caller("root", admin=True)
     await add_network(site, "foreign", "ann", 1)
-    assert (await cards("alone"), await cards("root", root)) == ([], [ETH0])
+    assert (await nics("alone"), await nics("root", root)) == ([], [ETH0])
     await add_network(site, "shared", "admin", 2, shared=True)
-    assert await cards("on-shared") == ["shared (VLAN 2)"]
+    assert await nics("on-shared") == ["shared (VLAN 2)"]
     await add_network(site, "own", "bob", 3)
-    assert await cards("on-own") == ["own (VLAN 3)"]
-    assert await cards("root2", root) == [ETH0 if default is DefaultNetwork.POOL else "own (VLAN 3)"]
+    assert await nics("on-own") == ["own (VLAN 3)"]
+    assert await nics("root2", root) == [ETH0 if default is DefaultNetwork.POOL else "own (VLAN 3)"]
     await add_network(site, "second", "bob", 4)
     with pytest.raises(ServiceError, match="several networks are possible; name one: own, second"):
-        await cards("undecided")
+        await nics("undecided")
 
 
-async def test_new_cards_are_in_the_default_group_unless_told_otherwise(site: Site) -> None:
-    """At creation, when an added card asks for it, and when a restore names another network. A clone has its source's."""
+async def test_new_nics_are_in_the_default_group_unless_told_otherwise(site: Site) -> None:
+    """At creation, when an added NIC asks for it, and when a restore names another network. A clone has its source's."""
     await add_network(site, "dmz", "demo", 1, protection=Protection.SECURITY_GROUPS)
     await site.server("usual", network="dmz")
     await site.server("closed", network="dmz", no_security_group=True)
     await site.server("plain", stopped=True)
     await site.backup("night", server="plain")
     await site.do(backups.RestoreNewServer("night", "demo", "restored", network="dmz"))
-    await site.do(networks.AddCard("plain", "demo", NewCard("dmz", default_group=True)))
+    await site.do(networks.AddCard("plain", "demo", NewNic("dmz", default_group=True)))
     for name in ("usual", "closed"):
         await site.do(CloneServer(name, "demo", NewClone(f"{name}-2")))
     [default] = site.records(SecurityGroupRecord)
@@ -402,7 +402,7 @@ async def test_new_cards_are_in_the_default_group_unless_told_otherwise(site: Si
 
 
 async def test_a_restore_gives_a_member_no_network_of_the_pool(site: Site) -> None:
-    """The operator's restore keeps such a card, but cannot bypass a managed network by its name in the pool either."""
+    """The operator's restore keeps such a NIC, but cannot bypass a managed network by its name in the pool either."""
     await add_network(site, "private", "ann", 1)
     await site.do(CreateServer(NewServer("web", "bob", "small", "debian", zone="z1")))
     await site.do(backups.CreateBackup("night", "bob", "web"))
@@ -464,10 +464,10 @@ async def test_members_get_no_address_outside_the_range_of_anothers_network(site
     await as_bob(site, ports.CreatePort("inside", "bob", "lan", (WantedAddress(address="10.1.0.199"),)))
     await as_bob(site, routers.CreateRouter("edge", "bob", "", "small", "debian"))
     await as_bob(site, CreateServer(NewServer("web", "bob", "small", "debian", no_network=True)))
-    card, address = NewCard("lan", ("10.1.0.5",)), WantedAddress(address="10.1.0.5")
+    nic, address = NewNic("lan", ("10.1.0.5",)), WantedAddress(address="10.1.0.5")
     for request in (
-        CreateServer(NewServer("new", "bob", "small", "debian", cards=(card,))),
-        networks.AddCard("web", "bob", card),
+        CreateServer(NewServer("new", "bob", "small", "debian", cards=(nic,))),
+        networks.AddCard("web", "bob", nic),
         ports.CreatePort("new", "bob", "lan", (address,)),
         ports.UpdatePort("inside", "bob", addresses=(address,)),
         routers.CreateRouter("new", "bob", "lan", "small", "debian", address="10.1.0.5"),
@@ -476,14 +476,14 @@ async def test_members_get_no_address_outside_the_range_of_anothers_network(site
     ):
         with pytest.raises(ServiceError, match=r"choose one from 10\.1\.0\.100 to 10\.1\.0\.199"):
             await as_bob(site, request)
-    await site.do(networks.AddCard("web", "bob", card))
+    await site.do(networks.AddCard("web", "bob", nic))
 
 
 @pytest.mark.parametrize("fault", ["none", "lost answer", "gives up"])
-async def test_a_revert_brings_back_no_card_that_was_removed(
+async def test_a_revert_brings_back_no_nic_that_was_removed(
     site: Site, monkeypatch: pytest.MonkeyPatch, fault: str
 ) -> None:
-    """Neither one on the pool's own network nor a managed one. A card that another tool adds later stays."""
+    """Neither one on the pool's own network nor a managed one. A NIC that another tool adds later stays."""
     pool = site.tools.pools.hypervisor("p1")
     revert = pool.revert_server
 
@@ -497,7 +497,7 @@ async def test_a_revert_brings_back_no_card_that_was_removed(
 
     await add_network(site, "lan", "admin", 1, shared=True)
     await site.server("web", stopped=True)
-    await site.do(networks.AddCard("web", "demo", NewCard("lan")))
+    await site.do(networks.AddCard("web", "demo", NewNic("lan")))
     await site.do(SnapshotServer("web", "demo", "before"))
     for network in (ETH0, "lan"):
         await site.do(networks.RemoveCard("web", "demo", network))
@@ -509,10 +509,10 @@ async def test_a_revert_brings_back_no_card_that_was_removed(
     monkeypatch.undo()
     assert len(networks_of(site, "web")) == (2 if fault == "gives up" else 0)
     [lan] = [row.ref for row in site.sim.rows("network") if row["name_label"] == "lan (VLAN 1)"]
-    card = {"device": "5", "network": lan, "VM": site.vm("web").ref, "MAC": "02:11:22:33:44:55", "MTU": 1500}
-    site.xe[0]("VIF.create", card | {"other_config": {}, "qos_algorithm_type": "", "qos_algorithm_params": {}})
+    nic = {"device": "5", "network": lan, "VM": site.vm("web").ref, "MAC": "02:11:22:33:44:55", "MTU": 1500}
+    site.xe[0]("VIF.create", nic | {"other_config": {}, "qos_algorithm_type": "", "qos_algorithm_params": {}})
     await site.do(SwitchServer("web", "demo", PowerAction.START))
-    assert [vif["MAC"] for vif in site.rows("VIF") if vif["VM"] == site.vm("web").ref] == [card["MAC"]]
+    assert [vif["MAC"] for vif in site.rows("VIF") if vif["VM"] == site.vm("web").ref] == [nic["MAC"]]
 
 
 async def test_members_cannot_change_what_other_projects_rely_on(site: Site) -> None:
@@ -544,7 +544,7 @@ async def test_a_members_network_is_not_the_pools_network_of_its_name(site: Site
             site.xe[1]("VLAN.create", pif.ref, 55, theirs)
     site.tools.pools.links["p2"].problem = "it does not answer"
     await as_bob(site, networks.CreateProjectNetwork("dmz", "bob", protected=False))
-    await site.controller.refresher.look(fresh=True)
+    await site.controller.refresher.poll(fresh=True)
     create = CreateServer(NewServer("web", "bob", "small", "debian", zone="z2"))
     with pytest.raises(ServiceError, match="pool p2 has another network with the name of dmz"):
         await as_bob(site, create)

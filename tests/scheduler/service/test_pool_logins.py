@@ -57,7 +57,7 @@ class Running:
         """Of the hosts, after two rounds of the controller's loop."""
         for _ in range(2):
             await self.controller.sync_pools()
-            await self.controller.refresher.look(fresh=True)
+            await self.controller.refresher.poll(fresh=True)
         return [host.state for host in await self.ask(ListHosts())]
 
 

@@ -31,7 +31,7 @@ from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.new_server import NewServer
 from scheduler.networks.addresses import mac_of_port
 from scheduler.networks.balancers.wanted import ListenerSettings, NewListener, NewMember, NewPool, Vip
-from scheduler.networks.ports import NewCard
+from scheduler.networks.ports import NewNic
 from scheduler.networks.rules import NewRule
 from scheduler.records import store
 from scheduler.records.networks import Direction, SecurityGroupRecord
@@ -105,7 +105,7 @@ def on_pools() -> Iterator[Any]:
     yield R.SetVolumeType("fast", tags=("ssd",))
     yield R.CreateNetwork("lan", "demo", NewNetwork(vlan=7), NewSubnet("10.0.0.0/24"))
     yield R.CreateServer(NewServer("web", "demo", "small", "debian", stopped=True))
-    yield R.AddCard("web", "demo", NewCard("lan"))
+    yield R.AddCard("web", "demo", NewNic("lan"))
     yield R.SnapshotServer("web", "demo", "before")
     yield R.CloneServer("web", "demo", NewClone("twin"))
     yield R.CaptureImage("golden", "demo", "web", "raw")
@@ -160,7 +160,7 @@ async def check_repeats(cloud: Any, request: Any, settle: Any) -> None:
         nursery.start_soon(send)
         nursery.start_soon(send)
     await settle()
-    await cloud.controller.refresher.look()
+    await cloud.controller.refresher.poll()
     foreign = (await cloud.ask(R.CreateGroup(chosen[:8], "other"))).id
     await cloud.ask(R.SetNetworkQuota("demo", dict.fromkeys(COUNTED, 0)))
     before = await rows(cloud)

@@ -87,7 +87,7 @@ async def ring_cloud(host_count: int, is_upgraded=lambda: True) -> AsyncIterator
         driver = RingPool(world.pools["hosts"], nursery)
         controller = Controller("one", replace(tools, has_format_4=is_upgraded), chooser, lambda _: driver)
         await nursery.start(controller.run)
-        await controller.refresher.look()
+        await controller.refresher.poll()
         yield SpanningCloud(None, controller, world.service(controller), world.shelf, world), driver
         nursery.cancel_scope.cancel()
 
@@ -111,7 +111,7 @@ async def test_the_ring_is_configured_only_in_format_4(autojump_clock) -> None:
         await trio.sleep(5)
         assert driver.closed == {"h1", "h2"}, "a ring that exists stays configured"
         del cloud.pool.srs[next(sr.uuid for sr in cloud.pool.srs.values() if sr.shared)]
-        await cloud.look()
+        await cloud.poll()
         driver.closed = None
         await trio.sleep(5)
         assert driver.closed is None
@@ -164,7 +164,7 @@ async def test_only_servers_on_the_ring_leave_a_silent_host(autojump_clock) -> N
     async with ring_cloud(3) as (cloud, _):
         await create_on_first_host(cloud, web="ring", mail="ring", db="local")
         cloud.pool.kill_host("h1")
-        await cloud.look()
+        await cloud.poll()
         with pytest.raises(ServiceError, match="may still run"):
             await cloud.ask(EvacuateServer("db", "demo"))
         assert (await cloud.ask(ShowHostFencing("h1"))).can_evacuate

@@ -111,7 +111,7 @@ class Cloud:
         )
         self._watcher = Watcher(self.tools)
         self._refresher = Refresher(self.tools.database, self.tools.claims, self.tools.pools, self.chooser)
-        self.ask(lambda desk: create_flavor(desk, "small", 256, 1, GIB))
+        self.ask(lambda transaction: create_flavor(transaction, "small", 256, 1, GIB))
 
     def _pool(self, folder: Path, number: int) -> Pool:
         pool = Pool(
@@ -176,17 +176,17 @@ class Cloud:
 
         return trio.run(timed, clock=MockClock(autojump_threshold=0))
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Look at the pools, as a controller does every few seconds."""
-        await self._refresher.look()
-        await self._watcher.look()
+        await self._refresher.poll()
+        await self._watcher.poll()
 
     async def settle(self, within_s: float = 300.0) -> None:
         """Work until no task is open, or the time is over: what has to wait for an operator stays open."""
         executor = Executor(self.tools, "one")
         with trio.move_on_after(within_s):
             while any(task.state is TaskState.OPEN for task in self.records(TaskRecord)):
-                await self.look()
+                await self.poll()
                 await executor.run_until_idle()
                 await trio.sleep(5)
 

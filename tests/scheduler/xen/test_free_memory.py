@@ -21,8 +21,8 @@ async def site(tmp_path: Path) -> AsyncIterator[Site]:
 
 
 async def limits(site: Site) -> list[int]:
-    """Of all hosts, after a fresh look."""
-    await site.controller.refresher.look(fresh=True)
+    """Of all hosts, after a fresh poll."""
+    await site.controller.refresher.poll(fresh=True)
     return sorted(each.limit.memory_mib for each in site.tools.claims.usage()[0])
 
 

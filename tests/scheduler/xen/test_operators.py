@@ -66,7 +66,7 @@ class Operator:
         self.follow(things)
         for ref, before in self.theirs.items():
             assert ref in things, f"{before[0]} was removed"
-            assert self.look(things[ref]) == before
+            assert self.poll(things[ref]) == before
 
     def follow(self, things: dict[str, Row]) -> None:
         """Snapshots go along when their server moves, with their disks: to other references, and disks to other UUIDs."""
@@ -78,9 +78,9 @@ class Operator:
             if found[0].ref == ref and there == disks:
                 continue
             sizes = sorted(self.size(self.theirs.pop(disk)) for disk in disks)
-            assert sizes == sorted(self.size(self.look(things[disk])) for disk in there)
+            assert sizes == sorted(self.size(self.poll(things[disk])) for disk in there)
             self.theirs[found[0].ref] = self.theirs.pop(ref)
-            self.theirs |= {disk: self.look(things[disk]) for disk in there}
+            self.theirs |= {disk: self.poll(things[disk]) for disk in there}
             del self.snapshots[ref]
             self.snapshots[found[0].ref] = there
 
@@ -93,7 +93,7 @@ class Operator:
         """Of a disk that was looked at."""
         return str(dict(seen[2:])["virtual_size"])
 
-    def look(self, row: Row) -> tuple[Any, ...]:
+    def poll(self, row: Row) -> tuple[Any, ...]:
         """What must not change."""
         values = [(name, str(row[name])) for name in WATCHED if name in row.schema.fields]
         return (f"{row.cls} {row['name_label']} ({row.uuid})", row.uuid, *values)
@@ -111,7 +111,7 @@ class Operator:
                 break
         after = self.things()
         made = {ref for ref in after.keys() - before.keys() if ref not in (kept or ())}
-        self.theirs = {ref: self.look(after[ref]) for ref in {*self.theirs, *made} if ref in after}
+        self.theirs = {ref: self.poll(after[ref]) for ref in {*self.theirs, *made} if ref in after}
         snapshots = [after[ref] for ref in self.theirs if after[ref].cls == "VM" and after[ref]["is_a_snapshot"]]
         self.snapshots = {row.ref: self.disks_in(row) for row in snapshots}
 
@@ -216,7 +216,7 @@ class Operators(RuleBasedStateMachine):
         self._interruptions: dict[int, int] = {}
         self.cloud = Cloud(Path(self._folder.name), self._change)
         self.operator = Operator(self.cloud)
-        self.cloud.run(self.cloud.look)
+        self.cloud.run(self.cloud.poll)
 
     def teardown(self) -> None:
         """Count, and clear away."""
@@ -266,22 +266,24 @@ class Operators(RuleBasedStateMachine):
     def create(self, name, stopped):
         """A server, from one of the pools' templates."""
         wanted = NewServer(name, "demo", "small", template="Alpine Linux 3", stopped=stopped)
-        self._order("create", lambda desk: creation_operations.create_server(desk, wanted))
+        self._order("create", lambda transaction: creation_operations.create_server(transaction, wanted))
 
     @rule(name=st.sampled_from(NAMES))
     def delete(self, name):
         """A server, with all that goes with it."""
-        self._order("delete", lambda desk: server_operations.delete_server(desk, name, "demo"))
+        self._order("delete", lambda transaction: server_operations.delete_server(transaction, name, "demo"))
 
     @rule(name=st.sampled_from(NAMES), action=st.sampled_from([PowerAction.START, PowerAction.CUT]))
     def power(self, name, action):
         """Start and stop."""
-        self._order(action.value, lambda desk: server_operations.power(desk, name, "demo", action))
+        self._order(action.value, lambda transaction: server_operations.power(transaction, name, "demo", action))
 
     @rule(name=st.sampled_from(NAMES), zone=st.sampled_from(["", "r1z1", "r1z2"]))
     def migrate(self, name, zone):
         """To another host or pool."""
-        self._order("migrate", lambda desk: server_operations.migrate_server(desk, name, "demo", [], zone))
+        self._order(
+            "migrate", lambda transaction: server_operations.migrate_server(transaction, name, "demo", [], zone)
+        )
 
     @rule(name=st.sampled_from(NAMES))
     def snapshot(self, name):
@@ -289,10 +291,16 @@ class Operators(RuleBasedStateMachine):
         server = next((server for server in self.cloud.records(ServerRecord) if server.name == name), None)
         kept = [] if server is None else [s for s in self.cloud.records(SnapshotRecord) if s.server_id == server.id]
         if kept:
-            self._order("revert", lambda desk: snapshot_operations.revert_server(desk, name, "demo", "kept"))
-            self._order("forget", lambda desk: snapshot_operations.delete_snapshot(desk, name, "demo", "kept"))
+            self._order(
+                "revert", lambda transaction: snapshot_operations.revert_server(transaction, name, "demo", "kept")
+            )
+            self._order(
+                "forget", lambda transaction: snapshot_operations.delete_snapshot(transaction, name, "demo", "kept")
+            )
         else:
-            self._order("snapshot", lambda desk: snapshot_operations.snapshot_server(desk, name, "demo", "kept"))
+            self._order(
+                "snapshot", lambda transaction: snapshot_operations.snapshot_server(transaction, name, "demo", "kept")
+            )
 
     @rule(name=st.sampled_from(NAMES))
     def volume(self, name):

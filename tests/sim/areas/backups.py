@@ -143,7 +143,7 @@ class Backups(Clients):
         await trio.sleep(self._cluster.shape.learn_s)
         self._cloud = cloud = Cloud(hosts=1, zones=1)
         cloud.now_s = lambda: EPOCH_S + SPEED * self._world.now_s + self._skew_s
-        cloud.ask(lambda desk: volume_operations.create_volume(desk, "data", "demo", MIB))
+        cloud.ask(lambda transaction: volume_operations.create_volume(transaction, "data", "demo", MIB))
         await (await cloud.hands()).run_until_idle()
         self._volume = cloud.volume("data")
         tools, _ = cloud.tools()
@@ -152,7 +152,7 @@ class Backups(Clients):
         self._tools = replace(tools, backups=Routed(self._request), lease_clock=lambda _: self._world.now_s)
         keep_last = self._random.choice((1, 1, 2))
         wanted = schedules.ScheduleSettings(volumes=("data",), every_s=INTERVAL_S, keep_last=keep_last, test_every_s=0)
-        cloud.ask(lambda desk: schedules.create_schedule(desk, "often", "demo", wanted))
+        cloud.ask(lambda transaction: schedules.create_schedule(transaction, "often", "demo", wanted))
         await self._tools.backups.names("")
 
     async def run(self) -> None:
@@ -214,21 +214,21 @@ class Backups(Clients):
         self._skew_s = 0.0 if self._skew_s else random.choice((-1, 1, 1)) * random.choice((3, 5000)) * INTERVAL_S
         self._world.note(f"     the controller's clock is off by {self._skew_s} s")
         self._world.counts["fault: the controller's clock jumps"] += 1
-        self._cloud.ask(lambda desk: tasks.hurry(desk.connection, operations.queue_of(self._volume.id)))
+        self._cloud.ask(lambda transaction: tasks.hurry(transaction.connection, operations.queue_of(self._volume.id)))
 
     async def _by_hand(self, random: Random, _: Proxy) -> None:
         full = random.random() < 0.5
-        self._operate(lambda desk: operations.create_backup(desk, self._volume, full=full))
+        self._operate(lambda transaction: operations.create_backup(transaction, self._volume, full=full))
 
     async def _delete(self, random: Random, _: Proxy) -> None:
         for backup in [each for each in self._cloud.records(BackupRecord) if not each.schedule_id][:1]:
-            self._operate(lambda desk: operations.delete_backup(desk, backup.id, "demo"))  # noqa: B023
+            self._operate(lambda transaction: operations.delete_backup(transaction, backup.id, "demo"))  # noqa: B023
 
     async def _recover(self, random: Random, _: Proxy) -> None:
         good = {each.id for each in policy.good(self._cloud.records(BackupRecord))}
         if lost := [each for each in self._other_site.backups.values() if each.id not in good]:
             self._world.counts["operation: recover a backup"] += 1
-            self._operate(lambda desk: recovery.begin_recovery(desk, random.choice(lost), "vault", None))
+            self._operate(lambda transaction: recovery.begin_recovery(transaction, random.choice(lost), "vault", None))
 
     async def _restore(self, random: Random, _: Proxy) -> None:
         if backups := policy.good(self._cloud.records(BackupRecord)):

@@ -180,12 +180,12 @@ class Controllers(Clients):
         executor = await cloud.hands()
         cloud.create("db")
         await executor.run_until_idle()
-        cloud.ask(lambda desk: snapshot_operations.snapshot_server(desk, "db", "demo", "monday"))
+        cloud.ask(lambda transaction: snapshot_operations.snapshot_server(transaction, "db", "demo", "monday"))
         await executor.run_until_idle()
         if self._habit == "volume reverts":
-            cloud.ask(lambda desk: volume_operations.create_volume(desk, "data", "demo", GIB))
+            cloud.ask(lambda transaction: volume_operations.create_volume(transaction, "data", "demo", GIB))
             await executor.run_until_idle()
-            cloud.ask(lambda desk: volume_operations.snapshot_volume(desk, "data", "demo", "kept"))
+            cloud.ask(lambda transaction: volume_operations.snapshot_volume(transaction, "data", "demo", "kept"))
             await executor.run_until_idle()
         SqliteFile(self._holder.path).install(cloud.save())
         self._engines = [open_engine(sqlite_url(node.path)) for node in self._nodes]
@@ -282,14 +282,14 @@ class Controllers(Clients):
                 else:
                     nursery.start_soon(_replicate, lease, nursery.cancel_scope, delay_s)
                 nursery.start_soon(_watch, lease, nursery.cancel_scope)
-                cloud.ask(lambda desk: tasks.give_back_all(desk.connection, "controller"))
-                await (refresher := Refresher(tools.database, tools.claims, tools.pools, chooser)).look()
+                cloud.ask(lambda transaction: tasks.give_back_all(transaction.connection, "controller"))
+                await (refresher := Refresher(tools.database, tools.claims, tools.pools, chooser)).poll()
                 executor = Executor(tools, "controller", ExecutorSettings(lease_s=60.0))
                 while not executor.statistics().defects:
                     await trio.sleep(TICK_S)
                     await executor.run_until_idle()
                     if self._habit == "clones":
-                        await refresher.look()
+                        await refresher.poll()
                         await planner.sweep(tools)
                     if self._reconciles:
                         self._reconciles = False
@@ -355,47 +355,51 @@ class Controllers(Clients):
             with closing(sqlite3.connect(self._holder.path)) as database:
                 self._backup = database.serialize()
 
-    def _revert(self, random: Random, desk: TransactionContext) -> None:
-        self._reverts[snapshot_operations.revert_server(desk, "db", "demo", "monday")[0].id] += 1
+    def _revert(self, random: Random, transaction: TransactionContext) -> None:
+        self._reverts[snapshot_operations.revert_server(transaction, "db", "demo", "monday")[0].id] += 1
 
-    def _revert_volume(self, random: Random, desk: TransactionContext) -> None:
-        snapshot = _any(random, desk, SnapshotRecord, lambda each: bool(each.volume_id))
-        self._reverts[submit_revert(RevertVolume("data", "demo", snapshot.id), desk)[0].id] += 1
+    def _revert_volume(self, random: Random, transaction: TransactionContext) -> None:
+        snapshot = _any(random, transaction, SnapshotRecord, lambda each: bool(each.volume_id))
+        self._reverts[submit_revert(RevertVolume("data", "demo", snapshot.id), transaction)[0].id] += 1
 
-    def _create(self, random: Random, desk: TransactionContext) -> None:
+    def _create(self, random: Random, transaction: TransactionContext) -> None:
         if random.random() < 0.4:
-            creation_operations.create_server(desk, operations.NewServer(next(self._names), "demo", "small", "debian"))
+            creation_operations.create_server(
+                transaction, operations.NewServer(next(self._names), "demo", "small", "debian")
+            )
         else:
-            volume_operations.create_volume(desk, next(self._names), "demo", GIB)
+            volume_operations.create_volume(transaction, next(self._names), "demo", GIB)
 
-    def _snapshot(self, random: Random, desk: TransactionContext) -> None:
-        volume_operations.snapshot_volume(desk, _any(random, desk, VolumeRecord).id, "demo", next(self._names))
+    def _snapshot(self, random: Random, transaction: TransactionContext) -> None:
+        volume_operations.snapshot_volume(
+            transaction, _any(random, transaction, VolumeRecord).id, "demo", next(self._names)
+        )
 
-    def _delete(self, random: Random, desk: TransactionContext) -> None:
-        volume, _ = volume_operations.delete_volume(desk, _any(random, desk, VolumeRecord).id, "demo")
+    def _delete(self, random: Random, transaction: TransactionContext) -> None:
+        volume, _ = volume_operations.delete_volume(transaction, _any(random, transaction, VolumeRecord).id, "demo")
         disks = [disk for pool in self._cloud.pools.values() for disk in pool.disks.values()]
         self._doomed |= {volume.id, *(disk.disk_id for disk in disks if disk.snapshot_of == volume.id)}
 
-    def _clone(self, random: Random, desk: TransactionContext) -> None:
+    def _clone(self, random: Random, transaction: TransactionContext) -> None:
         assert self._tools is not None
-        source = _any(random, desk, ServerRecord, lambda each: each.state is ServerState.ACTIVE)
+        source = _any(random, transaction, ServerRecord, lambda each: each.state is ServerState.ACTIVE)
         if inventory := self._tools.pools.links[source.pool_id].inventory:
             with suppress(Gone):  # a restored database shows a server that was deleted
-                clone_server(desk, source, NewClone(next(self._names), start=True), inventory, by_operator=True)
+                clone_server(transaction, source, NewClone(next(self._names), start=True), inventory, by_operator=True)
 
-    def _delete_clone(self, random: Random, desk: TransactionContext) -> None:
-        clone = _any(random, desk, ServerRecord, lambda each: each.name != "db")
-        self._doomed.add(server_operations.delete_server(desk, clone.id, "demo")[0].disk_id)
+    def _delete_clone(self, random: Random, transaction: TransactionContext) -> None:
+        clone = _any(random, transaction, ServerRecord, lambda each: each.name != "db")
+        self._doomed.add(server_operations.delete_server(transaction, clone.id, "demo")[0].disk_id)
 
-    def _decide(self, random: Random, desk: TransactionContext) -> None:
+    def _decide(self, random: Random, transaction: TransactionContext) -> None:
         """On a held task. To run a revert again is a new request for it."""
         assert self._tools is not None
-        task = _any(random, desk, TaskRecord, holds.is_held)
+        task = _any(random, transaction, TaskRecord, holds.is_held)
         if task.kind in ("revert", "volume-revert", "volume-delete") and random.random() < 0.5:
-            held_operations.run_task(desk, task.id, seen_marks(self._tools.pools))
+            held_operations.run_task(transaction, task.id, seen_marks(self._tools.pools))
             self._reverts[task.subject] = max(1, self._reverts[task.subject])
         else:
-            held_operations.drop_task(desk, task.id)
+            held_operations.drop_task(transaction, task.id)
 
     async def _reconcile(self, random: Random, _: Proxy) -> None:
         """The active controller does it between two tasks."""
@@ -467,8 +471,8 @@ class Controllers(Clients):
         self._check_pools()
 
 
-def _any(random: Random, desk: TransactionContext, kind: type[Any], suits: Callable[[Any], bool] = bool) -> Any:
-    found = [each for each in store.all_of(desk.connection, kind) if suits(each)]
+def _any(random: Random, transaction: TransactionContext, kind: type[Any], suits: Callable[[Any], bool] = bool) -> Any:
+    found = [each for each in store.all_of(transaction.connection, kind) if suits(each)]
     if not found:
         raise SchedulerError("there is none")
     return random.choice(found)
@@ -585,7 +589,7 @@ AREA = Area(
         Canary(
             "reconcile deletes what is forgotten",
             (2,),
-            replaced=lambda: patch.object(reconcile, "_is_leftover", lambda picture, disk: True),
+            replaced=lambda: patch.object(reconcile, "_is_leftover", lambda state, disk: True),
             kinds=MILD,
             focus={"habit": "repairs"},
         ),

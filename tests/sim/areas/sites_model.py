@@ -89,7 +89,7 @@ class Site:
     credentials: Credentials
     acts: list[Act] = field(default_factory=list)
     live: list[Held] = field(default_factory=list)
-    """At the last look, the oldest first."""
+    """At the last poll, the oldest first."""
     seen: dict[str, Held] = field(default_factory=dict)
     """Every write that any device has had."""
     deleted: dict[str, Held] = field(default_factory=dict)
@@ -106,7 +106,7 @@ class Site:
         """The oldest first."""
         return [held for held in self.live if held.key == key]
 
-    def look(self, entries: dict[bytes, Counter[ObjectEntry]]) -> None:
+    def poll(self, entries: dict[bytes, Counter[ObjectEntry]]) -> None:
         """Note what the devices hold. Raises Violation if a lock has weakened that no client here has touched."""
         self.live = []
         for stored, counts in entries.items():
@@ -134,7 +134,7 @@ class Site:
         self.live.sort(key=lambda held: held.written)
 
 
-def look_at_devices(cluster: SimCluster, sites: list[Site]) -> bool:
+def inspect_devices(cluster: SimCluster, sites: list[Site]) -> bool:
     """Bring the sites up to date; whether every device could be read."""
     entries: dict[bytes, Counter[ObjectEntry]] = {}
     read_count = 0
@@ -149,5 +149,5 @@ def look_at_devices(cluster: SimCluster, sites: list[Site]) -> bool:
             assert isinstance(listed.entry, ObjectEntry)
             entries.setdefault(listed.key, Counter())[listed.entry] += 1
     for site in sites:
-        site.look(entries)
+        site.poll(entries)
     return read_count == len(cluster.machines)

@@ -21,7 +21,7 @@ from proxy.store.store import ObjectStore
 from storage_node.wire.operations import DeleteObject, DeleteReleased, GetObject, PutObject
 from tests.proxy.s3.client import Answer
 from tests.sim.areas.sites_checks import KeyCheck, Setup
-from tests.sim.areas.sites_model import Act, Site, look_at_devices
+from tests.sim.areas.sites_model import Act, Site, inspect_devices
 from tests.sim.areas.sites_wan import TROUBLES, Wan
 from tests.sim.clients import Action
 from tests.sim.cluster import ACCOUNT, Proxy, SimCluster
@@ -68,10 +68,10 @@ class Replicating(WebClients):
         self._busy_keys = KEYS[: world.choice("keys", random.choice((1, 3, 5, 5)))]
         self._sites: list[Site] = []
         self._links: list[tuple[Site, Site]] = []
-        self._look = partial(look_at_devices, cluster, self._sites)
+        self._poll = partial(inspect_devices, cluster, self._sites)
         troubles = world.choice("troubles", tuple(one for one in TROUBLES if random.random() < 0.6))
         self._interruption_chance = world.choice("interruptions", random.choice((0.03, 0.1)))
-        self._wan = cluster.wan = Wan(cluster, troubles, self._look, self._setup.plain)
+        self._wan = cluster.wan = Wan(cluster, troubles, self._poll, self._setup.plain)
         world.note(f"{self._setup}, {troubles}")
 
     async def prepare(self) -> None:
@@ -215,7 +215,7 @@ class Replicating(WebClients):
             act.version = outcome.headers.get("x-amz-version-id", act.version)
         elif isinstance(outcome, Answer) and outcome.status in (400, 403):
             site.acts.remove(act)
-        self._look()
+        self._poll()
 
     async def _ask_status(self, random: Random, proxy: Proxy, site: Site, key: str) -> None:
         act, target = self._aim(random, site, "status", key), self._sites[site is self._sites[0]]
@@ -225,10 +225,10 @@ class Replicating(WebClients):
             return
         self._world.counts["a version is COMPLETED"] += 1
         outdone = not self._setup.versioned and any(act.key == key for act in target.acts)  # the later write wins
-        if self._look() and outcome.headers["etag"].strip('"') not in target.seen and not outdone:
+        if self._poll() and outcome.headers["etag"].strip('"') not in target.seen and not outdone:
             raise Violation(f"{key} {query} is COMPLETED, and has never reached {target.bucket}")
 
-    # --------------------------------------------------------------------------------------------------------- last look
+    # --------------------------------------------------------------------------------------------------------- last poll
 
     async def check_healed(self) -> None:
         """Nothing waits, nothing is sent, and each target has what it should."""
@@ -240,7 +240,7 @@ class Replicating(WebClients):
             meets_lock = self._setup.compares and (write.method, write.reply.status) == ("DELETE", 403)
             if write.ended_s > quiet_s and not meets_lock:
                 raise Unsettled(f"the traffic has not ended: {write.method} {write.path}")
-        self._look()
+        self._poll()
         for source, target in self._links:
             for key in KEYS:
                 KeyCheck(self._setup, source, target, self._wan, key).check()
@@ -250,7 +250,7 @@ class Replicating(WebClients):
     def _lacks_what_was_deleted_there(self, status: LinkStatus) -> bool:
         """Whether a link fails only for keys at which its target has deleted a version that the source still has."""
         source, target = next(pair for pair in self._links if pair[1].bucket == status.link.bucket)
-        self._look()
+        self._poll()
 
         def is_lacking(key: str) -> bool:
             there = {held.name for held in target.versions(key)}

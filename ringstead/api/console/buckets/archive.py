@@ -12,16 +12,16 @@ from typing import Any, Final
 
 from proxy.s3.errors import S3Error
 from ringstead.api.console.buckets.client import BucketClient
-from ringstead.api.console.buckets.listing import Entry, walk
+from ringstead.api.console.buckets.listing import ListingEntry, walk
 
 ENTRIES_MAX: Final = 10_000
 _EARLIEST_S: Final = 315_532_800
 """ZIP's dates begin with 1980."""
 
 
-async def entries_of(bucket: BucketClient, prefix: str) -> list[Entry]:
+async def entries_of(bucket: BucketClient, prefix: str) -> list[ListingEntry]:
     """The objects below a prefix. S3Error for too many."""
-    found: list[Entry] = []
+    found: list[ListingEntry] = []
     async with aclosing(walk(bucket, prefix)) as pages:
         async for page in pages:
             found += [entry for entry in page if entry.size_bytes or not entry.key.endswith("/")]
@@ -37,7 +37,7 @@ def member_name(name: str) -> str:
     return "/".join(f"_{part}" if part in ("", ".", "..") else part for part in re.split(r"[/\\]", name))
 
 
-async def zipped(bucket: BucketClient, prefix: str, entries: Sequence[Entry]) -> AsyncGenerator[bytes, None]:
+async def zipped(bucket: BucketClient, prefix: str, entries: Sequence[ListingEntry]) -> AsyncGenerator[bytes, None]:
     """An unreadable object aborts the download, so that no file is silently missing."""
     sink = _Sink()
     with zipfile.ZipFile(sink, "w") as archive:

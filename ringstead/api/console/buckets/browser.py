@@ -21,7 +21,7 @@ from ringstead.api.console.buckets import archive
 from ringstead.api.console.buckets.access import readers
 from ringstead.api.console.buckets.bucket import Bucket, bucket_of, client_of, find_bucket
 from ringstead.api.console.buckets.copies import of_version
-from ringstead.api.console.buckets.listing import PAGE_NAMES, Entry, list_page
+from ringstead.api.console.buckets.listing import PAGE_NAMES, ListingEntry, list_page
 from ringstead.api.console.buckets.objects import OBJECT_ACTIONS, offers, query_of, version_badge
 from ringstead.api.console.buckets.previews import disposition
 from ringstead.api.console.buckets.settings import policy_text, set_versioning
@@ -274,10 +274,10 @@ async def browse(visit: Visit) -> Page:
     )
 
 
-def _folder_table(bucket: Bucket, prefix: str, entries: list[Entry], marker: str) -> Table[Entry]:
+def _folder_table(bucket: Bucket, prefix: str, entries: list[ListingEntry], marker: str) -> Table[ListingEntry]:
     versions = bucket.visit.exact("versions", "")
 
-    def name(entry: Entry) -> Cell:
+    def name(entry: ListingEntry) -> Cell:
         text, query = entry.key.removeprefix(prefix) or "/", query_of(bucket, entry)
         if entry.kind == "folder":
             return Link(text, "/buckets/browse", {**query, "versions": versions}, "folder")
@@ -350,10 +350,10 @@ async def empty(visit: Visit) -> Done:
 
 async def _delete_round(visit: Visit, prefix: str, *, versions: bool) -> Done:
     """One DELETE for each key: the XML of DeleteObjects cannot hold every name."""
-    s3, limiter, failures = client_of(visit), trio.CapacityLimiter(_CONCURRENCY), list[tuple[Entry, S3Error]]()
+    s3, limiter, failures = client_of(visit), trio.CapacityLimiter(_CONCURRENCY), list[tuple[ListingEntry, S3Error]]()
     entries, more = await list_page(s3, prefix, versions=versions, recursive=True, limit=ROUND_KEYS)
 
-    async def delete_one(entry: Entry) -> None:
+    async def delete_one(entry: ListingEntry) -> None:
         async with limiter:
             try:
                 await s3.ask("DELETE", entry.key, of_version(entry.version))

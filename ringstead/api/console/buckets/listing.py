@@ -16,7 +16,7 @@ _KINDS: Final = {"CommonPrefixes": "folder", "Contents": "object", "Version": "o
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class ListingEntry:
     """A folder, an object, or a version of one."""
 
     key: str
@@ -35,7 +35,7 @@ async def list_page(
     versions: bool = False,
     recursive: bool = False,
     limit: int = PAGE_NAMES,
-) -> tuple[list[Entry], str]:
+) -> tuple[list[ListingEntry], str]:
     """Entries by name, and the cursor of the next page, which is empty after the last."""
     version, _, marker = cursor.partition(":")
     parameters = {"prefix": prefix, "max-keys": str(limit), "encoding-type": "url"}
@@ -48,7 +48,7 @@ async def list_page(
     return entries, marker and f"{root.findtext('NextVersionIdMarker', '')}:{quote(marker)}"
 
 
-async def walk(bucket: BucketClient, prefix: str) -> AsyncGenerator[list[Entry], None]:
+async def walk(bucket: BucketClient, prefix: str) -> AsyncGenerator[list[ListingEntry], None]:
     """Everything below a prefix, page by page."""
     cursor = ""
     while True:
@@ -58,9 +58,9 @@ async def walk(bucket: BucketClient, prefix: str) -> AsyncGenerator[list[Entry],
             return
 
 
-def _entry(node: Element) -> Entry:
+def _entry(node: Element) -> ListingEntry:
     modified = node.findtext("LastModified")
-    return Entry(
+    return ListingEntry(
         unquote_plus(node.findtext("Key") or node.findtext("Prefix") or ""),
         _KINDS[node.tag],
         int(node.findtext("Size", "0")),

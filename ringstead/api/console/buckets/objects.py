@@ -19,7 +19,7 @@ from ringstead.api.console.buckets import previews
 from ringstead.api.console.buckets.bucket import Bucket, bucket_of, client_of
 from ringstead.api.console.buckets.client import BucketClient
 from ringstead.api.console.buckets.copies import META, STANDARD, copy_object, of_version, tags_in
-from ringstead.api.console.buckets.listing import Entry, list_page
+from ringstead.api.console.buckets.listing import ListingEntry, list_page
 from ringstead.api.console.buckets.public_urls import public_url
 from ringstead.api.console.buckets.settings import LOCK_MODES, tagging
 from ringstead.api.console.buckets.signing import LIFE_S_MAX
@@ -65,7 +65,7 @@ _LOCK: Final = "x-amz-object-lock-"
 _BYPASS: Final = Field("bypass", "Bypass governance retention", "checkbox", advanced=True)
 
 
-def offers(bucket: Bucket, entry: Entry, path: str) -> bool:
+def offers(bucket: Bucket, entry: ListingEntry, path: str) -> bool:
     """Whether one of OBJECT_ACTIONS applies to an entry, and the visitor may do it."""
     if entry.kind == "folder":
         verbs = ["zip", "delete"]
@@ -78,11 +78,11 @@ def offers(bucket: Bucket, entry: Entry, path: str) -> bool:
     return path.rpartition("/")[2] in verbs and bucket.may(OBJECT_ACTIONS[path], entry.key)
 
 
-def query_of(bucket: Bucket, entry: Entry) -> dict[str, str]:
+def query_of(bucket: Bucket, entry: ListingEntry) -> dict[str, str]:
     return {**bucket.query, "key": entry.key, "version": entry.version, "folder": "1" * (entry.kind == "folder")}
 
 
-def version_badge(entry: Entry) -> Cell:
+def version_badge(entry: ListingEntry) -> Cell:
     if entry.kind == "delete marker":
         return Badge("deleted", "warn") if entry.latest else Badge("delete marker")
     return entry.version and (Badge("current", "good") if entry.latest else Badge("older"))
@@ -113,7 +113,7 @@ def _user_metadata(head: Mapping[str, str]) -> dict[str, str]:
 @routes.page("/buckets/object", "Object", SIGNED_IN)
 async def show(visit: Visit) -> Page:
     head, bucket = await _head(visit), await bucket_of(visit)
-    entry = Entry(visit.exact("key"), "object", version=visit.exact("version", ""), latest=False)
+    entry = ListingEntry(visit.exact("key"), "object", version=visit.exact("version", ""), latest=False)
     blocks = [*await _preview(visit, head), Beside(await _cards(bucket, entry, head))]
     if bucket.settings.versioning and bucket.may(Action.LIST_BUCKET_VERSIONS):
         blocks.append(await _versions(bucket, entry.key))
@@ -146,7 +146,7 @@ async def _preview(visit: Visit, head: Mapping[str, str]) -> list[Block]:
     return [Custom("preview.html", {"kind": "text", "text": text, "cut": cut})] if text else []
 
 
-async def _cards(bucket: Bucket, entry: Entry, head: Mapping[str, str]) -> list[Block]:
+async def _cards(bucket: Bucket, entry: ListingEntry, head: Mapping[str, str]) -> list[Block]:
     def edit(action: Action, verb: str) -> list[Button]:
         return [Button(f"/buckets/object/{verb}", query_of(bucket, entry))] if bucket.may(action, entry.key) else []
 
@@ -188,7 +188,7 @@ async def _cards(bucket: Bucket, entry: Entry, head: Mapping[str, str]) -> list[
     return cards
 
 
-async def _versions(bucket: Bucket, key: str) -> Table[Entry]:
+async def _versions(bucket: Bucket, key: str) -> Table[ListingEntry]:
     """The newest versions of an object. The folder's list has all of them."""
     entries, more = await list_page(client_of(bucket.visit), key, versions=True)
     folder, slash, name = key.rpartition("/")

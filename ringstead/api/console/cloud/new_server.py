@@ -16,7 +16,7 @@ from ringstead.api.console.text_lists import words
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.new_server import NewServer
-from scheduler.networks.ports import NewCard
+from scheduler.networks.ports import NewNic
 from scheduler.records.types import LEAVE_ZONE, Firmware
 from scheduler.requests.guests import ListKeyPairs
 from scheduler.requests.images import ListFlavors, ListTemplates
@@ -134,7 +134,7 @@ def _wanted(visit: Visit) -> NewServer:
         hardware=chosen_hardware(visit),
         drivers_iso=visit.text("drivers_iso", ""),
         labels=Labels(words(visit, "tags"), leave_zone(visit)),
-        cards=(NewCard(network, addresses),) if network else (),
+        cards=(NewNic(network, addresses),) if network else (),
         security_groups=tuple(visit.all("security_groups")),
         any_name=True,
     )

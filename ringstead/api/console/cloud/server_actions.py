@@ -26,7 +26,7 @@ from scheduler.lifecycle.clones.request import NewClone
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.server_operations import POWER_STATES
-from scheduler.networks.ports import NewCard
+from scheduler.networks.ports import NewNic
 from scheduler.public_names import zone_label
 from scheduler.records.types import LEAVE_ZONE, ServerRecord, ServerState
 from scheduler.requests import networks, security_groups, server_changes, servers
@@ -329,28 +329,28 @@ async def capture(visit: Visit) -> Done:
 # -------------------------------------------------------------------------------------------------------------- network
 
 
-async def _card_form(visit: Visit) -> Form:
+async def _nic_form(visit: Visit) -> Form:
     network = select("network", "Network", await things.network_choices(visit))
     address = Field("addresses", "Fixed address", help="Empty means any free one.")
     return Form([network, address], "Configure the new NIC in the guest afterwards.")
 
 
-@routes.action("/servers/card/add", "Add NIC", cloud("server.nic-add"), form=_card_form)
-async def add_card(visit: Visit) -> Done:
-    card = NewCard(visit.text("network"), words(visit, "addresses"), default_group=True)
-    work = await visit.ask(networks.AddCard(*target(visit), card))
+@routes.action("/servers/card/add", "Add NIC", cloud("server.nic-add"), form=_nic_form)
+async def add_nic(visit: Visit) -> Done:
+    nic = NewNic(visit.text("network"), words(visit, "addresses"), default_group=True)
+    work = await visit.ask(networks.AddCard(*target(visit), nic))
     return Done(f"Add NIC {work.mac}", task_id=work.task_id)
 
 
 @routes.action("/servers/card/remove", "Remove NIC", cloud("server.nic-remove"), danger=True)
-async def remove_card(visit: Visit) -> Done:
+async def remove_nic(visit: Visit) -> Done:
     work = await visit.ask(networks.RemoveCard(*target(visit), visit.exact("card")))
     return Done(f"Remove NIC {work.mac}", task_id=work.task_id)
 
 
 async def _groups_of(visit: Visit) -> set[str]:
     status = (await _server(visit)).status
-    return {name for card in status.cards for name in card.security_groups} if status else set()
+    return {name for nic in status.cards for name in nic.security_groups} if status else set()
 
 
 async def _groups_form(visit: Visit) -> Form:

@@ -39,7 +39,7 @@ from ringstead.settings.sizes import size_text
 from scheduler.drivers.metrics import Load
 from scheduler.drivers.stalls import Stall
 from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.networking.status import CardStatus, ServerStatus
+from scheduler.lifecycle.networking.status import NicStatus, ServerStatus
 from scheduler.lifecycle.safety.disks import worst
 from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.lifecycle.task_names import work_text
@@ -205,27 +205,27 @@ def _notices(server: ServerDetails) -> Iterator[Notice]:
 async def show(visit: Visit) -> Page:
     server, _ = await visit.ask(ShowServer(*things.shown(visit)))
     record, status, key = server.record, server.status or ServerStatus(), key_of(server.record)
-    filtered = any(card.protection == Protection.SECURITY_GROUPS.value for card in status.cards)
-    cards = Table(
+    filtered = any(nic.protection == Protection.SECURITY_GROUPS.value for nic in status.cards)
+    nics = Table(
         status.cards,
         {
-            "Network": lambda card: (
-                Link(card.network, "/networks/show", {"name": card.network_id}) if card.network_id else card.network
+            "Network": lambda nic: (
+                Link(nic.network, "/networks/show", {"name": nic.network_id}) if nic.network_id else nic.network
             ),
-            "Addresses": lambda card: tuple(
+            "Addresses": lambda nic: tuple(
                 Code(address.partition("/")[0], copy=True)
-                for address in (*(card.addresses or card.reported), *card.floating)
+                for address in (*(nic.addresses or nic.reported), *nic.floating)
             ),
-            "MAC": lambda card: Code(card.mac),
+            "MAC": lambda nic: Code(nic.mac),
             **await _port_columns(visit, record),
         },
         title="NICs",
         empty="No NICs.",
-        key=lambda card: {**key, "card": card.mac},
+        key=lambda nic: {**key, "card": nic.mac},
         actions=["/servers/card/remove"],
         buttons=[
             *[Button("/networks/trace", key)]
-            * (things.has_libvirt(visit) and any(card.port_id for card in status.cards)),
+            * (things.has_libvirt(visit) and any(nic.port_id for nic in status.cards)),
             *[Button("/servers/security-groups", key)] * filtered,
             Button("/servers/card/add", key),
         ],
@@ -251,7 +251,7 @@ async def show(visit: Visit) -> Page:
         server,
         [
             _facts(visit, server, status),
-            cards,
+            nics,
             volumes,
             *copy_tables(server.disk_safety),
             await things.history(visit, record),
@@ -259,26 +259,26 @@ async def show(visit: Visit) -> Page:
     )
 
 
-async def _port_columns(visit: Visit, server: ServerRecord) -> dict[str, Callable[[CardStatus], Cell]]:
+async def _port_columns(visit: Visit, server: ServerRecord) -> dict[str, Callable[[NicStatus], Cell]]:
     """Each NIC's protection, and its address pairs and bandwidth limits if any NIC has some."""
     ports = await visit.ask(ListPorts(server.project, server.id))
     unguarded = {port.record.id for port in ports if not port.record.port_security}
     pairs = {port.record.id: tuple(Code(address) for _, address in port.record.address_pairs) for port in ports}
     policy_ids = {port.record.id: policy_of(port.record, port.network) for port in ports}
 
-    def protection(card: CardStatus) -> Cell:
-        if card.port_id in unguarded:
+    def protection(nic: NicStatus) -> Cell:
+        if nic.port_id in unguarded:
             return Badge("port security off", "warn")
-        return ", ".join(card.security_groups) or card.protection
+        return ", ".join(nic.security_groups) or nic.protection
 
-    columns: dict[str, Callable[[CardStatus], Cell]] = {"Protection": protection}
+    columns: dict[str, Callable[[NicStatus], Cell]] = {"Protection": protection}
     if any(pairs.values()):
-        columns["May also send from"] = lambda card: pairs.get(card.port_id, ())
+        columns["May also send from"] = lambda nic: pairs.get(nic.port_id, ())
     if any(policy_ids.values()):
         texts = {"": "none"} | {
             one.record.id: _limits_text(one) for one in await visit.ask(ListQosPolicies(server.project))
         }
-        columns["Bandwidth limit"] = lambda card: texts.get(policy_ids.get(card.port_id, ""), "set by an administrator")
+        columns["Bandwidth limit"] = lambda nic: texts.get(policy_ids.get(nic.port_id, ""), "set by an administrator")
     return columns
 
 

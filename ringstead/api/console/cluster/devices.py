@@ -12,7 +12,7 @@ from ringstead.api.console.cluster.ring_changes import approval_form, approve
 from ringstead.api.console.cluster.ring_plans import (
     NODES,
     ONE_MACHINE,
-    Plan,
+    RingChangePlan,
     directory_of,
     is_node,
     plan_of_nodes,
@@ -167,7 +167,7 @@ async def remove(visit: Visit) -> Done:
     return Done(f"Planned the removal of {disk.title}", go=url("/ring"))
 
 
-async def _drain_plan(visit: Visit) -> Plan | None:
+async def _drain_plan(visit: Visit) -> RingChangePlan | None:
     return await plan_of_nodes(visit, (await _disk(visit)).device, undo=visit.path == "/devices/refill")
 
 

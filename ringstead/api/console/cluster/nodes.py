@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from ringstead.api.console.cluster.ring_changes import approval_form, approve
-from ringstead.api.console.cluster.ring_plans import NODES, Plan, plan_for, survey_of_nodes
+from ringstead.api.console.cluster.ring_plans import NODES, RingChangePlan, plan_for, survey_of_nodes
 from ringstead.api.console.cluster.survey import sentence
 from ringstead.api.console.frame.routes import Menu, Routes
 from ringstead.api.console.frame.view import (
@@ -167,7 +167,7 @@ async def invite(visit: Visit) -> Done:
     )
 
 
-async def _plan(visit: Visit) -> tuple[Plan | None, list[str]]:
+async def _plan(visit: Visit) -> tuple[RingChangePlan | None, list[str]]:
     """The plan for the action's node or disk; and the disks that it gives up as lost."""
     found = await survey_of_nodes(visit, removing=visit.path == "/nodes/remove")
     member, disk = found.record.member(visit.exact("node")), visit.exact("disk", "") or None

@@ -19,7 +19,7 @@ from ring.ring import Ring
 from ring.topology import Device, tier_name
 from ringstead.api.console.cluster.ring_plans import (
     ONE_MACHINE,
-    Plan,
+    RingChangePlan,
     conditions_of,
     directory_of,
     next_plan,
@@ -116,7 +116,7 @@ def _progress(found: Progress) -> Notice:
     )
 
 
-def _summary(plan: Plan, orders: MoveOrders) -> str:
+def _summary(plan: RingChangePlan, orders: MoveOrders) -> str:
     moves, rate = plan.moves, orders.bytes_per_s or DEFAULT_RATES[0]
     if not moves.replicas:
         return "No data moves."
@@ -124,13 +124,13 @@ def _summary(plan: Plan, orders: MoveOrders) -> str:
     return f"{moves.replicas:,} replicas move: {size_text(moves.size_bytes)}, about {duration} at {size_text(rate)}/s."
 
 
-def _plan_blocks(plan: Plan, orders: MoveOrders) -> Iterator[Block]:
+def _plan_blocks(plan: RingChangePlan, orders: MoveOrders) -> Iterator[Block]:
     buttons = [Button("/ring/discard"), *[Button("/ring/start", primary=True)] * plan.can_start]
     yield Notice("A change is planned", "busy", [_summary(plan, orders), *plan.notes], buttons)
     yield plan_table(plan)
 
 
-def plan_table(plan: Plan) -> Table[Device]:
+def plan_table(plan: RingChangePlan) -> Table[Device]:
     old, new = ({disk.id: disk for disk in ring.disks} for ring in (plan.before, plan.after))
     before, after = (
         dict(enumerate(device_counts(ring.table, len(ring.devices)))) for ring in (plan.before, plan.after)
@@ -177,14 +177,14 @@ def _rate_field(visit: Visit) -> Field:
     return Field("rate", "Limit per second", value=size_text(rate) if rate else "", help=help_)
 
 
-def approval_form(visit: Visit, plan: Plan | None) -> Form:
+def approval_form(visit: Visit, plan: RingChangePlan | None) -> Form:
     if plan is None:
         raise Refused("There is nothing to change.", 409)
     fields = [_rate_field(visit), Field("plan", "", "hidden", value=plan.digest)]
     return Form(fields, " ".join([_summary(plan, _orders(visit)), *plan.notes]), blocks=[plan_table(plan)])
 
 
-async def approve(visit: Visit, plan: Plan | None) -> str:
+async def approve(visit: Visit, plan: RingChangePlan | None) -> str:
     """Start a plan if it is the one that the form showed; -> what was done."""
     rate = visit.size_bytes("rate", 0)
     if plan is None or plan.digest != visit.text("plan"):

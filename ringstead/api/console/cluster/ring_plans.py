@@ -38,7 +38,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True)
-class Plan:
+class RingChangePlan:
     """A change that waits for approval. `start` takes the most bytes a second; 0 for no limit of its own."""
 
     before: Ring
@@ -90,7 +90,7 @@ async def conditions_of(visit: Visit) -> Conditions:
     return Conditions(found.states, layouts_in_use(await known_policies(visit.backend.store), found.census))
 
 
-async def next_plan(visit: Visit) -> Plan | None:
+async def next_plan(visit: Visit) -> RingChangePlan | None:
     """None if the ring in force is the one that is wanted. Raises Refused, RingsteadError, StoreError."""
     held_bytes = {disk.device.id: disk.used_bytes for disk in (await survey(visit)).disks}
     if ONE_MACHINE.allows(visit):
@@ -104,7 +104,7 @@ async def next_plan(visit: Visit) -> Plan | None:
     return await plan_of_nodes(visit) if is_node(visit) else None
 
 
-async def plan_of_nodes(visit: Visit, drain: Device | None = None, *, undo: bool = False) -> Plan | None:
+async def plan_of_nodes(visit: Visit, drain: Device | None = None, *, undo: bool = False) -> RingChangePlan | None:
     """What `ringstead node apply` would do, or `ringstead node drain` for one disk. Raises as `next_plan`."""
     found = await survey_of_nodes(visit)
     members = found.record.members
@@ -121,7 +121,7 @@ async def survey_of_nodes(visit: Visit, *, removing: bool = False) -> Survey:
     )
 
 
-async def plan_for(visit: Visit, found: Survey, members: tuple[Member, ...]) -> Plan | None:
+async def plan_for(visit: Visit, found: Survey, members: tuple[Member, ...]) -> RingChangePlan | None:
     """How the cluster gets to these members. Raises as `next_plan`."""
     registry, directory, rollout = Registry(visit.backend.store), directory_of(visit), found.record.rollout
     approved = rollout is not None and rollout.members == members == found.record.members
@@ -140,18 +140,18 @@ async def plan_for(visit: Visit, found: Survey, members: tuple[Member, ...]) -> 
                 await trio.to_thread.run_sync(found.begin, record, change, directory.ring_file, bytes_per_s)
 
     if change is None:
-        return Plan(found.rings[0], found.rings[0], found.moves(found.rings[0]), [], start)
+        return RingChangePlan(found.rings[0], found.rings[0], found.moves(found.rings[0]), [], start)
     moves = found.moves(change.end)
     notes = [
         f"Warning: {text}."
         for text in (*warnings(change), *found.too_small(change, moves), *found.policy_warnings(change))
     ]
-    return Plan(change.before, change.end, moves, notes, start)
+    return RingChangePlan(change.before, change.end, moves, notes, start)
 
 
 def _plan_of_file(
     visit: Visit, changes: DeviceChanges, held_bytes: Mapping[int, float], conditions: Conditions
-) -> Plan | None:
+) -> RingChangePlan | None:
     directory = changes.directory
     rings = load_generations(directory.ring_file).rings
     ring, now_min = rings[0], int(visit.backend.clock()) // 60
@@ -172,7 +172,7 @@ def _plan_of_file(
         begin(changes.files, generations, step, moves, "rebalance start", rates, lambda: start_new_services(directory))
 
     later = [f"{step.waiting:,} replicas wait for a further step. Start it when this one is done."] * bool(step.waiting)
-    return Plan(
+    return RingChangePlan(
         ring,
         step.ring,
         moves,

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from ringstead.commands.imports.survey import Choices
     from ringstead.commands.imports.swift.names import Names
     from ringstead.commands.imports.swift.server import Server
-    from ringstead.commands.imports.swift.survey import Plan
+    from ringstead.commands.imports.swift.survey import ContainerPlan
 
 _FILE = click.Path(path_type=Path, dir_okay=False, exists=True)
 
@@ -268,7 +268,7 @@ def _expanded(values: Sequence[str]) -> Iterator[str]:
         yield from lines
 
 
-def _print_sizes(accounts: Sequence[Plan]) -> None:
+def _print_sizes(accounts: Sequence[ContainerPlan]) -> None:
     from ringstead.commands.imports.report import print_sizes
     from ringstead.commands.imports.workers import printable
 
@@ -280,13 +280,13 @@ def _print_sizes(accounts: Sequence[Plan]) -> None:
 
 
 def _print_result(result: Result, took_s: float, failed_file: Path, verified: bool) -> None:
-    from ringstead.commands.imports.compare import Verdict
+    from ringstead.commands.imports.compare import KeyVerdict
     from ringstead.commands.imports.report import print_failures, print_result
 
     if verified:
-        same = count_text(result.compared[Verdict.SAME], "object")
+        same = count_text(result.compared[KeyVerdict.SAME], "object")
         click.echo(f"\nread in {duration_text(took_s)}: {same} the same on both servers")
-        if count := result.compared[Verdict.GONE] + result.compared[Verdict.OTHER]:
+        if count := result.compared[KeyVerdict.GONE] + result.compared[KeyVerdict.OTHER]:
             click.echo(f"{count_text(count, 'object')} only in Ringstead")
         print_failures(result.failed, failed_file, "not the same")
     else:
@@ -295,7 +295,7 @@ def _print_result(result: Result, took_s: float, failed_file: Path, verified: bo
         click.echo(f"{count_text(result.vanished, 'object')} listed by the source, but deleted or expired there")
 
 
-def _describe(plan: Plan) -> dict[str, Any]:
+def _describe(plan: ContainerPlan) -> dict[str, Any]:
     from ringstead.commands.imports.report import describe_plan
 
     described = describe_plan(plan)

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from proxy.store.version_names import NULL, id_of
 from proxy.store.writes.archives import SWIFT_MARKER_TYPE
-from ringstead.commands.imports.compare import Copied, CopiedVersion, Listed, Verdict, decide
+from ringstead.commands.imports.compare import Copied, CopiedVersion, KeyVerdict, Listed, decide
 from storage_node.timestamp import from_microseconds
 
 TICK_US: Final = 10
@@ -59,7 +59,7 @@ class Row:
 class Step:
     """What to do with one object or version."""
 
-    verdict: Verdict
+    verdict: KeyVerdict
     source: Row | None
     here: Row | None
     note: Copied | CopiedVersion | None = None
@@ -160,8 +160,8 @@ def object_step(source: Row | None, here: Row | None, note: Copied | None, overw
     noted_us = int(note.source_etag) if note else 0
     there = listed(source.key, max(source.modified_us, noted_us)) if source else None
     verdict = decide(there, listed(here.key, here.modified_us) if here else None, note, overwrite)
-    if verdict is Verdict.SAME and note is not None and not note.complete:
-        verdict = Verdict.COPY  # it was written, but not read back
+    if verdict is KeyVerdict.SAME and note is not None and not note.complete:
+        verdict = KeyVerdict.COPY  # it was written, but not read back
     return Step(verdict, source, here, note)
 
 
@@ -175,24 +175,24 @@ def version_steps(
     null = next((row for row in here if row.version_id == NULL), None)
     if len(source) == 1 and source[0].version_id in ("", NULL) and not notes:
         unversioned = object_step(source[0], null, plain, overwrite)
-        if unversioned.verdict in (Verdict.SAME, Verdict.KEPT):
-            return [unversioned, *(Step(Verdict.OTHER, None, row, None, True) for row in here if row is not null)]
+        if unversioned.verdict in (KeyVerdict.SAME, KeyVerdict.KEPT):
+            return [unversioned, *(Step(KeyVerdict.OTHER, None, row, None, True) for row in here if row is not null)]
     noted = {note.identity: note for note in notes}
     stored = {row.version_id: row for row in here if row is not null}
     steps = []
     for row in source:
         note, copy = noted.pop(row.identity, None), stored.pop(time_text(row.written_us), None)
         if copy is None:
-            verdict = Verdict.KEPT if note and not overwrite else Verdict.COPY
+            verdict = KeyVerdict.KEPT if note and not overwrite else KeyVerdict.COPY
         elif copy.marker != row.marker:
-            verdict = Verdict.CONFLICT
+            verdict = KeyVerdict.CONFLICT
         else:
             same = row.marker or (note is not None and _is_as_noted(row, note))
-            verdict = Verdict.SAME if same else Verdict.COPY
+            verdict = KeyVerdict.SAME if same else KeyVerdict.COPY
         steps.append(Step(verdict, row, copy, note, True))
     for row in stored.values():
         note = noted.get(row.identity) if row.version_id == time_text(row.written_us) else None
-        steps.append(Step(Verdict.GONE if note else Verdict.OTHER, None, row, note, True))
+        steps.append(Step(KeyVerdict.GONE if note else KeyVerdict.OTHER, None, row, note, True))
     return steps if null is None else [*steps, object_step(None, null, plain, overwrite)]
 
 

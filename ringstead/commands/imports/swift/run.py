@@ -23,7 +23,7 @@ from functools import partial
 from typing import Final
 
 from proxy.store.version_names import NULL
-from ringstead.commands.imports.compare import Verdict
+from ringstead.commands.imports.compare import KeyVerdict
 from ringstead.commands.imports.memory import Memory
 from ringstead.commands.imports.results import Failed, Refusals, Result
 from ringstead.commands.imports.survey import SKIP_SETTING, Choices
@@ -33,7 +33,7 @@ from ringstead.commands.imports.swift.names import Names
 from ringstead.commands.imports.swift.objects import BROKEN
 from ringstead.commands.imports.swift.server import Server
 from ringstead.commands.imports.swift.settings import copy_group, create, loosens, settings_in
-from ringstead.commands.imports.swift.survey import Plan, Survey
+from ringstead.commands.imports.swift.survey import ContainerPlan, Survey
 from ringstead.commands.imports.swift.transfer import NotYet, Outcome, Transfer
 from ringstead.commands.imports.swift.verify import Verifier, different_settings
 from ringstead.commands.imports.workers import Amount, Limit, Progress, Workers, show
@@ -72,7 +72,7 @@ class SwiftImport:
         self._waiting: dict[str, list[Failed]] = {}
         """By container: what this round could not copy yet. Without reasons in the first round."""
 
-    def run(self, accounts: Sequence[Plan], delete: bool) -> Result:
+    def run(self, accounts: Sequence[ContainerPlan], delete: bool) -> Result:
         """Copy what differs, then compare. Raises SwiftFailure where a server refuses everything, RingsteadError."""
         containers = [plan for account in accounts for plan in account.containers]
         show("creating containers")
@@ -93,7 +93,7 @@ class SwiftImport:
         show("")
         return self._result
 
-    def verify(self, accounts: Sequence[Plan]) -> Result:
+    def verify(self, accounts: Sequence[ContainerPlan]) -> Result:
         """Read everything on both sides; what differs counts as failed. Raises SwiftFailure."""
         containers = [plan for account in accounts for plan in account.containers]
         for plan in (*accounts, *containers):
@@ -115,7 +115,7 @@ class SwiftImport:
 
     # ---------------------------------------------------------------------------------------------------------- settings
 
-    def _prepare(self, plan: Plan) -> None:
+    def _prepare(self, plan: ContainerPlan) -> None:
         self._memory.begin_bucket(plan.pair.target, plan.pair.source, empty=not plan.known)
         try:
             if not plan.exists:
@@ -132,7 +132,7 @@ class SwiftImport:
             if group != "versioning" and (group != "quotas" or loosens(wanted, settings_in(plan.here)[group])):
                 self._copy_settings(plan, group)
 
-    def _copy_settings(self, plan: Plan, group: str) -> None:
+    def _copy_settings(self, plan: ContainerPlan, group: str) -> None:
         try:
             copy_group(self._target, self._memory, plan.target, group, plan.settings[group], self._overwrite)
         except SwiftFailure as failure:
@@ -145,7 +145,7 @@ class SwiftImport:
 
     # ----------------------------------------------------------------------------------------------------------- objects
 
-    def _copy_in_rounds(self, plans: Sequence[Plan], progress: Progress) -> None:
+    def _copy_in_rounds(self, plans: Sequence[ContainerPlan], progress: Progress) -> None:
         references = False
         while plans:
             self._waiting, copied = {}, self._result.copied
@@ -159,10 +159,10 @@ class SwiftImport:
                 return
             plans, references = [plan for plan in plans if plan.pair.source in self._waiting], True
 
-    def _is_due(self, plan: Plan, step: Step) -> bool:
-        return step.verdict is Verdict.COPY and _key(plan, step) not in self._settled
+    def _is_due(self, plan: ContainerPlan, step: Step) -> bool:
+        return step.verdict is KeyVerdict.COPY and _key(plan, step) not in self._settled
 
-    def _copy_name(self, plan: Plan, steps: Sequence[Step], progress: Progress, references: bool) -> None:
+    def _copy_name(self, plan: ContainerPlan, steps: Sequence[Step], progress: Progress, references: bool) -> None:
         """Copy an object, or those of a name's versions that are missing."""
         due = [step for step in steps if self._is_due(plan, step)]
         for step in due:
@@ -190,21 +190,21 @@ class SwiftImport:
             if covers:
                 return
 
-    def _leave_out(self, plan: Plan, older: Sequence[Step], progress: Progress) -> None:
+    def _leave_out(self, plan: ContainerPlan, older: Sequence[Step], progress: Progress) -> None:
         """Report the versions below a newest one that was not copied."""
         for step in older:
             self._settle(plan, step, _failed(plan, step, _WOULD_SHOW))
         progress.add(objects=len(older))
 
-    def _make_room(self, plan: Plan, steps: Sequence[Step], step: Step, references: bool) -> None:
+    def _make_room(self, plan: ContainerPlan, steps: Sequence[Step], step: Step, references: bool) -> None:
         """Remove the import's own copy from before the source had versions: no version can be put beside it."""
         null = steps[-1]
-        if step is steps[0] and step.versioned and null.verdict is Verdict.GONE and null.row.version_id == NULL:
+        if step is steps[0] and step.versioned and null.verdict is KeyVerdict.GONE and null.row.version_id == NULL:
             if step.row.refers and not references:
                 raise NotYet
             self._transfer.delete(plan, null)
 
-    def _ended(self, plan: Plan, step: Step, outcome: Outcome) -> None:
+    def _ended(self, plan: ContainerPlan, step: Step, outcome: Outcome) -> None:
         self._refusals.reset()
         with self._lock:
             if outcome is Outcome.COPIED:
@@ -214,7 +214,7 @@ class SwiftImport:
                 self._result.vanished += 1
                 self._settled.add(_key(plan, step))
 
-    def _fail(self, plan: Plan, step: Step, failure: SwiftFailure) -> None:
+    def _fail(self, plan: ContainerPlan, step: Step, failure: SwiftFailure) -> None:
         """Raises what ends the import."""
         if failure.ends_all:
             raise failure
@@ -224,13 +224,13 @@ class SwiftImport:
         unreadable = not ours and (failure.code == BROKEN or failure.status in (401, 403))
         self._settle(plan, step, _failed(plan, step, str(failure), unreadable))
 
-    def _settle(self, plan: Plan, step: Step, failed: Failed) -> None:
+    def _settle(self, plan: ContainerPlan, step: Step, failed: Failed) -> None:
         with self._lock:
             self._settled.add(_key(plan, step))
             self._result.failed.append(failed)
 
     @contextmanager
-    def _failures(self, plan: Plan, step: Step) -> Iterator[None]:
+    def _failures(self, plan: ContainerPlan, step: Step) -> Iterator[None]:
         try:
             yield
         except SwiftFailure as failure:
@@ -238,7 +238,7 @@ class SwiftImport:
 
     # --------------------------------------------------------------------------------------------------------- comparing
 
-    def _compare(self, plan: Plan, delete: bool) -> None:
+    def _compare(self, plan: ContainerPlan, delete: bool) -> None:
         """Compare both listings once more, and delete if that is asked for."""
         failed = {failure.key for failure in self._result.failed if failure.bucket == plan.pair.source}
         for count, steps in enumerate(self.survey.steps(plan)):
@@ -247,46 +247,46 @@ class SwiftImport:
             has_failed = steps[0].row.key in failed
             complete = not has_failed and not any(self._is_due(plan, step) for step in steps)
             for step in steps:
-                if step.verdict is Verdict.COPY:
+                if step.verdict is KeyVerdict.COPY:
                     self._result.newer += self._is_due(plan, step) and not has_failed
-                elif step.verdict is Verdict.GONE and delete and complete:
+                elif step.verdict is KeyVerdict.GONE and delete and complete:
                     self._workers.submit(partial(self._delete, plan, step))
                 else:
                     self._count(step.verdict)
-                if step.verdict is Verdict.CONFLICT and not has_failed:
+                if step.verdict is KeyVerdict.CONFLICT and not has_failed:
                     self._settle(plan, step, _failed(plan, step, f"{step.verdict.value}; --overwrite replaces it"))
-                elif step.verdict is Verdict.SAME and step.note is None and step.here is not None:
+                elif step.verdict is KeyVerdict.SAME and step.note is None and step.here is not None:
                     self._transfer.note(plan, step, step.here.modified_us)  # the notes were lost
         self._workers.finish()
 
-    def _delete(self, plan: Plan, step: Step) -> None:
+    def _delete(self, plan: ContainerPlan, step: Step) -> None:
         with self._failures(plan, step):
             if not self._transfer.is_gone(plan, step):
-                self._count(Verdict.SAME)  # the source's listing is late
+                self._count(KeyVerdict.SAME)  # the source's listing is late
             elif not self._transfer.delete(plan, step):
-                self._count(Verdict.KEPT)
+                self._count(KeyVerdict.KEPT)
             else:
                 with self._lock:
                     self._result.deleted += 1
 
-    def _verify(self, verifier: Verifier, plan: Plan, step: Step, progress: Progress) -> None:
+    def _verify(self, verifier: Verifier, plan: ContainerPlan, step: Step, progress: Progress) -> None:
         with self._failures(plan, step):
             if difference := verifier.difference(plan, step):
                 self._settle(plan, step, _failed(plan, step, difference))
             elif difference is None:
                 self._ended(plan, step, Outcome.VANISHED)
             else:
-                self._count(Verdict.SAME)
+                self._count(KeyVerdict.SAME)
         progress.add(objects=1)
 
-    def _count(self, verdict: Verdict) -> None:
+    def _count(self, verdict: KeyVerdict) -> None:
         with self._lock:
             self._result.compared[verdict] += 1
 
 
-def _key(plan: Plan, step: Step) -> tuple[str, str, int]:
+def _key(plan: ContainerPlan, step: Step) -> tuple[str, str, int]:
     return plan.pair.source, step.row.key, step.row.written_us if step.versioned else 0
 
 
-def _failed(plan: Plan, step: Step, reason: str, unreadable: bool = False) -> Failed:
+def _failed(plan: ContainerPlan, step: Step, reason: str, unreadable: bool = False) -> Failed:
     return Failed(plan.pair.source, step.row.key, reason, unreadable, step.row.version_id)

@@ -13,7 +13,7 @@ from fnmatch import fnmatchcase
 from itertools import groupby
 from typing import Final
 
-from ringstead.commands.imports.compare import Verdict
+from ringstead.commands.imports.compare import KeyVerdict
 from ringstead.commands.imports.memory import Memory
 from ringstead.commands.imports.survey import MERGE, SKIP_SETTING, BucketPlan, Choices, Loss
 from ringstead.commands.imports.swift.connection import SwiftFailure
@@ -40,7 +40,7 @@ _GIVE_ACCESS: Final = ("acl", "temp-url-keys")
 
 
 @dataclass(kw_only=True)
-class Plan(BucketPlan):
+class ContainerPlan(BucketPlan):
     """What is to be done with a container, or with an account's own settings."""
 
     source: Place
@@ -52,7 +52,7 @@ class Plan(BucketPlan):
     source_versioned: bool = False
     policy: str = ""
     """For a new container; empty for Ringstead's default."""
-    containers: list[Plan] = field(default_factory=list)
+    containers: list[ContainerPlan] = field(default_factory=list)
 
 
 class Survey:
@@ -65,7 +65,7 @@ class Survey:
         self._names = names
         self._choices = choices
 
-    def plan(self, wanted: Sequence[str], excluded: Sequence[str]) -> list[Plan]:
+    def plan(self, wanted: Sequence[str], excluded: Sequence[str]) -> list[ContainerPlan]:
         """The accounts, with those containers that the patterns choose. Raises SwiftFailure, UsageError."""
         accounts, unmatched = [], list(wanted)
         for old, new in self._names.accounts.items():
@@ -90,7 +90,7 @@ class Survey:
             raise UsageError(f"the source has no container {unmatched[0]!r}")
         return accounts
 
-    def steps(self, plan: Plan) -> Iterator[list[Step]]:
+    def steps(self, plan: ContainerPlan) -> Iterator[list[Step]]:
         """For each name in a container: what to do with its object, or with each of its versions."""
         there = _rows(self._source, plan.source, plan.source_versioned)
         here = _rows(self._target, plan.target, plan.versioned) if plan.exists else ()
@@ -116,7 +116,7 @@ class Survey:
             elif found or not first.row.marker:
                 yield [first, *(step for step in rest if step.here is not None)]
 
-    def _history(self, plan: Plan, rows: Sequence[Row], here: Sequence[Row], *, split: bool) -> list[Row]:
+    def _history(self, plan: ContainerPlan, rows: Sequence[Row], here: Sequence[Row], *, split: bool) -> list[Row]:
         """A name's versions with the current one on top.
 
         Swift's `is_latest` is wrong on a name's second page, and from an expiry until its expirer comes. The copy finds
@@ -131,13 +131,13 @@ class Survey:
             return with_current(rows, None, 0)
         return with_current(rows, found.get("x-object-version-id", ""), parse_time(found.get("x-timestamp", "0")))
 
-    def _account(self, source: Place, target: Place) -> Plan:
+    def _account(self, source: Place, target: Place) -> ContainerPlan:
         there, here = _account_headers(self._source, source), _account_headers(self._target, target)
         if there is None:
             raise UsageError(f"the source has no account {source}")
         return self._new_plan(source, target, there, here)
 
-    def _container(self, account: Plan, name: str) -> Plan | None:
+    def _container(self, account: ContainerPlan, name: str) -> ContainerPlan | None:
         """None for one that is listed but deleted."""
         source, target = Place(account.source.account, name), Place(account.target.account, name)
         show(f"listing {source}")
@@ -159,31 +159,31 @@ class Survey:
             plan.losses.append(Loss("the container in Ringstead has an ACL or keys of its own", MERGE))
         return plan
 
-    def _new_plan(self, source: Place, target: Place, there: Fields, here: Fields | None) -> Plan:
+    def _new_plan(self, source: Place, target: Place, there: Fields, here: Fields | None) -> ContainerPlan:
         known = here is not None and self._memory.source_of(str(target)) == str(source)
         pair = Pair(str(source), str(target))
-        plan = Plan(pair, here is not None, source=source, target=target, here=here or {}, known=known)
+        plan = ContainerPlan(pair, here is not None, source=source, target=target, here=here or {}, known=known)
         settings, plan.losses = translated(there, self._names, self._choices.skipped)
         plan.settings.update(settings)
         return plan
 
-    def _count(self, plan: Plan) -> bool:
+    def _count(self, plan: ContainerPlan) -> bool:
         """Fill in the plan's totals; whether Ringstead has objects there that are no copies."""
         strangers = False
         for step in (step for steps in self.steps(plan) for step in steps):
-            strangers = strangers or step.verdict in (Verdict.OTHER, Verdict.CONFLICT)
-            strangers = strangers or (step.verdict is Verdict.COPY and step.here is not None and not step.versioned)
+            strangers = strangers or step.verdict in (KeyVerdict.OTHER, KeyVerdict.CONFLICT)
+            strangers = strangers or (step.verdict is KeyVerdict.COPY and step.here is not None and not step.versioned)
             plan.verdicts[step.verdict] += 1
             if step.source is not None:
                 plan.objects += 1
                 plan.size_bytes += step.source.size_bytes
-            if step.verdict is Verdict.COPY:
+            if step.verdict is KeyVerdict.COPY:
                 plan.copy_objects += 1
                 plan.copy_bytes += step.transfer_bytes
         return strangers
 
 
-def _opens_more(plan: Plan) -> bool:
+def _opens_more(plan: ContainerPlan) -> bool:
     here = settings_in(plan.here)
     return any(not here[name].items() <= plan.settings.get(name, {}).items() for name in _GIVE_ACCESS)
 

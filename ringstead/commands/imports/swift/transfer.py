@@ -44,7 +44,7 @@ from ringstead.commands.imports.swift.objects import (
 )
 from ringstead.commands.imports.swift.server import Fields, Place, Server
 from ringstead.commands.imports.swift.settings import differing
-from ringstead.commands.imports.swift.survey import Plan
+from ringstead.commands.imports.swift.survey import ContainerPlan
 from ringstead.commands.imports.workers import Limit, Progress
 
 AS_IMPORT: Final = {IMPORT.decode(): "object"}
@@ -80,7 +80,7 @@ class Transfer:
         self._limit = limit
         self._overwrite = overwrite
 
-    def copy(self, plan: Plan, step: Step, progress: Progress, *, references: bool) -> Outcome:
+    def copy(self, plan: ContainerPlan, step: Step, progress: Progress, *, references: bool) -> Outcome:
         """`references`: manifests and symlinks are copied too. Raises SwiftFailure, NotYet, Stopped."""
         if step.row.marker:
             return self._put_marker(plan, step.row)
@@ -95,14 +95,14 @@ class Transfer:
 
         return self._source.retries.call(attempt)
 
-    def note(self, plan: Plan, step: Step, modified_us: int, digest: str = "") -> None:
+    def note(self, plan: ContainerPlan, step: Step, modified_us: int, digest: str = "") -> None:
         """Remember that it got to Ringstead: if it is missing later, a client has deleted it."""
         if step.versioned:
             self._memory.note_version(plan.pair.target, step.row.key, version_note(step.row, digest))
         else:
             self._memory.complete(plan.pair.target, listed(step.row.key, modified_us), str(modified_us))
 
-    def is_gone(self, plan: Plan, step: Step) -> bool:
+    def is_gone(self, plan: ContainerPlan, step: Step) -> bool:
         """Whether the source denies what a copy was made of. Raises SwiftFailure, Stopped."""
         place, row = plan.source.at(step.row.key), step.row
         if not step.versioned:
@@ -115,7 +115,7 @@ class Transfer:
         null = describe(self._source, place, Row(row.key, 0, NULL if plan.source_versioned else ""))
         return null is None or null.modified_us > row.written_us
 
-    def delete(self, plan: Plan, step: Step) -> bool:
+    def delete(self, plan: ContainerPlan, step: Step) -> bool:
         """Delete a copy; False if a client has changed it. Raises SwiftFailure, Stopped."""
         place, row = plan.target.at(step.row.key), step.row
         headers = dict(AS_IMPORT)
@@ -137,7 +137,7 @@ class Transfer:
             self._memory.forget(plan.pair.target, row.key)
         return True
 
-    def _put_marker(self, plan: Plan, row: Row) -> Outcome:
+    def _put_marker(self, plan: ContainerPlan, row: Row) -> Outcome:
         try:
             self._target.ask("DELETE", plan.target.at(row.key), None, {IMPORT.decode(): f"version {row.identity}"})
         except SwiftFailure as failure:
@@ -146,7 +146,9 @@ class Transfer:
         self._memory.note_version(plan.pair.target, row.key, version_note(row, ""))
         return Outcome.COPIED
 
-    def _copy_once(self, plan: Plan, step: Step, progress: Progress, references: bool, *, repeated: bool) -> Outcome:
+    def _copy_once(
+        self, plan: ContainerPlan, step: Step, progress: Progress, references: bool, *, repeated: bool
+    ) -> Outcome:
         row, place = step.row, plan.target.at(step.row.key)
         here = self._here(place, step) if step.here is not None or repeated else None
         if step.here is not None and here is None:
@@ -186,7 +188,13 @@ class Transfer:
         return True
 
     def _write(
-        self, plan: Plan, step: Step, wanted: Described, here: Described | None, answer: Answer, progress: Progress
+        self,
+        plan: ContainerPlan,
+        step: Step,
+        wanted: Described,
+        here: Described | None,
+        answer: Answer,
+        progress: Progress,
     ) -> None:
         place = plan.target.at(step.row.key)
         headers = {**wanted.metadata, IMPORT.decode(): f"version {step.row.identity}"}
@@ -228,7 +236,7 @@ class Transfer:
                 raise
             body.sent = True
 
-    def _refused(self, plan: Plan, there: Described, failure: SwiftFailure) -> Outcome:
+    def _refused(self, plan: ContainerPlan, there: Described, failure: SwiftFailure) -> Outcome:
         """What a failed write means. Raises SwiftFailure, NotYet."""
         if failure.server != self._target.name:
             raise failure
@@ -241,7 +249,7 @@ class Transfer:
             raise NotYet(str(failure)) from failure
         raise failure
 
-    def _read_back(self, plan: Plan, step: Step, wanted: Described) -> Outcome:
+    def _read_back(self, plan: ContainerPlan, step: Step, wanted: Described) -> Outcome:
         copy = self._here(plan.target.at(step.row.key), step)
         # A copy with another time is a client's, written since.
         ours = copy is not None and (step.versioned or copy.modified_us == wanted.modified_us)

@@ -11,7 +11,7 @@ from ringstead.commands.imports.swift.names import Names
 from ringstead.commands.imports.swift.objects import check_whole, open_object, relinked
 from ringstead.commands.imports.swift.server import Server
 from ringstead.commands.imports.swift.settings import differing, settings_in
-from ringstead.commands.imports.swift.survey import Plan
+from ringstead.commands.imports.swift.survey import ContainerPlan
 from ringstead.commands.imports.swift.transfer import copy_mark, copy_row, differences
 from ringstead.commands.imports.workers import Limit, Progress
 
@@ -28,13 +28,13 @@ class Verifier:
         self._limit = limit
         self._progress = progress
 
-    def difference(self, plan: Plan, step: Step) -> str | None:
+    def difference(self, plan: ContainerPlan, step: Step) -> str | None:
         """How the copy differs; empty if it does not, None if the source has no such object. Raises SwiftFailure."""
         if step.row.marker:
             return "" if step.here is not None and step.here.marker else MISSING
         return self._source.retries.call(lambda: self._compare(plan, step))
 
-    def _compare(self, plan: Plan, step: Step) -> str | None:
+    def _compare(self, plan: ContainerPlan, step: Step) -> str | None:
         opened = open_object(self._source, plan.source.at(step.row.key), step.row, body=step.here is not None)
         if opened is None:
             return None
@@ -63,7 +63,7 @@ class Verifier:
             return body.digest
 
 
-def different_settings(plan: Plan) -> list[str]:
+def different_settings(plan: ContainerPlan) -> list[str]:
     """The headers of an account or container that were not the source's when it was surveyed."""
     here = settings_in(plan.here)
     return [name for group, wanted in plan.settings.items() for name in differing(wanted, here[group])]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 from typing import Final
 
-from ringstead.services.controller.old_messages.networks import new_card
+from ringstead.services.controller.old_messages.networks import new_nic
 from ringstead.services.controller.old_messages.reading import Message, Reader, project, text, words
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.drivers.limits import check_disk_bytes
@@ -205,7 +205,7 @@ def new_server(message: Message) -> NewServer:
         zone=text(message, "zone"),
         group=text(message, "group"),
         network=text(message, "network"),
-        cards=tuple(new_card(each) for each in message.get("cards") or ()),
+        cards=tuple(new_nic(each) for each in message.get("cards") or ()),
         security_groups=words(message, "security_groups"),
         volumes=words(message, "volumes"),
         boot_volume=text(message, "boot_volume"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ringstead.services.controller.old_messages.reading import Message, Reader, project, text, words
 from scheduler.lifecycle.networking.security_groups import NewRule
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
-from scheduler.networks.ports import NewCard
+from scheduler.networks.ports import NewNic
 from scheduler.records.networks import Direction, Protection
 from scheduler.requests import networks, routers, security_groups
 
@@ -14,8 +14,8 @@ def network_readers() -> dict[str, Reader]:
     return {**_networks(), **_security_groups(), **_routers()}
 
 
-def new_card(message: Message) -> NewCard:
-    return NewCard(text(message, "network"), words(message, "addresses"))
+def new_nic(message: Message) -> NewNic:
+    return NewNic(text(message, "network"), words(message, "addresses"))
 
 
 def _networks() -> dict[str, Reader]:
@@ -28,7 +28,7 @@ def _networks() -> dict[str, Reader]:
         "subnet.create": lambda m: networks.CreateSubnet(m["name"], project(m), m["network"], _new_subnet(m)),
         "subnet.list": lambda m: networks.ListSubnets(text(m, "project")),
         "subnet.delete": lambda m: networks.DeleteSubnet(m["name"], project(m)),
-        "server.nic-add": lambda m: networks.AddCard(m["name"], project(m), new_card(m), words(m, "security_groups")),
+        "server.nic-add": lambda m: networks.AddCard(m["name"], project(m), new_nic(m), words(m, "security_groups")),
         "server.nic-remove": lambda m: networks.RemoveCard(m["name"], project(m), m["card"]),
     }
 

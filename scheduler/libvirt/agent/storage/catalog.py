@@ -30,7 +30,7 @@ class Place:
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class CatalogEntry:
     disk: Disk
     place: Place
     serial: int = 0
@@ -58,13 +58,13 @@ class Catalog:
     """`uuid` is the SR's."""
 
     uuid: str
-    entries: tuple[Entry, ...] = ()
+    entries: tuple[CatalogEntry, ...] = ()
     spares: tuple[Spare, ...] = ()
 
-    def find(self, disk_id: str) -> Entry | None:
+    def find(self, disk_id: str) -> CatalogEntry | None:
         return next((each for each in self.entries if each.disk.disk_id == disk_id), None)
 
-    def get(self, disk_id: str) -> Entry:
+    def get(self, disk_id: str) -> CatalogEntry:
         """Raises Gone."""
         if (entry := self.find(disk_id)) is None:
             raise Gone(f"the storage has no disk {disk_id}")
@@ -78,7 +78,7 @@ class Catalog:
         """All places that are taken."""
         return [*(each.place for each in self.entries), *(each.place for each in self.spares)]
 
-    def with_entry(self, entry: Entry) -> Catalog:
+    def with_entry(self, entry: CatalogEntry) -> Catalog:
         if (old := self.find(entry.disk.disk_id)) is not None:
             entry = replace(entry, serial=old.serial + 1)
         return replace(self, entries=(*self.without_entry(entry.disk.disk_id).entries, entry))
@@ -94,7 +94,9 @@ class Catalog:
         """Its place is free."""
         return replace(self, spares=tuple(each for each in self.spares if each.id != spare_id))
 
-    def committed(self, spare_id: str, disk: Disk, expected: Entry | None, source: Entry | None = None) -> Catalog:
+    def committed(
+        self, spare_id: str, disk: Disk, expected: CatalogEntry | None, source: CatalogEntry | None = None
+    ) -> Catalog:
         """The spare's place is that disk's. Raises TryAgain unless the disk's entry is still `expected`.
 
         `source` is the entry that was copied into the place, as it was before the copy began. It must be unchanged too.
@@ -104,7 +106,7 @@ class Catalog:
         spare = self.spare(spare_id)
         if spare is None or spare.is_discarded or self.find(disk.disk_id) != expected:
             raise TryAgain(f"disk {disk.name} was changed by another host meanwhile")
-        changed = self.with_entry(Entry(disk, spare.place))
+        changed = self.with_entry(CatalogEntry(disk, spare.place))
         if expected is None:
             return changed.without_spare(spare_id)
         return changed.with_spare(replace(spare, place=expected.place, is_discarded=True, left_by=disk.disk_id))
@@ -136,7 +138,9 @@ class Catalog:
         disk = replace(new.disk, disk_id=disk_id)
         if old is not None:
             disk = replace(old.disk, uuid=disk.uuid, size_bytes=disk.size_bytes, unfinished=disk.unfinished)
-        changed = self.deleted(disk_id, spare_id, host).without_entry(by_disk_id).with_entry(Entry(disk, new.place))
+        changed = (
+            self.deleted(disk_id, spare_id, host).without_entry(by_disk_id).with_entry(CatalogEntry(disk, new.place))
+        )
         for each in (each for each in self.entries if each.disk.snapshot_of == by_disk_id):
             changed = changed.with_entry(replace(each, disk=replace(each.disk, snapshot_of=disk_id)))
         return changed

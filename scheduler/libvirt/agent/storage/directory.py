@@ -33,7 +33,7 @@ from scheduler.libvirt.agent.storage import bitmaps, live, pulls, qemu
 from scheduler.libvirt.agent.storage.base import QemuImage, Running, require_seen
 from scheduler.libvirt.agent.storage.content import Content, fill
 from scheduler.libvirt.agent.storage.folder import JOURNAL, LABEL, LOCK_S_MAX, MERGES, Folder, Locked, try_lock
-from scheduler.libvirt.agent.storage.layers import CHAIN_MAX, Entry, Layer, Pull, image_name, new_name
+from scheduler.libvirt.agent.storage.layers import CHAIN_MAX, DiskEntry, Layer, Pull, image_name, new_name
 from scheduler.libvirt.agent.storage.links import links
 from scheduler.libvirt.agent.storage.tracking import Tracking, Unread
 from scheduler.libvirt.locks import Locks
@@ -179,7 +179,7 @@ class Directory:
         return qemu.qcow2(self.folder.layers / (await self._chain_to_open(disk))[0].name)
 
     async def _chain_to_open(self, disk: Disk) -> list[Layer]:
-        def read() -> tuple[Entry, list[Layer]]:
+        def read() -> tuple[DiskEntry, list[Layer]]:
             entry = self.folder.get(disk.disk_id)
             return entry, self.folder.chain(entry.top)
 
@@ -255,7 +255,7 @@ class Directory:
             self.require_free(disk.disk_id)
             if backing and not (self.folder.layers / backing).exists():
                 raise TryAgain(f"the cached image of disk {disk.name} was just deleted")
-            self.folder.commit(Entry(disk, top), added=[top])
+            self.folder.commit(DiskEntry(disk, top), added=[top])
 
         await self.transact(lambda: self.require_room(disk.size_bytes))
         async with self.new_layer(disk.size_bytes, backing) as top:
@@ -267,7 +267,7 @@ class Directory:
 
         def add() -> Disk:
             if self.folder.find(copy.disk_id) is None:
-                self.folder.commit(Entry(copy, name), added=[] if (self.folder.layers / name).exists() else [name])
+                self.folder.commit(DiskEntry(copy, name), added=[] if (self.folder.layers / name).exists() else [name])
             return self.folder.get(copy.disk_id).disk
 
         await self.transact(lambda: self.require_room(copy.size_bytes))
@@ -289,7 +289,7 @@ class Directory:
 
         return await self.transact(work)
 
-    async def settle(self, disk_id: str, running: Running | None) -> Entry:
+    async def settle(self, disk_id: str, running: Running | None) -> DiskEntry:
         """Finish what a crash has left between a disk's record and its domain."""
         entry = await self.transact(lambda: self.folder.get(disk_id))
         if entry.merging:
@@ -306,7 +306,7 @@ class Directory:
             entry = await self._read_bitmap(entry, entry.tracking, entry.tracking.unread)
         return entry
 
-    async def _end_pull(self, entry: Entry, pull: Pull, running: Running | None) -> Entry:
+    async def _end_pull(self, entry: DiskEntry, pull: Pull, running: Running | None) -> DiskEntry:
         """QEMU changes the header without flushing the copies first. It does flush a layer that stops being the top.
 
         A domain that is gone may have lost copies, so the old header is put back. That fails while a domain has the file.
@@ -323,19 +323,19 @@ class Directory:
                 top = await self.push(entry, is_live=True) if entry.top == pull.into else self.folder.layers / entry.top
                 await live.switch([(running, top)])
 
-        def work() -> Entry:
+        def work() -> DiskEntry:
             self.folder.commit(replace(self.folder.get(entry.disk.disk_id), pull=None))
             self.has_changed |= running is None
             return self.folder.get(entry.disk.disk_id)
 
         return await self.transact(work)
 
-    def _is_merged(self, entry: Entry) -> bool:
+    def _is_merged(self, entry: DiskEntry) -> bool:
         """Whether the disk's chain now skips the layer that a domain was merging, and that is still there."""
         is_skipped = entry.merging not in [layer.name for layer in self.folder.chain(entry.top)]
         return is_skipped and (self.folder.layers / entry.merging).is_file()
 
-    def _end_merge(self, disk_id: str) -> Entry:
+    def _end_merge(self, disk_id: str) -> DiskEntry:
         folder, entry = self.folder, self.folder.get(disk_id)
         if not self._is_merged(entry):
             folder.commit(replace(entry, merging=""))
@@ -349,7 +349,7 @@ class Directory:
         return folder.get(disk_id)
 
     async def push(
-        self, entry: Entry, size_bytes: int = 0, snapshot: Disk | None = None, *, is_live: bool = False
+        self, entry: DiskEntry, size_bytes: int = 0, snapshot: Disk | None = None, *, is_live: bool = False
     ) -> Path:
         """Give a settled disk a new, empty top. The old one becomes the snapshot, or hidden.
 
@@ -366,7 +366,7 @@ class Directory:
             written = [replace(now, top=top, tracking=tracking, disk=replace(now.disk, size_bytes=size_bytes))]
             if snapshot is not None:
                 self.require_free(snapshot.disk_id)
-                written.append(Entry(replace(snapshot, size_bytes=below.size_bytes), entry.top))
+                written.append(DiskEntry(replace(snapshot, size_bytes=below.size_bytes), entry.top))
             self.folder.commit(*written, added=[top])
             self.has_changed |= snapshot is None and entry.pull is None
 
@@ -376,7 +376,7 @@ class Directory:
             await self.transact(lambda: work(top))
         return self.folder.layers / top
 
-    def _top_with_room(self, entry: Entry) -> Layer:
+    def _top_with_room(self, entry: DiskEntry) -> Layer:
         chain = self.folder.chain(entry.top)
         if len(chain) >= CHAIN_MAX:
             if self.folder.mergeable(self.folder.all_layers()).keys() & {layer.name for layer in chain[1:]}:
@@ -387,7 +387,7 @@ class Directory:
             )
         return chain[0]
 
-    def _unchanged(self, entry: Entry) -> Entry:
+    def _unchanged(self, entry: DiskEntry) -> DiskEntry:
         if (now := self.folder.get(entry.disk.disk_id)) != entry:
             raise TryAgain(f"another host has just changed disk {entry.disk.name}")
         return now
@@ -427,7 +427,7 @@ class Directory:
         def work(top: str) -> None:
             self._unchanged(entry)
             self._unchanged(kept)
-            reverted = Entry(replace(entry.disk, size_bytes=kept.disk.size_bytes), top)
+            reverted = DiskEntry(replace(entry.disk, size_bytes=kept.disk.size_bytes), top)
             self.folder.commit(reverted, added=[top])
             self.has_changed = True
 
@@ -487,21 +487,21 @@ class Directory:
             await self._set_tracking(entry, None)
         await live.remove_bitmap(running)
 
-    async def _set_tracking(self, entry: Entry, tracking: Tracking | None) -> Entry:
-        def work() -> Entry:
+    async def _set_tracking(self, entry: DiskEntry, tracking: Tracking | None) -> DiskEntry:
+        def work() -> DiskEntry:
             self.folder.commit(replace(self._unchanged(entry), tracking=tracking))
             return self.folder.get(entry.disk.disk_id)
 
         return await self.transact(work)
 
-    async def _read_bitmap(self, entry: Entry, before: Tracking, unread: Unread) -> Entry:
+    async def _read_bitmap(self, entry: DiskEntry, before: Tracking, unread: Unread) -> DiskEntry:
         """Add the former top's bitmap to the records of the disk and of the snapshot that the layer has become."""
         written = await bitmaps.read(self.folder.layers / unread.layer)
         then = before.without_bitmap() if written is None else before.with_written(written)
         now = replace(then, has_bitmap=then.has_bitmap or not unread.is_live)
         now = now.with_mark(unread.snapshot_id) if unread.snapshot_id else now
 
-        def work() -> Entry:
+        def work() -> DiskEntry:
             changed = [replace(self._unchanged(entry), tracking=now)]
             snapshot = self.folder.find(unread.snapshot_id) if unread.snapshot_id else None
             if snapshot is not None and snapshot.top == unread.layer:
@@ -533,7 +533,7 @@ class Directory:
                 await self._set_tracking(entry, replace(tracking, has_bitmap=True))
 
 
-def _same_holder(entry: Entry, disk: Disk) -> Entry:
+def _same_holder(entry: DiskEntry, disk: Disk) -> DiskEntry:
     """On shared storage another host can take a disk that nobody holds, after the caller has looked."""
     if entry.disk.holder != disk.holder:
         raise TryAgain(f"another host has just taken disk {disk.name}")

@@ -48,7 +48,7 @@ from scheduler.libvirt.agent.storage.layers import (
     CHAIN_MAX,
     HEADER_BYTES,
     NAME,
-    Entry,
+    DiskEntry,
     Layer,
     Layers,
     broken,
@@ -79,7 +79,7 @@ class Change:
     """One transaction. It takes effect once all `added` layers are in place."""
 
     added: tuple[str, ...] = ()
-    written: tuple[Entry, ...] = ()
+    written: tuple[DiskEntry, ...] = ()
     removed: tuple[str, ...] = ()
     """Disk ids."""
     hidden: tuple[str, ...] = ()
@@ -132,7 +132,7 @@ class Folder:
         self._journal = -1
         self._is_swept = False
         self._broken: set[str] = set()
-        self._parsed: dict[str, tuple[bytes, Entry]] = {}
+        self._parsed: dict[str, tuple[bytes, DiskEntry]] = {}
 
     @contextmanager
     def locked(self) -> Iterator[None]:
@@ -162,7 +162,7 @@ class Folder:
 
     # --------------------------------------------------------------------------------------------------------- reading
 
-    def find(self, disk_id: str) -> Entry | None:
+    def find(self, disk_id: str) -> DiskEntry | None:
         """Raises Unreadable."""
         path = f"{self._records}/{checked_id(disk_id)}.json"
         try:
@@ -172,16 +172,16 @@ class Folder:
             self._parsed.pop(disk_id, None)
             return None
         if self._parsed.get(disk_id, (None,))[0] != data:
-            self._parsed[disk_id] = data, decode_record(data, Entry, path)
+            self._parsed[disk_id] = data, decode_record(data, DiskEntry, path)
         return self._parsed[disk_id][1]
 
-    def get(self, disk_id: str) -> Entry:
+    def get(self, disk_id: str) -> DiskEntry:
         """Raises Gone."""
         if (entry := self.find(disk_id)) is None:
             raise Gone(f"{self.path} has no disk {disk_id}")
         return entry
 
-    def entries(self) -> dict[str, Entry]:
+    def entries(self) -> dict[str, DiskEntry]:
         """The entries by disk id."""
         entries = {}
         for name in sorted(filter(_RECORD.fullmatch, os.listdir(self._records))):
@@ -242,7 +242,7 @@ class Folder:
 
     # -------------------------------------------------------------------------------------------------------- changing
 
-    def commit(self, *written: Entry, added: Sequence[str] = (), removed: Sequence[str] = ()) -> None:
+    def commit(self, *written: DiskEntry, added: Sequence[str] = (), removed: Sequence[str] = ()) -> None:
         """Write and remove records, and move `added` layers from `work` into place, all or nothing."""
         for name in added:
             if (self.layers / name).exists():
@@ -274,10 +274,10 @@ class Folder:
         (self.layers / name).replace(self.layers / new_name)
         self._apply(change)
 
-    def _staged(self, entry: Entry) -> Path:
+    def _staged(self, entry: DiskEntry) -> Path:
         return self._records / f".{checked_id(entry.disk.disk_id)}.{entry.stamp}.partial"
 
-    def _stage(self, entry: Entry) -> None:
+    def _stage(self, entry: DiskEntry) -> None:
         with open(os.open(self._staged(entry), os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o660), "wb") as file:
             file.write(encode_record(entry))
             file.flush()
@@ -337,7 +337,7 @@ class Folder:
         sync(self._hidden)
 
 
-def _named(entries: Iterable[Entry]) -> set[str]:
+def _named(entries: Iterable[DiskEntry]) -> set[str]:
     return {
         name
         for entry in entries

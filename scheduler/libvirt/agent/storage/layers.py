@@ -40,7 +40,7 @@ class Pull:
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class DiskEntry:
     """The file that describes a disk or a snapshot."""
 
     disk: Disk

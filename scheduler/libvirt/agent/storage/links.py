@@ -19,7 +19,7 @@ from typing import Final
 from scheduler.drivers.hypervisor import Refused
 from scheduler.libvirt.agent.files import sync
 from scheduler.libvirt.agent.storage.folder import Folder
-from scheduler.libvirt.agent.storage.layers import Entry, linked_name
+from scheduler.libvirt.agent.storage.layers import DiskEntry, linked_name
 from scheduler.libvirt.model import Disk
 
 _HEADER: Final = struct.Struct(">4sIQ8xQI36xQ")
@@ -60,7 +60,7 @@ def link(folder: Folder, disk: Disk, path: Path) -> None:
     name, is_inside = linked_name(path), path.parent == folder.path.resolve()
     (folder.work / name).unlink(missing_ok=True)
     (folder.work / name).symlink_to(f"../{path.name}" if is_inside else path)  # hosts may mount it at other paths
-    folder.commit(Entry(disk, name), added=[name])
+    folder.commit(DiskEntry(disk, name), added=[name])
 
 
 def unlink(folder: Folder, disk_id: str) -> bool:

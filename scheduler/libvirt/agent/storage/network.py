@@ -1,7 +1,7 @@
 """What iSCSI and Ceph storage have in common: a catalog of their disks, spare places, and a login.
 
 See `catalog.py` for the invariants. While a call works on a spare, it holds the host's lock of that spare's id. A spare of
-this host whose lock is free was left by a crash or an error, and `tend` gives it up.
+this host whose lock is free was left by a crash or an error, and `maintain` gives it up.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from scheduler.libvirt.agent.connection import Libvirt
 from scheduler.libvirt.agent.machine import Machine
 from scheduler.libvirt.agent.storage import qemu
 from scheduler.libvirt.agent.storage.base import QemuImage, Running, require_seen
-from scheduler.libvirt.agent.storage.catalog import Catalog, Entry, Place, Spare
+from scheduler.libvirt.agent.storage.catalog import Catalog, CatalogEntry, Place, Spare
 from scheduler.libvirt.agent.storage.content import copied, fill
 from scheduler.libvirt.definitions import Definition
 from scheduler.libvirt.locks import Locks
@@ -159,7 +159,7 @@ class NetworkStorage(ABC):
         """See `base.opened`."""
         yield await self.image(disk)
 
-    async def _copy(self, source: Entry, disk: Disk, expected: Entry | None) -> None:
+    async def _copy(self, source: CatalogEntry, disk: Disk, expected: CatalogEntry | None) -> None:
         """Give `disk` a new place with the content of `source`. Raises TryAgain if a host has taken that meanwhile."""
         async with self._spare(lambda catalog: self._new_place(catalog, disk.size_bytes)) as spare:
             await self._make_blank(spare.place, disk.size_bytes)
@@ -188,7 +188,7 @@ class NetworkStorage(ABC):
         async with self._spare_id() as spare_id:
             await self._update(lambda catalog: _as_seen(catalog, seen).deleted(disk_id, spare_id, self._host.uuid))
 
-    async def tend(self) -> None:
+    async def maintain(self) -> None:
         """Give up the spares that this host has left behind."""
         for spare in (await self._catalog()).spares:
             if spare.host == self._host.uuid and not (lock := self._host.locks[spare.id]).locked():
@@ -206,10 +206,10 @@ class NetworkStorage(ABC):
     async def _catalog(self) -> Catalog:
         return (await self._checked())[0]
 
-    async def _entry(self, disk: Disk) -> Entry:
+    async def _entry(self, disk: Disk) -> CatalogEntry:
         return (await self._catalog()).get(disk.disk_id)
 
-    async def _held_entry(self, disk: Disk) -> Entry:
+    async def _held_entry(self, disk: Disk) -> CatalogEntry:
         """Another host can take a disk that nobody holds, after the caller has looked."""
         if (entry := await self._entry(disk)).disk.holder != disk.holder:
             raise TryAgain(f"another host has just taken disk {disk.name}")
@@ -227,7 +227,9 @@ class NetworkStorage(ABC):
                     self._is_in_doubt = False
                     return new
 
-    async def _commit(self, spare: Spare, disk: Disk, expected: Entry | None, source: Entry | None = None) -> None:
+    async def _commit(
+        self, spare: Spare, disk: Disk, expected: CatalogEntry | None, source: CatalogEntry | None = None
+    ) -> None:
         await self._update(lambda catalog: catalog.committed(spare.id, disk, expected, source))
 
     @asynccontextmanager

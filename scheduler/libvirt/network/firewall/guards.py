@@ -6,7 +6,7 @@ from typing import Final
 
 import trio
 
-from scheduler.drivers.network_plan import Plan
+from scheduler.drivers.network_plan import NetworkPlan
 from scheduler.libvirt.network.firewall.frames import frames_table
 from scheduler.libvirt.network.firewall.groups import groups_table, number_policies
 from scheduler.libvirt.network.firewall.host import plain_bridges_table, tunnels_table
@@ -43,7 +43,7 @@ class HostFirewall:
     def __init__(self, place: Place) -> None:
         self._loader = Loader(place.namespace)
 
-    async def apply(self, wanted: Plan) -> None:
+    async def apply(self, wanted: NetworkPlan) -> None:
         await self._loader.load(
             {"inet ringstead-tunnels": tunnels_table(wanted), "bridge ringstead-tunnels": plain_bridges_table(wanted)}
         )

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from scheduler.drivers.network_plan import Cluster, Peer, Plan, version_of
+from scheduler.drivers.network_plan import Cluster, NetworkPlan, Peer, version_of
 from scheduler.libvirt.network.firewall.groups import IP
 from scheduler.libvirt.network.firewall.tables import Table, hook, named_set
 
@@ -52,14 +52,14 @@ def guest_rules(cluster: Cluster) -> list[str]:
     ]
 
 
-def refused_macs(plan: Plan, host: Peer) -> list[str]:
+def refused_macs(plan: NetworkPlan, host: Peer) -> list[str]:
     """For a host with stale guests: their MACs, their address pairs', and those of all routers and load balancers."""
     stale, leased = set(host.stale_macs), plan.routers.keys() | plan.balancers.keys()
     ports = [p for network in plan.networks.values() for p in network.ports if p.mac in stale or p.owner_id in leased]
     return sorted({*stale, *(port.mac for port in ports), *(pair.mac for port in ports for pair in port.pairs)})
 
 
-def tunnels_table(plan: Plan) -> Table | None:
+def tunnels_table(plan: NetworkPlan) -> Table | None:
     """A table of the `inet` family. None without an overlay."""
     vnis = sorted(network.vni for network in plan.networks.values() if network.vni)
     if not vnis:
@@ -92,7 +92,7 @@ def tunnels_table(plan: Plan) -> Table | None:
     return Table(sets, chains)
 
 
-def plain_bridges_table(plan: Plan) -> Table | None:
+def plain_bridges_table(plan: NetworkPlan) -> Table | None:
     """A table of the `bridge` family, for the taps that libvirt puts on the host's own bridges. None if nothing needs it."""
     has_overlay = any(network.vni for network in plan.networks.values())
     if not has_overlay and not any(host.ring_address for host in plan.cluster.hosts):

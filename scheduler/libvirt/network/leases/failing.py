@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from scheduler.drivers.network_plan import Balancer, Network, Plan, Router
+from scheduler.drivers.network_plan import Balancer, Network, NetworkPlan, Router
 
 PATIENCE_S: Final = 5.0
 """A set-up is tried again within this time, and only a second failure moves a router."""
@@ -13,7 +13,7 @@ REMEMBER_S: Final = 600.0
 """Without it, a router that fails everywhere would move in circles."""
 
 
-def unsupported(plan: Plan, devices: Collection[str], *, makes_vlans: bool, has_haproxy: bool) -> frozenset[str]:
+def unsupported(plan: NetworkPlan, devices: Collection[str], *, makes_vlans: bool, has_haproxy: bool) -> frozenset[str]:
     """Those that need a device or a program that this host lacks."""
 
     def is_carried(network: Network) -> bool:

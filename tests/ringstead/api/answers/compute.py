@@ -87,8 +87,8 @@ async def furnish(t: Tour) -> None:
 
 async def attach(t: Tour) -> None:
     await t.call(f"POST {SERVER_PATH}/os-volume_attachments", {"volumeAttachment": {"volumeId": t.ids["volume"]}})
-    card = await t.call(f"POST {SERVER_PATH}/os-interface", {"interfaceAttachment": {"net_id": t.ids["network"]}})
-    t.ids["port"] = card["interfaceAttachment"]["port_id"]
+    nic = await t.call(f"POST {SERVER_PATH}/os-interface", {"interfaceAttachment": {"net_id": t.ids["network"]}})
+    t.ids["port"] = nic["interfaceAttachment"]["port_id"]
 
 
 async def server(t: Tour) -> None:
@@ -179,7 +179,9 @@ async def migration(t: Tour) -> None:
         go_on.set()
         if t.has(f"DELETE {one}"):  # the way back begins when the lease ends, which is ten minutes here
             await t.api.cloud.controller.request(
-                lambda desk: store.change(desk.connection, TaskRecord, t.ids["migration"], lease_until_s=0.0)
+                lambda transaction: store.change(
+                    transaction.connection, TaskRecord, t.ids["migration"], lease_until_s=0.0
+                )
             )
         await t.settle()
 

@@ -58,8 +58,8 @@ async def test_tags_reach_the_drive_and_the_attachments(demo: Demo) -> None:
     assert [await attached(tag="again"), await attached()] == ["again", None]
     added = await demo.call("POST", f"{path}/os-interface", {"interfaceAttachment": {"net_id": net, "tag": "late"}})
     assert added["interfaceAttachment"]["tag"] == "late"
-    await cloud.controller.refresher.look()
-    await cloud.controller.watcher.look()
+    await cloud.controller.refresher.poll()
+    await cloud.controller.watcher.poll()
     record = (await cloud.server("web")).record  # the metadata service reads this
     assert sorted(each.tag for each in guest_devices(record.device_tags, record.device_places)) == [
         "back",

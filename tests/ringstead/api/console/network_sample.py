@@ -42,7 +42,7 @@ class Sample:
 
     async def tell_hosts(self) -> None:
         """And hear what they report."""
-        await self.api.cloud.controller.refresher.look(fresh=True)
+        await self.api.cloud.controller.refresher.poll(fresh=True)
         await keeper.apply_for(self.api.cloud.controller.tools)
 
     async def add_network(self, name: str, cidr: str) -> None:

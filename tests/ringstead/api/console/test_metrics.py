@@ -33,7 +33,7 @@ def test_a_gap_breaks_the_line_and_zero_does_not() -> None:
 
 async def measured_server(cloud):
     await cloud.create("web")
-    await cloud.controller.refresher.look()
+    await cloud.controller.refresher.poll()
     await cloud.controller.monitor.sample_all()
     return await cloud.server("web")
 

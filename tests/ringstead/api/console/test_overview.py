@@ -48,7 +48,7 @@ async def test_servers_with_one_copy_and_servers_that_are_down_are_named(api: Se
     for words in ("Hosts up 3 of 3", "Processors", "Memory for servers", "VM storage", "Servers ok 1 running"):
         assert words in page
     await api.cloud.create("lonely", storage="local")
-    await api.cloud.look()
+    await api.cloud.poll()
     for visitor in (admin, member):
         page = await visitor.read("/")
         assert "Server lonely has a disk with a single copy" in page
@@ -69,8 +69,8 @@ async def test_a_paused_server_says_why(api: ServedApi) -> None:
     member, web = await new_visitor(api), (await api.cloud.server("web")).record
     stall = Stall(StallReason.STORAGE_FULL, "storage h1-local is full")
     api.cloud.pool.vms[web.vm_uuid] = replace(api.cloud.pool.vms[web.vm_uuid], stall=stall, home=web.host_id)
-    await api.cloud.look()
-    await api.cloud.controller.watcher.look()
+    await api.cloud.poll()
+    await api.cloud.controller.watcher.poll()
     assert "web paused (storage full)" in await member.read("/servers")
     admin = await new_visitor(api, "demo", "root", admin=True)
     assert "Storage h1-local is full." in await admin.read(f"/servers/show?name={web.id}")

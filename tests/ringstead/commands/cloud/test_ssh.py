@@ -6,23 +6,23 @@ from pathlib import Path
 
 from ringstead.commands.cloud.ssh import Way, options_of_up, ways_to
 from ringstead.one_machine.hosts.folder import HostsFolder
-from scheduler.lifecycle.networking.status import CardStatus, ServerStatus
+from scheduler.lifecycle.networking.status import NicStatus, ServerStatus
 from scheduler.records.types import ServerRecord, ServerState
 from scheduler.requests.answers.servers import ServerDetails
 
-CARD = CardStatus("02:00:00:00:00:01", "br0", plugged=True, reported=())
+NIC = NicStatus("02:00:00:00:00:01", "br0", plugged=True, reported=())
 
 
-def server_with(card: CardStatus) -> ServerDetails:
+def server_with(nic: NicStatus) -> ServerDetails:
     record = ServerRecord("id-1", "web", "default", ServerState.ACTIVE, 256, 1, 1 << 30, "disk-1", "tiny", 0.0)
-    return ServerDetails(record, "", "", "", "", "", (), None, status=ServerStatus((card,)), instance_id="id-1")
+    return ServerDetails(record, "", "", "", "", "", (), None, status=ServerStatus((nic,)), instance_id="id-1")
 
 
 def test_on_up_an_overlay_is_entered_on_the_host_unless_there_is_a_floating_address(tmp_path):
     """An address of the switch's own network is reached through the switch."""
 
     def ways(**changes):
-        server = replace(server_with(replace(CARD, network_id="lan", **changes)), host="host-2")
+        server = replace(server_with(replace(NIC, network_id="lan", **changes)), host="host-2")
         return list(ways_to(server, tmp_path / "switch"))
 
     assert ways(addresses=("10.0.0.3/24",)) == [Way("10.0.0.3", 22, tmp_path / "host-2", "ringstead-network-lan")]
@@ -34,15 +34,15 @@ def test_on_up_an_overlay_is_entered_on_the_host_unless_there_is_a_floating_addr
 
 def test_allocated_addresses_come_before_what_the_guest_says() -> None:
     """The floating one is first, and a forwarded port replaces them all."""
-    card = replace(CARD, reported=("192.0.2.9",), addresses=("192.0.2.5/24",), floating=("198.51.100.5",))
-    assert list(ways_to(server_with(card), None)) == [Way("198.51.100.5"), Way("192.0.2.5")]
-    assert list(ways_to(server_with(replace(card, ssh_port=40000)), None)) == [Way("127.0.0.1", 40000)]
+    nic = replace(NIC, reported=("192.0.2.9",), addresses=("192.0.2.5/24",), floating=("198.51.100.5",))
+    assert list(ways_to(server_with(nic), None)) == [Way("198.51.100.5"), Way("192.0.2.5")]
+    assert list(ways_to(server_with(replace(nic, ssh_port=40000)), None)) == [Way("127.0.0.1", 40000)]
 
 
 def test_only_routable_addresses_of_a_guest_are_taken() -> None:
     """Names, options, and addresses of this machine or its link are left out."""
     said = ("-v", "example.com", "127.0.0.1", "::ffff:127.0.0.1", "0.0.0.0", "fe80::1", "2001:db8::1%x", "2001:db8::2")
-    assert list(ways_to(server_with(replace(CARD, reported=said)), None)) == [Way("2001:db8::2")]
+    assert list(ways_to(server_with(replace(NIC, reported=said)), None)) == [Way("2001:db8::2")]
 
 
 def test_ssh_reads_the_options_as_they_are_meant(tmp_path: Path) -> None:
@@ -54,6 +54,6 @@ def test_ssh_reads_the_options_as_they_are_meant(tmp_path: Path) -> None:
         shown = subprocess.check_output(["ssh", "-G", "-F/dev/null", *options, "192.0.2.5"], text=True)
         return dict(line.split(" ", 1) for line in shown.splitlines())
 
-    first = settings(server_with(CARD))
+    first = settings(server_with(NIC))
     assert (first["userknownhostsfile"], first["hostkeyalias"]) == (str(folder.known_hosts_file), "id-1")
-    assert settings(replace(server_with(CARD), instance_id="id-2"))["hostkeyalias"] == "id-1.id-2"
+    assert settings(replace(server_with(NIC), instance_id="id-2"))["hostkeyalias"] == "id-1.id-2"

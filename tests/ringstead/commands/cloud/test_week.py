@@ -1,7 +1,7 @@
 """A week of an operator's work, through the command line, against `ringstead up` and its three simulated pools.
 
 Results are read from the pools with PyPI's XenAPI client. Simulated guests send no packets, so "reach each other" means
-that nothing is missing on the way: running VMs, plugged cards, one VLAN on their hosts, and locks that allow the addresses
+that nothing is missing on the way: running VMs, plugged NICs, one VLAN on their hosts, and locks that allow the addresses
 which cloud-init configures.
 """
 
@@ -134,10 +134,10 @@ def assert_reach_each_other(week: Week) -> None:
     assert {name: servers[name]["addresses"][0] for name in ADDRESSES} == ADDRESSES
     for name, server in servers.items():
         vm = week.vm(name)
-        card, address = vm.card(), ip_interface(server["cards"][0]["addresses"][0])
-        assert (server["state"], vm.record["power_state"], card["currently_attached"]) == ("active", "Running", True)
-        assert (card["VLAN"], str(address.network)) == ("100", "10.0.0.0/29")
-        assert (card["locking_mode"], card["ipv4_allowed"]) == ("locked", [str(address.ip)]), name
+        nic, address = vm.card(), ip_interface(server["cards"][0]["addresses"][0])
+        assert (server["state"], vm.record["power_state"], nic["currently_attached"]) == ("active", "Running", True)
+        assert (nic["VLAN"], str(address.network)) == ("100", "10.0.0.0/29")
+        assert (nic["locking_mode"], nic["ipv4_allowed"]) == ("locked", [str(address.ip)]), name
 
 
 def read_config_drive(week: Week, name: str) -> Any:

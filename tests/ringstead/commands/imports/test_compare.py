@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ringstead.commands.imports.compare import Copied, Listed, Verdict, decide, in_order, joined
+from ringstead.commands.imports.compare import Copied, KeyVerdict, Listed, decide, in_order, joined
 from ringstead.errors import RingsteadError
 
 
@@ -21,36 +21,36 @@ def note(source_etag: str, etag: str | None, modified_s: int = 1, complete: bool
 @pytest.mark.parametrize(
     ("source", "here", "copied", "verdict"),
     [
-        (row("a"), None, None, Verdict.COPY),
-        (row("a"), row("a", 9), None, Verdict.SAME),  # copied with another program
-        (row("a"), row("b", 9), None, Verdict.CONFLICT),
-        (row("a"), row("a", 9, 2), None, Verdict.CONFLICT),
-        (row("a"), row("a", 9), note("a", "a"), Verdict.SAME),
-        (row("a-2"), row("b-1", 9), note("a-2", "b-1"), Verdict.SAME),  # in other parts
-        (row("b", 2), row("a", 9), note("a", "a"), Verdict.COPY),
-        (row("a", 2), row("a", 9), note("a", "a"), Verdict.COPY),  # the same bytes with other headers
-        (row("a"), row("c", 9), note("a", "a"), Verdict.KEPT),
-        (row("a"), None, note("a", "a"), Verdict.KEPT),
-        (row("b", 2), None, note("a", "a"), Verdict.COPY),
-        (row("b", 2), row("c", 9), note("a", "a"), Verdict.CONFLICT),
-        (row("a"), None, note("a", None, complete=False), Verdict.COPY),
-        (row("a"), row("a", 9), note("a", None, complete=False), Verdict.SAME),
-        (row("b", 2), row("a", 9), note("b", "a", 2, complete=False), Verdict.COPY),
-        (row("b", 2), row("b", 9), note("b", "a", 2, complete=False), Verdict.COPY),
-        (row("b", 2), row("c", 9), note("b", "a", 2, complete=False), Verdict.CONFLICT),
-        (None, row("a", 9), note("a", "a"), Verdict.GONE),
-        (None, row("c", 9), note("a", "a"), Verdict.OTHER),
-        (None, row("c", 9), None, Verdict.OTHER),
-        (None, None, note("a", "a"), Verdict.OTHER),
+        (row("a"), None, None, KeyVerdict.COPY),
+        (row("a"), row("a", 9), None, KeyVerdict.SAME),  # copied with another program
+        (row("a"), row("b", 9), None, KeyVerdict.CONFLICT),
+        (row("a"), row("a", 9, 2), None, KeyVerdict.CONFLICT),
+        (row("a"), row("a", 9), note("a", "a"), KeyVerdict.SAME),
+        (row("a-2"), row("b-1", 9), note("a-2", "b-1"), KeyVerdict.SAME),  # in other parts
+        (row("b", 2), row("a", 9), note("a", "a"), KeyVerdict.COPY),
+        (row("a", 2), row("a", 9), note("a", "a"), KeyVerdict.COPY),  # the same bytes with other headers
+        (row("a"), row("c", 9), note("a", "a"), KeyVerdict.KEPT),
+        (row("a"), None, note("a", "a"), KeyVerdict.KEPT),
+        (row("b", 2), None, note("a", "a"), KeyVerdict.COPY),
+        (row("b", 2), row("c", 9), note("a", "a"), KeyVerdict.CONFLICT),
+        (row("a"), None, note("a", None, complete=False), KeyVerdict.COPY),
+        (row("a"), row("a", 9), note("a", None, complete=False), KeyVerdict.SAME),
+        (row("b", 2), row("a", 9), note("b", "a", 2, complete=False), KeyVerdict.COPY),
+        (row("b", 2), row("b", 9), note("b", "a", 2, complete=False), KeyVerdict.COPY),
+        (row("b", 2), row("c", 9), note("b", "a", 2, complete=False), KeyVerdict.CONFLICT),
+        (None, row("a", 9), note("a", "a"), KeyVerdict.GONE),
+        (None, row("c", 9), note("a", "a"), KeyVerdict.OTHER),
+        (None, row("c", 9), None, KeyVerdict.OTHER),
+        (None, None, note("a", "a"), KeyVerdict.OTHER),
     ],
 )
 def test_what_to_do_with_an_object(
-    source: Listed | None, here: Listed | None, copied: Copied | None, verdict: Verdict
+    source: Listed | None, here: Listed | None, copied: Copied | None, verdict: KeyVerdict
 ) -> None:
     """It is copied where the source has something new, unless a client has written to Ringstead."""
     assert decide(source, here, copied) is verdict
-    if verdict in (Verdict.KEPT, Verdict.CONFLICT):
-        assert decide(source, here, copied, overwrite=True) is Verdict.COPY
+    if verdict in (KeyVerdict.KEPT, KeyVerdict.CONFLICT):
+        assert decide(source, here, copied, overwrite=True) is KeyVerdict.COPY
     else:
         assert decide(source, here, copied, overwrite=True) is verdict
 

@@ -55,7 +55,7 @@ def asked(world: World, *requests: tuple[str, dict[str, Any]]) -> list[dict[str,
 def test_what_finds_no_place_is_refused_at_once(operation: str, request_: dict[str, Any], said: str) -> None:
     """The answer is the reason; nothing is recorded or claimed, and the name is free."""
     world = World()
-    world.ask(lambda desk: volume_operations.create_flavor(desk, "giant", 1 << 20, 1, GIB))
+    world.ask(lambda transaction: volume_operations.create_flavor(transaction, "giant", 1 << 20, 1, GIB))
     world.claims.set_quota("poor", Quota(servers=0, volumes=0))
     (answer,) = asked(world, (operation, request_))
     assert said in answer["error"]

@@ -139,7 +139,7 @@ async def test_the_watcher_leaves_alone_a_device_that_was_closed_meanwhile(tmp_p
     """While it replaces one device, the next one of its round is closed."""
     process = Process(tmp_path, "de")
     before = process.device
-    process.control.look("d", before)
+    process.control.check("d", before)
     before.path.rename(tmp_path / "old")
     before.path.mkdir()
     process.may_open.clear()
@@ -159,9 +159,9 @@ async def test_the_watcher_leaves_alone_a_device_that_was_closed_meanwhile(tmp_p
 async def test_a_directory_that_cannot_be_examined_is_tried_again(process: Process) -> None:
     """A dead disk fails even `stat`, as a link to itself does. The watcher goes on, and says why the device is closed."""
     before = process.device
-    process.control.look("d", before)
+    process.control.check("d", before)
     before.path.rename(process.folder / "aside")
-    process.control.look("d", before)
+    process.control.check("d", before)
     with pytest.raises(Refused, match="not mounted"):
         await process.control.release("d")
     before.path.symlink_to(before.path)
@@ -194,17 +194,17 @@ async def test_a_disk_that_failed_a_read_is_fenced_once(
     """By whomever it was noted. After its release the auditor has some time to mend what can't be read."""
     noter = Suspects(RealDisk(), str(process.device.path))
     noter.note_disk_error("[Errno 5] Input/output error")
-    process.control.look("d", process.device)
+    process.control.check("d", process.device)
     assert process.device.fenced == "the disk failed to read: [Errno 5] Input/output error"
     await process.control.release("d")
     noter.note_disk_error("again")
-    process.control.look("d", process.device)
+    process.control.check("d", process.device)
     assert process.device.fenced == ""
     await trio.sleep(GRACE_S + 1)
-    process.control.look("d", process.device)
+    process.control.check("d", process.device)
     assert process.device.fenced == ""
     noter.note_disk_error("later")
-    process.control.look("d", process.device)
+    process.control.check("d", process.device)
     assert "later" in process.device.fenced
 
 
@@ -221,7 +221,7 @@ async def until_open(process: Process, before: Device) -> None:
 async def test_an_emptied_directory_becomes_a_new_device_by_itself(process: Process) -> None:
     """Also after notes were written into it; the new one takes writes, and knows that it lacks what the other had."""
     before = process.device
-    process.control.look("d", before)
+    process.control.check("d", before)
     for entry in before.path.iterdir():
         shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
     Suspects(RealDisk(), str(before.path)).note_disk_error("written by a reader that had it open")
@@ -242,10 +242,10 @@ async def test_nothing_is_written_to_a_mount_point_without_its_disk(tmp_path: Pa
         place.symlink_to(disk)
         process = Process(tmp_path)
         before = process.device
-        process.control.look("d", before)
+        process.control.check("d", before)
         place.unlink()
         place.mkdir()
-        process.control.look("d", before)
+        process.control.check("d", before)
         with pytest.raises(Refused, match="its disk is not mounted"):
             await process.control.release("d")
         assert list(place.iterdir()) == []
@@ -259,10 +259,10 @@ async def test_nothing_is_written_to_a_mount_point_without_its_disk(tmp_path: Pa
 
 async def test_a_directory_that_went_away_fences_its_device(process: Process) -> None:
     """It is not written to any more; released, what is at its path now is opened, and until something is, tried again."""
-    process.control.look("d", process.device)
+    process.control.check("d", process.device)
     assert process.device.fenced == ""
     shutil.rmtree(process.folder / "d")
-    process.control.look("d", process.device)
+    process.control.check("d", process.device)
     assert "no longer at" in process.device.fenced
     assert process.put(1) == Status.FENCED
     with pytest.raises(Refused, match="not mounted"):

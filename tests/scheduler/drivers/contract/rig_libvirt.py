@@ -19,7 +19,7 @@ from scheduler.drivers.hypervisor import PowerState
 from scheduler.drivers.replication import RING_SR
 from scheduler.drivers.storage import StorageKind, StorageSpec
 from scheduler.libvirt.agent.files import read_record, write_record
-from scheduler.libvirt.agent.storage.layers import Entry
+from scheduler.libvirt.agent.storage.layers import DiskEntry
 from scheduler.libvirt.calls.ring import ChangeRingDisk, ExportRingDisk
 from scheduler.libvirt.driver import LibvirtPool
 from scheduler.libvirt.model import Disk, Vm
@@ -54,7 +54,7 @@ class LibvirtRig(Rig):
     def top_of(self, disk_id: str) -> Path:
         """The file that takes a disk's writes."""
         folders = (self.hosts.shared, *(host.folder / "disks" for host in self.hosts.hosts))
-        found = ((folder, read_record(folder / "records" / f"{disk_id}.json", Entry)) for folder in folders)
+        found = ((folder, read_record(folder / "records" / f"{disk_id}.json", DiskEntry)) for folder in folders)
         (top,) = (folder / "layers" / entry.top for folder, entry in found if entry is not None)
         return top
 

@@ -8,7 +8,7 @@ from xml.etree.ElementTree import fromstring
 import pytest
 
 from scheduler.drivers.hypervisor import Adoption, Hardware, PowerAction, PowerState, Refused, WrongState
-from scheduler.drivers.networking import Card
+from scheduler.drivers.networking import WantedNic
 from scheduler.libvirt.agent.adopted_xml import attribute
 from scheduler.records.types import Firmware
 from tests.scheduler.drivers.contract.rig_libvirt import STRANGER, LibvirtRig, qcow2
@@ -77,7 +77,7 @@ async def test_a_domain_keeps_its_hardware_and_is_given_back(rig: LibvirtRig) ->
     async with await rig.pool.consoles.connect("s1") as screen, await rig.pool.serial_ports.connect("s1"):
         assert await screen.receive_some(3) == b"RFB"
     await rig.pool.power("s1", PowerAction.CUT)
-    await rig.pool.networking.set_cards("s1", [(rig.network, Card("02:00:00:00:00:09"))])
+    await rig.pool.networking.set_cards("s1", [(rig.network, WantedNic("02:00:00:00:00:09"))])
     await rig.pool.changes.resize("s1", 64 << 20, 2)
     await rig.pool.disowning.disown("s1", STRANGER, ["d1"])
     host.virsh("start", STRANGER)

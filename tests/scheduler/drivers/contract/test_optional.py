@@ -8,7 +8,7 @@ import trio
 from scheduler.drivers.capabilities import console_verbs, mark_verbs, serial_verbs
 from scheduler.drivers.checks import CONNECTION, Status, check_verbs
 from scheduler.drivers.hypervisor import Gone, PowerAction, WrongState
-from scheduler.drivers.networking import Card, GuestFacts, networking_of
+from scheduler.drivers.networking import GuestFacts, WantedNic, networking_of
 from tests.scheduler.drivers.contract.rig import DISK_BYTES, MAC, Rig
 from tests.support.guest import IDLE_READY, idle_disk
 from tests.support.waiting import TIMEOUT_S
@@ -71,13 +71,13 @@ async def test_nics_are_added_and_removed(rig: Rig) -> None:
     networking = networking_of(rig.pool)
     assert networking is not None
     await rig.halted()
-    for cards, remove, macs in (
-        ([(rig.network, Card(SECOND_MAC))], "", [MAC, SECOND_MAC]),
+    for nics, remove, macs in (
+        ([(rig.network, WantedNic(SECOND_MAC))], "", [MAC, SECOND_MAC]),
         ([], "", [MAC]),
         ([], MAC, []),
     ):
         for _ in range(2):
-            await networking.set_cards("s1", cards, remove)
+            await networking.set_cards("s1", nics, remove)
         assert [mac for mac, _ in (await rig.vm()).cards] == macs
 
 
@@ -87,12 +87,12 @@ async def test_a_nic_is_plugged_into_a_running_server(rig: Rig) -> None:
     networking = networking_of(rig.pool)
     assert networking is not None
     await rig.running()
-    await networking.set_cards("s1", [(rig.network, Card(SECOND_MAC))])
+    await networking.set_cards("s1", [(rig.network, WantedNic(SECOND_MAC))])
     await rig.until(lambda: len(networking.guests().get("s1", GuestFacts()).cards) == 2)
-    await rig.until(lambda: all(card.plugged for card in networking.guests()["s1"].cards))
+    await rig.until(lambda: all(nic.plugged for nic in networking.guests()["s1"].cards))
     await rig.until(lambda: networking.guests()["s1"].started_s > 0)
     guest = networking.guests()["s1"]
-    assert [card.mac for card in guest.cards] == [MAC, SECOND_MAC]
+    assert [nic.mac for nic in guest.cards] == [MAC, SECOND_MAC]
     assert [(disk.device, disk.size_bytes) for disk in guest.disks] == [(f"{rig.traits.disk_prefix}a", DISK_BYTES)]
 
 

@@ -9,7 +9,7 @@ import trio
 
 from scheduler.drivers.checks import Status
 from scheduler.drivers.hypervisor import Migration, PowerAction
-from scheduler.drivers.network_plan import Change, Cluster, Network, Peer, Plan, Port
+from scheduler.drivers.network_plan import Change, Cluster, Network, NetworkPlan, Peer, Port
 from scheduler.libvirt.calls.adoption import DisownVm
 from scheduler.libvirt.calls.checks import Inspect, NetworkInspection
 from scheduler.libvirt.calls.host import Describe
@@ -48,7 +48,7 @@ async def pool(hosts):
 async def send_plan(hosts):
     peers = tuple([Peer((await host.agent.call(Describe())).host.uuid, host.address) for host in hosts.hosts])
     ports = (Port("p1", FIRST, "s1"), Port("p2", SECOND, "s1"), Port("p3", NEIGHBOUR, "s2"))
-    plan = Plan(Cluster(peers), {"lan": Network("lan", 1450, vni=7, ports=ports)})
+    plan = NetworkPlan(Cluster(peers), {"lan": Network("lan", 1450, vni=7, ports=ports)})
     for host in hosts.hosts:
         status = await host.agent.call(ApplyPlan(Change(plan), serial=1, whole=True))
         assert (status.serial, status.accepted) == (1, True)

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from scheduler.drivers.hypervisor import NextHost, TryAgain
-from scheduler.drivers.network_plan import Plan, Subnet, difference
+from scheduler.drivers.network_plan import NetworkPlan, Subnet, difference
 from scheduler.libvirt.calls.networks import ApplyPlan, Identity, ListPlugged, PlugPorts, tap_name
 from scheduler.libvirt.network.local import UPLINK
 from tests.support.network_hosts import SILENCE_S, exchange, mac_of, needs_network_hosts, overlay, port, provider
@@ -124,7 +124,7 @@ def test_a_stalled_controller_undoes_nothing(hosts):
     """A change for an earlier plan is refused."""
     base = hosts[0].status().serial
     [status, *_] = hosts.apply(hosts.plan(LAN))
-    late = ApplyPlan(difference(Plan(), hosts.plan()), base, base + 9, whole=True, identity=Identity("host-1"))
+    late = ApplyPlan(difference(NetworkPlan(), hosts.plan()), base, base + 9, whole=True, identity=Identity("host-1"))
     answer = hosts[0].call(late)
     assert (answer.accepted, answer.serial) == (False, status.serial)
 

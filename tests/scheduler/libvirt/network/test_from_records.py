@@ -34,7 +34,7 @@ async def add_guest(cloud, host, model, project, name):
     port = await cloud.ask(CreatePort("", project, "lan", security_groups=("web",)))
     await cloud.controller.read(lambda connection: store.change(connection, PortRecord, port.id, server_id=name))
     model.add_guest(name)
-    await cloud.controller.tools.pools.look("hosts", fresh=True)
+    await cloud.controller.tools.pools.poll("hosts", fresh=True)
     await keeper.apply_for(cloud.controller.tools, [name])
     network = next(filter(None, (call.change.changed.networks.get(port.network_id) for call in model.changes[::-1])))
     return await trio.to_thread.run_sync(host.guest, network, port.id)

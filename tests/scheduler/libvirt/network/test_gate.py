@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from scheduler.drivers.network_plan import Plan, Router
+from scheduler.drivers.network_plan import NetworkPlan, Router
 from scheduler.libvirt.network import gate
 from scheduler.libvirt.network.converge import Switch
 from scheduler.libvirt.network.gate import CLOSED, Gate, set_gates
@@ -88,7 +88,7 @@ def test_a_stall_before_the_ticket_is_loaded_opens_nothing(gated: Gated) -> None
 def test_a_gate_opens_again_when_its_lease_returns(gated: Gated, tmp_path: Path, is_changed: bool) -> None:
     """The namespace was not removed in between. A router that the plan has changed meanwhile waits for its set-up."""
     router = Router("edge")
-    switch = Switch(tmp_path, None, "host", Plan(routers={"edge": replace(router, snat=not is_changed)}), {})
+    switch = Switch(tmp_path, None, "host", NetworkPlan(routers={"edge": replace(router, snat=not is_changed)}), {})
     switch.sites["edge"] = Site(Place(gated.namespace, tmp_path, None), (), ())
     gates = Gates(switch)
     gates.leases = {"edge": math.inf}

@@ -35,8 +35,8 @@ NAME = "/latest/meta-data/hostname"
 def metadata_of(name: str, user_data: bytes = b"") -> Metadata:
     route = (ip_network("192.168.0.0/16"), ip_address("10.0.0.9"))
     address = GuestAddress(ip_interface("10.0.0.3/24"), ip_address("10.0.0.1"), (route,))
-    card = GuestInterface(mac_of(name), (address,), (ip_address("10.0.0.2"),), 1450, "lab.test")
-    guest = Guest(f"0123456789abcdef0-{name}", name, (KEY, OTHER_KEY), user_data, (card,))
+    nic = GuestInterface(mac_of(name), (address,), (ip_address("10.0.0.2"),), 1450, "lab.test")
+    guest = Guest(f"0123456789abcdef0-{name}", name, (KEY, OTHER_KEY), user_data, (nic,))
     return Metadata(name, metadata_documents(guest, Instance(name, "demo", "r1z2", "small")))
 
 

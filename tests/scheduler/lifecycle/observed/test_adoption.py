@@ -65,17 +65,17 @@ def clone(pool: MemoryPool, uuid: str, name: str) -> str:
 
 async def looked(tools: Tools, chooser: object) -> None:
     """A controller's look at the pools, and what follows from it."""
-    await Refresher(tools.database, tools.claims, tools.pools, chooser).look()  # type: ignore[arg-type]
-    await Watcher(tools).look()
+    await Refresher(tools.database, tools.claims, tools.pools, chooser).poll()  # type: ignore[arg-type]
+    await Watcher(tools).poll()
 
 
 def test_an_upgrade_identifies_what_is_there() -> None:
-    """Server, root disk and volume are known again after one look, and all is in order."""
+    """Server, root disk and volume are known again after one poll, and all is in order."""
 
     async def work() -> None:
         world = await a_world()
         hands = await world.hands()
-        world.ask(lambda desk: volume_operations.attach_volume(desk, "data", "demo", "first"))
+        world.ask(lambda transaction: volume_operations.attach_volume(transaction, "data", "demo", "first"))
         await hands.run_until_idle()
         forget_identities(world)
         pool = world.pools[vm_of_record(world)[0]]
@@ -113,7 +113,7 @@ def test_of_two_that_claim_to_be_a_server_neither_is_touched() -> None:
         assert uuid in unclear.text
         assert "backup" in unclear.text
         await repair.repair(tools, found)
-        _, deletion = world.ask(lambda desk: server_operations.delete_server(desk, "first", "demo"))
+        _, deletion = world.ask(lambda transaction: server_operations.delete_server(transaction, "first", "demo"))
         hands = await world.hands()
         await hands.run_until_idle()
         assert world.task(deletion.id).state is TaskState.OPEN
@@ -122,10 +122,14 @@ def test_of_two_that_claim_to_be_a_server_neither_is_touched() -> None:
         assert (pool.vms, pool.disks) == before
         pool.vms["other"] = replace(pool.vms["backup"], uuid="other", copy_of="", unnamed=False)
         with pytest.raises(operations.Busy):
-            world.ask(lambda desk: takeover_operations.adopt_server(desk, "first", "demo", Found(pool_id, "other")))
+            world.ask(
+                lambda transaction: takeover_operations.adopt_server(
+                    transaction, "first", "demo", Found(pool_id, "other")
+                )
+            )
         server = world.server("first").id
         named = Found(pool_id, uuid, may_be=server)
-        _, task = world.ask(lambda desk: takeover_operations.adopt_server(desk, "first", "demo", named))
+        _, task = world.ask(lambda transaction: takeover_operations.adopt_server(transaction, "first", "demo", named))
         assert task.id == deletion.id
         assert (await work_until_closed(hands, world, task)).state is TaskState.DONE
         assert server not in {each.id for each in world.records(ServerRecord)}
@@ -146,11 +150,11 @@ def test_a_volumes_deletion_goes_on_with_the_disk_that_is_named() -> None:
         pool, disk = next((p, d) for p in world.pools.values() for d in p.disks.values() if d.copy_of == volume)
         pool.disks["copy"] = replace(disk, uuid="copy")
         hands = await world.hands()
-        _, deletion = world.ask(lambda desk: volume_operations.delete_volume(desk, "data", "demo"))
+        _, deletion = world.ask(lambda transaction: volume_operations.delete_volume(transaction, "data", "demo"))
         await hands.run_until_idle()
         assert disk.uuid in world.task(deletion.id).error
         named = Found(pool.uuid, disk.uuid, may_be=volume)
-        _, task = world.ask(lambda desk: takeover_operations.adopt_volume(desk, "data", "demo", named))
+        _, task = world.ask(lambda transaction: takeover_operations.adopt_volume(transaction, "data", "demo", named))
         assert task.id == deletion.id
         assert (await work_until_closed(hands, world, task)).state is TaskState.DONE
         assert world.records(VolumeRecord) == []
@@ -169,12 +173,12 @@ def test_a_clone_becomes_a_server_of_its_own() -> None:
         clone(world.pools[pool_id], uuid, "copy")
         tools, _ = world.tools()
         assert await repair.compare(tools, pause_s=0.1) == []
-        assert [(each.noun, each.uuid, each.copy_of) for each in foreign(await repair.take_picture(tools))] == [
+        assert [(each.noun, each.uuid, each.copy_of) for each in foreign(await repair.read_state(tools))] == [
             ("VM", "copy", "first")
         ]
         hands = await world.hands()
         found = Found(pool_id, "copy", 512 << 20, 1, GIB)
-        _, task = world.ask(lambda desk: takeover_operations.adopt_server(desk, "second", "demo", found))
+        _, task = world.ask(lambda transaction: takeover_operations.adopt_server(transaction, "second", "demo", found))
         task = await work_until_closed(hands, world, task)
         assert task.state is TaskState.DONE, task.error
         assert (world.server("second").state, world.server("second").vm_uuid) == (ServerState.STOPPED, "copy")
@@ -202,7 +206,9 @@ def test_a_restored_backup_takes_the_place_of_a_lost_server() -> None:
         assert pool.vms["restored"].server_id == ""
         hands = await world.hands()
         _, task = world.ask(
-            lambda desk: takeover_operations.adopt_server(desk, "first", "demo", Found(pool_id, "restored"))
+            lambda transaction: takeover_operations.adopt_server(
+                transaction, "first", "demo", Found(pool_id, "restored")
+            )
         )
         assert (await work_until_closed(hands, world, task)).state is TaskState.DONE
         assert world.server("first").state is ServerState.STOPPED
@@ -223,7 +229,7 @@ def test_a_vm_without_a_record(known: bool) -> None:
         vm, disks = pool.vms[uuid], [pool.disks[disk.disk] for disk in pool.vms[uuid].disks]
         if known:
             hands = await world.hands()
-            world.ask(lambda desk: server_operations.delete_server(desk, "first", "demo"))
+            world.ask(lambda transaction: server_operations.delete_server(transaction, "first", "demo"))
             await hands.run_until_idle()
             assert uuid not in pool.vms
         else:
@@ -240,6 +246,6 @@ def test_a_vm_without_a_record(known: bool) -> None:
         await repair.repair(tools, found)
         assert pool.vms[uuid] == vm
         assert all(pool.disks[disk.uuid] == disk for disk in disks)
-        assert (uuid in {each.uuid for each in foreign(await repair.take_picture(tools))}) is known
+        assert (uuid in {each.uuid for each in foreign(await repair.read_state(tools))}) is known
 
     in_mock_time(work)

@@ -1,4 +1,4 @@
-"""What others do to servers: the records follow within two looks. After a power failure servers return in their order."""
+"""What others do to servers: the records follow within two polls. After a power failure servers return in their order."""
 
 from __future__ import annotations
 
@@ -30,22 +30,22 @@ class Controller:
         self._watcher = Watcher(self.tools)
         self.executor = Executor(self.tools, "one", ExecutorSettings())
 
-    async def look(self, times: int = 2) -> None:
+    async def poll(self, times: int = 2) -> None:
         """Some looks, two seconds apart."""
         for _ in range(times):
-            await self._refresher.look()
-            await self._watcher.look()
+            await self._refresher.poll()
+            await self._watcher.poll()
             await trio.sleep(2)
 
 
 async def running(world: World, *names: str) -> Controller:
     """Servers that run, and a controller that has seen them."""
     controller = Controller(world)
-    await controller.look(1)
+    await controller.poll(1)
     for name in names:
         world.create(name)
     await controller.executor.run_until_idle()
-    await controller.look()
+    await controller.poll()
     return controller
 
 
@@ -62,10 +62,10 @@ def test_a_guest_that_shuts_down(restart: str, state: ServerState) -> None:
     async def work() -> None:
         world = World()
         controller = await running(world, "web")
-        world.ask(lambda desk: set_server(desk, "web", "demo", restart, None))
-        await controller.look()
+        world.ask(lambda transaction: set_server(transaction, "web", "demo", restart, None))
+        await controller.poll()
         switch_off(world, "web")
-        await controller.look()
+        await controller.poll()
         assert world.server("web").state is ServerState.STOPPED
         await controller.executor.run_until_idle()
         assert world.server("web").state is state
@@ -84,7 +84,7 @@ def test_a_server_that_another_tool_moved() -> None:
         vm = world.pools[pool].vms[uuid]
         other = next(host for host in world.pools[pool].hosts if host != vm.host)
         world.pools[pool].vms[uuid] = replace(vm, host=other)
-        await controller.look()
+        await controller.poll()
         assert world.server("web").host_id == other
         assert await repair.compare(controller.tools, pause_s=0.1) == []
         check_settled(world)
@@ -98,13 +98,13 @@ def test_a_server_that_another_tool_moved_to_another_pool() -> None:
     async def work() -> None:
         world = World()
         controller = await running(world, "web")
-        world.ask(lambda desk: create_volume(desk, "data", "demo", GIB, near="web"))
+        world.ask(lambda transaction: create_volume(transaction, "data", "demo", GIB, near="web"))
         await controller.executor.run_until_idle()
-        world.ask(lambda desk: attach_volume(desk, "data", "demo", "web"))
+        world.ask(lambda transaction: attach_volume(transaction, "data", "demo", "web"))
         await controller.executor.run_until_idle()
-        world.ask(lambda desk: snapshot_server(desk, "web", "demo", "kept"))
+        world.ask(lambda transaction: snapshot_server(transaction, "web", "demo", "kept"))
         await controller.executor.run_until_idle()
-        await controller.look()
+        await controller.poll()
         pool, _ = vm_of(world, "web")
         source, target = world.pools[pool], next(each for name, each in world.pools.items() if name != pool)
         for disk in source.disks.values():
@@ -113,12 +113,12 @@ def test_a_server_that_another_tool_moved_to_another_pool() -> None:
             target.vms[vm.uuid] = replace(vm, host=vm.host and next(iter(target.hosts)))
         source.disks.clear()
         source.vms.clear()
-        await controller.look(4)
+        await controller.poll(4)
         assert world.volume("data").pool_id == world.server("web").pool_id == target.uuid
         assert await repair.compare(controller.tools, pause_s=0.1) == []
-        world.ask(lambda desk: detach_volume(desk, "data", "demo"))
+        world.ask(lambda transaction: detach_volume(transaction, "data", "demo"))
         await controller.executor.run_until_idle()
-        world.ask(lambda desk: revert_server(desk, "web", "demo", "kept"))
+        world.ask(lambda transaction: revert_server(transaction, "web", "demo", "kept"))
         await controller.executor.run_until_idle()
         assert {task.state for task in world.records(TaskRecord)} == {TaskState.DONE}
         check_settled(world)
@@ -132,16 +132,16 @@ def test_a_disk_that_another_tool_moved_to_another_hosts_own_storage() -> None:
     async def work() -> None:
         world = World()
         controller = await running(world, "web")
-        world.ask(lambda desk: power(desk, "web", "demo", PowerAction.CUT))
+        world.ask(lambda transaction: power(transaction, "web", "demo", PowerAction.CUT))
         await controller.executor.run_until_idle()
         pool = world.pools[world.server("web").pool_id]
         other = next(host for host in pool.hosts if host != world.server("web").host_id)
         [disk] = pool.disks.values()
         pool.disks[disk.uuid] = replace(disk, sr=f"{other}-local")
-        await controller.look()
+        await controller.poll()
         assert world.server("web").host_id == other
         assert await repair.compare(controller.tools, pause_s=0.1) == []
-        world.ask(lambda desk: power(desk, "web", "demo", PowerAction.START))
+        world.ask(lambda transaction: power(transaction, "web", "demo", PowerAction.START))
         await controller.executor.run_until_idle()
         assert next(iter(pool.vms.values())).host == other
         check_settled(world)
@@ -158,33 +158,35 @@ def test_after_a_power_failure_servers_return_in_order() -> None:
         orders = {"web": ("after-failure", 2), "db": ("after-failure", 1), "old": ("never", 0)}
         for name, (restart, order) in orders.items():
             world.ask(
-                lambda desk, name=name, restart=restart, order=order: set_server(desk, name, "demo", restart, order)
+                lambda transaction, name=name, restart=restart, order=order: set_server(
+                    transaction, name, "demo", restart, order
+                )
             )
         switch_off(world, "off")
-        await controller.look()
+        await controller.poll()
         host = world.pools["p1"].hosts["p1h1"]
         world.pools["p1"].hosts["p1h1"] = replace(host, booted_s=1000.0)
-        await controller.look(1)
+        await controller.poll(1)
         [record] = world.records(HostRecord)
         assert record.booted_s == 1000.0
         for name in ("web", "db", "old"):
             switch_off(world, name)
         world.pools["p1"].hosts["p1h1"] = replace(host, booted_s=2000.0)
         controller = Controller(world)  # it lost power as well
-        await controller.look()
+        await controller.poll()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(controller.executor.run)
-            await controller.look(5)
+            await controller.poll(5)
             nursery.cancel_scope.cancel()
         states = {name: world.server(name).state.value for name in ("db", "web", "old", "off")}
         assert states == {"db": "active", "web": "active", "old": "stopped", "off": "stopped"}
         ended = {task.subject: task.finished_s for task in world.records(TaskRecord) if task.kind == "restart"}
         assert list(ended) == sorted(ended, key=ended.__getitem__)
         assert ended[world.server("db").id] <= ended[world.server("web").id]
-        await controller.look(int(REBOOT_S))
+        await controller.poll(int(REBOOT_S))
         assert world.records(HostRecord)[0].booted_s == 2000.0
         switch_off(world, "web")
-        await controller.look()
+        await controller.poll()
         assert world.server("web").state is ServerState.STOPPED
         check_settled(world)
 

@@ -26,7 +26,7 @@ async def a_world() -> World:
     hands = await world.hands()
     world.create("first")
     await hands.run_until_idle()
-    world.ask(lambda desk: volume_operations.create_volume(desk, "data", "demo", GIB))
+    world.ask(lambda transaction: volume_operations.create_volume(transaction, "data", "demo", GIB))
     await hands.run_until_idle()
     return world
 
@@ -221,7 +221,7 @@ def test_what_is_at_work_is_left_alone() -> None:
     async def work() -> None:
         world = await a_world()
         leftover(world)
-        world.ask(lambda desk: desk.submit("power", world.server("first").id, "demo", action="REBOOT"))
+        world.ask(lambda transaction: transaction.submit("power", world.server("first").id, "demo", action="REBOOT"))
         tools, _ = world.tools()
         assert await repair.compare(tools, pause_s=0.1) == []
 

@@ -15,16 +15,16 @@ async def test_kept_facts_follow_every_record(pool: XenPool) -> None:
     first = await pool.inventory()
     await pool.create_server(server_spec(first), first.hosts[0].uuid)
     await pool.power("s1", PowerAction.START)
-    picture, cache = await pool._follower.now(), InventoryCache()
-    ref, vm = pool._context.vm(picture, "s1")
-    picture.put("VM", ref, {**vm, "guest_metrics": "g"})
-    picture.put("VM_guest_metrics", "g", {"networks": {"0/ip": "192.0.2.7"}})
+    cache, fact_cache = await pool._follower.now(), InventoryCache()
+    ref, vm = pool._context.vm(cache, "s1")
+    cache.put("VM", ref, {**vm, "guest_metrics": "g"})
+    cache.put("VM_guest_metrics", "g", {"networks": {"0/ip": "192.0.2.7"}})
     for name in CLASSES:
-        for ref, record in list(picture.table(name).items()):
+        for ref, record in list(cache.table(name).items()):
             for version in ({}, record):
-                picture.put(name, ref, version)
-                seen = owned(picture, CLUSTER)
-                assert inventory(seen, CLUSTER, (), cache) == inventory(seen, CLUSTER, ()), name
+                cache.put(name, ref, version)
+                seen = owned(cache, CLUSTER)
+                assert inventory(seen, CLUSTER, (), fact_cache) == inventory(seen, CLUSTER, ()), name
 
 
 async def test_a_build_does_not_recompute_other_servers(pool: XenPool) -> None:

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from scheduler.xen.pool import facts, tags
-from scheduler.xen.pool.picture import CLASSES, Picture
+from scheduler.xen.pool.picture import CLASSES, PoolCache
 
 REFS = ["OpaqueRef:1", "OpaqueRef:2", "OpaqueRef:NULL", ""]
 FIELD_NAMES = """
@@ -29,12 +29,12 @@ tables = st.fixed_dictionaries({name: st.dictionaries(st.sampled_from(REFS[:2]),
 @given(tables)
 def test_any_records_make_an_inventory(given_tables: dict[str, dict[str, Any]]) -> None:
     """Fields of any type, references to nowhere, missing everything: facts with empty fields, never an accident."""
-    picture = Picture()
-    picture.tables = dict(given_tables)
+    cache = PoolCache()
+    cache.tables = dict(given_tables)
     hosts = tuple(
-        facts.host_facts(picture, ref, host, free_bytes=0, live=True) for ref, host in picture.table("host").items()
+        facts.host_facts(cache, ref, host, free_bytes=0, live=True) for ref, host in cache.table("host").items()
     )
-    made = facts.inventory(picture, "c1", hosts)
+    made = facts.inventory(cache, "c1", hosts)
     assert len(made.hosts) == len(given_tables["host"])
     assert all(sr.size_bytes >= 0 for sr in made.srs)
 
@@ -84,9 +84,9 @@ def test_a_clone_says_by_its_name_whose_it_is() -> None:
 
 def test_a_hosts_control_domain_takes_memory() -> None:
     """It is no part of the overhead that the pool names, and nobody else can have it."""
-    picture = Picture()
+    cache = PoolCache()
     host = {"uuid": "h", "memory_overhead": "100"}
-    picture.tables["host"]["h"] = host
+    cache.tables["host"]["h"] = host
     domain = {"is_control_domain": True, "resident_on": "h", "memory_target": "2000", "memory_overhead": "1"}
-    picture.tables["VM"] = {"d": domain, "v": {**domain, "is_control_domain": False}}
-    assert facts.host_facts(picture, "h", host, free_bytes=0, live=True).memory_overhead_bytes == 2101
+    cache.tables["VM"] = {"d": domain, "v": {**domain, "is_control_domain": False}}
+    assert facts.host_facts(cache, "h", host, free_bytes=0, live=True).memory_overhead_bytes == 2101

@@ -1,4 +1,4 @@
-"""The picture follows the pool, and says so when it does not."""
+"""The cache follows the pool, and says so when it does not."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ async def test_lost_events(sim: Simulation, pool: XenPool) -> None:
 async def test_a_pool_is_not_empty_while_it_is_read_again(
     sim: Simulation, pool: XenPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """After lost events the picture starts empty, and an inventory waits until it is filled."""
+    """After lost events the cache starts empty, and an inventory waits until it is filled."""
     before = await pool.inventory(fresh=True)
     forget, forgotten = pool._follower._forget, trio.Event()
     monkeypatch.setattr(pool._follower, "_forget", lambda: (forget(), forgotten.set()))
@@ -94,7 +94,7 @@ async def test_a_pool_is_not_empty_while_it_is_read_again(
     assert [host.uuid for host in (await pool.inventory()).hosts] == [host.uuid for host in before.hosts]
 
 
-async def test_a_picture_that_is_dropped_right_after_a_read_is_read_again(
+async def test_a_cache_that_is_dropped_right_after_a_read_is_read_again(
     sim: Simulation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Callers that share a read get its result one after the other, and events may be lost in between."""
@@ -174,7 +174,7 @@ async def test_a_master_that_hangs_is_a_pool_that_is_away(sim: Simulation, monke
 
 
 async def test_a_pool_that_is_away(sim: Simulation) -> None:
-    """An inventory of something that cannot be asked is Unreachable, never an old picture; when it is back, it is
+    """An inventory of something that cannot be asked is Unreachable, never an old cache; when it is back, it is
     picked up."""
     async with driving(sim.xen_pool(call_timeout_s=2.0)) as pool:
         await pool.inventory()
@@ -232,7 +232,7 @@ async def test_hosts_are_disabled_and_declared_dead(
 
 
 async def test_without_following_every_inventory_is_asked_for(sim: Simulation) -> None:
-    """A picture that no events keep is never given for the state of now."""
+    """A cache that no events keep is never given for the state of now."""
     pool = sim.xen_pool()
     await pool.inventory()
     sim.pool().database.set(sim.host(1), enabled=False)

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from scheduler.xensim.model.disks import GRAIN_BYTES, Disks
 from scheduler.xensim.model.failure import Failure
-from scheduler.xensim.network.vhd import BLOCK_BYTES, Plan, Reader
+from scheduler.xensim.network.vhd import BLOCK_BYTES, Reader, VhdPlan
 
 MIB = 1 << 20
 UUID = "01234567-89ab-cdef-0123-456789abcdef"
@@ -68,7 +68,7 @@ def test_nothing_is_written_past_the_end(disks: Disks) -> None:
 def export(disks: Disks, key: str) -> bytes:
     """A disk as a VHD."""
     with disks.open(key) as disk:
-        plan = Plan(disk.size_bytes, disks.extents(key), UUID)
+        plan = VhdPlan(disk.size_bytes, disks.extents(key), UUID)
         image = b"".join(plan.parts(disk.read))
     assert len(image) == plan.length_bytes
     return image
@@ -103,7 +103,7 @@ def test_a_vhd_is_read_back(disks: Disks, step: int) -> None:
 def test_a_fixed_vhd_is_read(disks: Disks, size: int) -> None:
     """The disk's bytes and a footer after them."""
     data = (bytes(range(256)) * 1000)[:size]
-    dynamic = Plan(len(data), [], UUID)
+    dynamic = VhdPlan(len(data), [], UUID)
     footer = bytearray(list(dynamic.parts(lambda start, length: b""))[-1])
     footer[60:64] = (2).to_bytes(4, "big")
     footer[64:68] = bytes(4)

@@ -158,7 +158,7 @@ def test_a_flow_with_a_mac_overrides_a_lock_on_another_vlan(client: Client, prio
     assert sends(client, locked, allowed, "10.0.0.3") is forges
 
 
-def test_a_guest_that_changes_its_mac_meets_no_flow_of_its_card(client: Client) -> None:
+def test_a_guest_that_changes_its_mac_meets_no_flow_of_its_nic(client: Client) -> None:
     """The switch's last flow lets it pass."""
     host = client.hosts()[0]
     vm, mac = running(client, host)

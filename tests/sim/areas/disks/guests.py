@@ -24,7 +24,7 @@ from tests.sim.world import Violation
 
 WAIT_S_MAX = 5.0
 DEPTH_MAX = 8
-_LOOK_S = 0.5
+_POLL_S = 0.5
 _NAMES = {nbd._READ: "read", nbd._WRITE: "write", nbd._TRIM: "trim", nbd._FLUSH: "flush"}
 
 
@@ -251,7 +251,7 @@ class Client:
         """No request may wait long while a majority of the copies is current and free of faults."""
         ring, fine_since_s = self._ring, dict[str, float]()
         while self.is_running:
-            await trio.sleep(_LOOK_S)
+            await trio.sleep(_POLL_S)
             now_s, (record, current) = self._world.now_s, ring.current(self.opening.group)
             is_served = self.is_checked and not self.is_paused and not ring.troubled[self.host.name]
             is_served &= not any(ring.slow[each] for each in current)

@@ -43,8 +43,8 @@ def _database() -> tuple[records.World, bytes]:
     """One engine for all runs, since it keeps the compiled statements."""
     first = records.World(zones=0)
     pool = PoolRecord("hosts", "hosts", "libvirt://cluster", "", "cluster-key", 0, 0, 0.0)
-    first.ask(lambda desk: store.add(desk.connection, pool))
-    first.ask(lambda desk: records.create_flavor(desk, "one", SERVER_MIB, 1, GIB))
+    first.ask(lambda transaction: store.add(transaction.connection, pool))
+    first.ask(lambda transaction: records.create_flavor(transaction, "one", SERVER_MIB, 1, GIB))
     return first, first.save()
 
 
@@ -90,7 +90,9 @@ class Cloud:
             await self.ask(SetServer(name, "demo", restart, order))
 
     def open_tasks(self) -> list[str]:
-        found = self.database.ask(lambda desk: store.all_of(desk.connection, TaskRecord, state=TaskState.OPEN))
+        found = self.database.ask(
+            lambda transaction: store.all_of(transaction.connection, TaskRecord, state=TaskState.OPEN)
+        )
         return [f"task {task.kind} is at {task.stage}: {task.error}" for task in found]
 
     async def until_none(self, limit_s: float, problems: Callable[[], list[str]]) -> None:
@@ -136,6 +138,6 @@ async def model_cloud(world: World, zones: tuple[int, ...], server_count: int) -
             await cloud.until_none(
                 30, lambda: [f"{host.name} lacks the ring" for host in site.hosts if not host.digest]
             )
-            await cloud.controller.refresher.look()
+            await cloud.controller.refresher.poll()
             yield cloud
             nursery.cancel_scope.cancel()

@@ -24,7 +24,7 @@ from tests.sim.cluster import Lost, Proxy
 from tests.sim.world import Violation
 
 T = TypeVar("T")
-LOOK_S = 6.0
+POLL_S = 6.0
 PATIENCE_S = 400.0
 """For anything that should end by itself, with the faults that may still come."""
 STALE_S = 30.0
@@ -108,13 +108,13 @@ class Console:
         while reason := await pending():
             if self.world.now_s > deadline_s:
                 raise Violation(f"{what} does not end: {reason}; status says: {self.verdict}")
-            await self.watch(LOOK_S)
+            await self.watch(POLL_S)
 
     async def watch(self, seconds: float) -> None:
         """Let time pass, and look at `status` now and then."""
         end_s = self.world.now_s + seconds
         while self.world.now_s < end_s:
-            await trio.sleep(min(LOOK_S, seconds))
+            await trio.sleep(min(POLL_S, seconds))
             await self.status()
 
     # ------------------------------------------------------------------------------------------------------------ status

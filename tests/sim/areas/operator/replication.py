@@ -16,7 +16,7 @@ from proxy.store.model import ObjectInfo
 from proxy.store.store import ObjectStore
 from ringstead.commands.cluster.bucket_compare import compare_link
 from tests.proxy.s3.client import Answer
-from tests.sim.areas.operator.console import LOOK_S, Console
+from tests.sim.areas.operator.console import POLL_S, Console
 from tests.sim.areas.operator.devices import Holdings
 from tests.sim.areas.operator.objects import REPLICATED, Item
 from tests.sim.areas.sites_wan import Exchange, Wan
@@ -146,7 +146,7 @@ class Replication:
         reason = await self._pending(REPLICATED, items)
         if "bucket compare --repair" in reason:
             await self._console.command("bucket compare --repair", self._repair)
-            await self._console.watch(LOOK_S)
+            await self._console.watch(POLL_S)
         return reason
 
     async def _repair(self, store: ObjectStore) -> None:

@@ -31,7 +31,7 @@ from scheduler.drivers.storage import split_address
 from scheduler.libvirt.agent.files import decode_record, encode_record
 from scheduler.libvirt.agent.storage import qemu
 from scheduler.libvirt.agent.storage.base import QemuImage, Running, Take
-from scheduler.libvirt.agent.storage.catalog import Catalog, Entry, Place, Spare
+from scheduler.libvirt.agent.storage.catalog import Catalog, CatalogEntry, Place, Spare
 from scheduler.libvirt.agent.storage.iscsi import mirror
 from scheduler.libvirt.agent.storage.iscsi.extents import best_fit, disk_bytes, extended, extent_bytes, gaps
 from scheduler.libvirt.agent.storage.iscsi.label import read_label, repair_label, write_label
@@ -42,7 +42,7 @@ from scheduler.libvirt.definitions import Definition
 from scheduler.libvirt.model import Disk, SrReport
 
 ERASE_BYTES_MAX: Final = 1 << 30
-"""Of one extent at a time, so that no call waits for long. `tend` goes on with the rest."""
+"""Of one extent at a time, so that no call waits for long. `maintain` goes on with the rest."""
 _CLUSTER_BYTES: Final = 64 << 10
 _QCOW2_SIZE: Final = struct.Struct(">24xQ")
 
@@ -70,11 +70,11 @@ class IscsiStorage(NetworkStorage):
         finally:
             await lun.close()
 
-    async def tend(self) -> None:
+    async def maintain(self) -> None:
         async with self._updating:
             await self._catalog()
             await self._register.settle()
-        await super().tend()
+        await super().maintain()
 
     async def end_copies(self, domain: str) -> None:
         """See `base.end_copies`."""
@@ -96,7 +96,7 @@ class IscsiStorage(NetworkStorage):
         """See `Storage.grow`. A disk that nobody holds is copied, since another host can open it at any moment."""
         if size_bytes > VHD_BYTES_MAX:  # a snapshot and a deletion take time for the whole size
             raise Refused(f"a disk on iSCSI has at most {VHD_BYTES_MAX >> 30} GiB; move {disk.name} to other storage")
-        await self.tend()
+        await self.maintain()
         entry = await self._held_entry(disk)
         size_bytes = max(size_bytes, await self._image_bytes(entry.place))  # an earlier attempt may have asked for more
         if running is not None:
@@ -111,7 +111,7 @@ class IscsiStorage(NetworkStorage):
             return
         await self.change(disk.disk_id, lambda found: replace(found, size_bytes=size_bytes))
 
-    async def _extend(self, entry: Entry, length: int) -> bool:
+    async def _extend(self, entry: CatalogEntry, length: int) -> bool:
         """False if another disk follows too closely."""
 
         def longer(catalog: Catalog) -> Catalog:
@@ -122,7 +122,7 @@ class IscsiStorage(NetworkStorage):
 
         return (await self._update(longer)).get(entry.disk.disk_id).place.length >= length
 
-    async def _move_running(self, entry: Entry, size_bytes: int, running: Running) -> None:
+    async def _move_running(self, entry: CatalogEntry, size_bytes: int, running: Running) -> None:
         was_running = not await mirror.is_paused(running.libvirt, running.domain)
         async with self._mirror(entry, size_bytes, running, resumes=was_running) as spare:
             await running.libvirt.pause(running.domain)
@@ -133,7 +133,7 @@ class IscsiStorage(NetworkStorage):
 
     async def snapshot(self, disk: Disk, snapshot: Disk, running: Running | None) -> None:
         """See `Storage.snapshot`. Of a running disk it has the content of the instant at which the copy ends."""
-        await self.tend()
+        await self.maintain()
         if not await self._needs_snapshot(snapshot):
             return
         if running is None:
@@ -146,7 +146,7 @@ class IscsiStorage(NetworkStorage):
     @asynccontextmanager
     async def prepared(self, disk: Disk, snapshot: Disk, running: Running) -> AsyncIterator[Take]:
         """See `base.prepared`."""
-        await self.tend()
+        await self.maintain()
         entry = await self._held_entry(disk)
         snapshot = replace(snapshot, size_bytes=await self._image_bytes(entry.place))
         async with self._mirror(entry, snapshot.size_bytes, running) as spare:
@@ -160,7 +160,7 @@ class IscsiStorage(NetworkStorage):
 
     @asynccontextmanager
     async def _mirror(
-        self, entry: Entry, size_bytes: int, running: Running, *, resumes: bool = False
+        self, entry: CatalogEntry, size_bytes: int, running: Running, *, resumes: bool = False
     ) -> AsyncIterator[Spare]:
         """An extent for a disk of that size, with a ready mirror of the running disk."""
         await self._define_login()

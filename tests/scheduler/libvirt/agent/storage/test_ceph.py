@@ -35,7 +35,7 @@ async def test_foreign_images_and_snapshots_stay(ceph: Ceph, tmp_path: Path) -> 
         await storage.delete("d")
         assert (await storage.find("d"), ceph.contents(spec.ceph_pool)) == (None, ["d", ours, f"{ours}@theirs"])
         ceph.run("rbd", "snap", "rm", f"{spec.ceph_pool}/{ours}@theirs")
-        await storage.tend()
+        await storage.maintain()
         assert ceph.contents(spec.ceph_pool) == ["d"]
 
 

@@ -84,7 +84,7 @@ async def test_an_extent_that_a_host_has_open_goes_to_no_other_disk(tgt: Tgt, tm
         await here.create(site.record("old", 1))
         async with connected(here, "old", writable=True) as stalled:
             await there.delete("old")
-            await there.tend()
+            await there.maintain()
             await site.make(there, "new", 2)
             await stalled.write(0, b"\1" * MIB)
             await stalled.flush()
@@ -140,7 +140,7 @@ async def test_an_extent_is_erased_before_it_is_free(tgt: Tgt, tmp_path: Path, m
             await here.delete("d")
             assert read(path, place).count(2) >= MIB
         assert [each.place for each in (await here._catalog()).spares] == [Place(place.offset, 3 * MIB)]
-        await there.tend()
+        await there.maintain()
         assert (read(path, place).count(0), (await here._catalog()).spares) == (place.length, ())
         assert await content(here, "neighbour") == [3]
 

@@ -74,7 +74,7 @@ async def site(backend: Backend, tmp_path: Path) -> AsyncIterator[Site]:
         for disk in (await storage.report()).disks:
             await storage.delete(disk.disk_id)
         if isinstance(storage, NetworkStorage):
-            await storage.tend()
+            await storage.maintain()
             assert (await storage._catalog()).places == []
         assert backend.leftovers(made.definition.spec) == []
 
@@ -311,7 +311,7 @@ async def test_a_crash_leaves_the_old_disk_or_the_new(site: Site, operation: Any
         storage = site.open()
         if isinstance(storage, NetworkStorage):
             await dying.close()
-            await storage.tend()
+            await storage.maintain()
         assert await content(storage, "d") in (before, after), step
         await operation(site, storage)
         assert await content(storage, "d") == after, step

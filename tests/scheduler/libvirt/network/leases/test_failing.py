@@ -1,6 +1,6 @@
 """What a host leaves to others."""
 
-from scheduler.drivers.network_plan import Balancer, Interface, Network, Plan, Router
+from scheduler.drivers.network_plan import Balancer, Interface, Network, NetworkPlan, Router
 from scheduler.libvirt.network.leases.failing import PATIENCE_S, REMEMBER_S, Failures, unsupported
 
 
@@ -9,7 +9,7 @@ def test_a_host_needs_the_devices_of_all_networks_and_haproxy_for_a_balancer() -
     networks = (Network("lan", 1450, vni=1), Network("ext", 1500, device="br0"), Network("tag", 1500, 0, "br0", 7))
     on = {each.id: Interface(each.id, "02:00:00:00:00:01", ()) for each in networks}
     routers = {key: Router(key, on[key], (on["lan"],)) for key in on}
-    plan = Plan(
+    plan = NetworkPlan(
         networks={each.id: each for each in networks}, routers=routers, balancers={"lb": Balancer("lb", on["lan"])}
     )
     assert unsupported(plan, ["br0"], makes_vlans=True, has_haproxy=True) == set()
