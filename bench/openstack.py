@@ -46,8 +46,8 @@ from ringstead.one_machine.layout import DataDirectory
 from ringstead.processes.control import ask, control_path
 from ringstead.settings.config import ControllerConfig
 from ringstead.settings.config_file import load
-from scheduler.database import open_engine
 from scheduler.records.schema import sqlite_url
+from scheduler.sql.database import open_engine
 
 COMPUTE = "/compute/v2.1"
 CLIENTS = 16

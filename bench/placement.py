@@ -33,16 +33,16 @@ from typing import Any
 
 from bench.limits import fdatasync_per_s
 from ring.topology import Device
-from scheduler.booking import Booking, batch_for
+from scheduler.claims.booking import Booking, batch_for
 from scheduler.claims.claim import Claims
 from scheduler.claims.sql import SqlClaims
-from scheduler.database import open_engine
-from scheduler.metadata import METADATA
 from scheduler.placement.claim import Batch, Claim, DiskShare, HostLimit, HostShare, SrLimit
 from scheduler.placement.inventory import Inventory
 from scheduler.placement.place import explain, place
 from scheduler.placement.request import Disk, Flavor, Membership, Policy, ServerRequest
 from scheduler.placement.resources import Host, Sr
+from scheduler.sql.database import open_engine
+from scheduler.sql.metadata import METADATA
 from scheduler.testing.claims_memory import MemoryClaims
 
 GIB = 1 << 30

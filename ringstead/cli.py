@@ -30,11 +30,11 @@ from scheduler.records.kinds import KINDS
 _DECLARED = [kind.command for kind in KINDS if kind.command and kind.command.module]
 _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     **{command.words: (command.module, command.summary) for command in _DECLARED},
-    "az": ("ringstead.commands.cloud.hosts", "Availability zones."),
+    "az": ("ringstead.commands.cloud.infrastructure.hosts", "Availability zones."),
     "restore": ("ringstead.commands.control_backup", "Restore settings, keys, users and the scheduler's records."),
-    "controller": ("ringstead.commands.cloud.failover", "The active controller and its standbys."),
+    "controller": ("ringstead.commands.cloud.infrastructure.failover", "The active controller and its standbys."),
     "quota": ("ringstead.commands.cloud.quotas", "Show and set a project's quotas."),
-    "reconcile": ("ringstead.commands.cloud.pools", "Compare the database with the pools."),
+    "reconcile": ("ringstead.commands.cloud.infrastructure.pools", "Compare the database with the pools."),
     "usage": ("ringstead.commands.cloud.usage", "Server hours, storage, requests and traffic by project."),
     "bucket": ("ringstead.commands.cluster.buckets", "Buckets, their quotas and replication."),
     "storage-policy": ("ringstead.commands.cluster.storage_policies", "Erasure coding, replicas and device classes."),

@@ -31,7 +31,6 @@ from scheduler.disk_ids import cached_image
 from scheduler.drivers.hypervisor import PoolInventory, Unreachable
 from scheduler.drivers.network_plan import provider_device
 from scheduler.errors import RequestError
-from scheduler.metadata import METADATA
 from scheduler.records import store
 from scheduler.records.backups import BackupState, ScheduleRecord
 from scheduler.records.networks import NetworkRecord, RuleRecord, SecurityGroupRecord, SubnetPoolRecord, SubnetRecord
@@ -47,6 +46,7 @@ from scheduler.records.types import (
     Visibility,
     VolumeRecord,
 )
+from scheduler.sql.metadata import METADATA
 
 R = TypeVar("R")
 

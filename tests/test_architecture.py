@@ -373,13 +373,13 @@ NAMES_XEN = (
     *("scheduler/drivers/table.py", "scheduler/drivers/traits.py", "scheduler/drivers/access.py"),
     *(
         "ringstead/commands/xensim.py",
-        "ringstead/commands/cloud/pools.py",
+        "ringstead/commands/cloud/infrastructure/pools.py",
         "ringstead/cli.py",
         "ringstead/one_machine/",
     ),
     "ringstead/commands/cloud/client.py",
-    *("scheduler/networks/", "scheduler/lifecycle/networking/", "ringstead/api/network/"),
-    *("ringstead/commands/cloud/routers.py", "ringstead/commands/cloud/security_groups.py"),
+    *("scheduler/networks/", "scheduler/networks/operations/", "ringstead/api/network/"),
+    *("ringstead/commands/cloud/network/routers.py", "ringstead/commands/cloud/network/security_groups.py"),
 )
 """Drivers, Xen's own formats and guest modules, the table and the defaults, adding and simulating pools, and project
 networks, which only XCP-ng has."""

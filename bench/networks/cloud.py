@@ -28,8 +28,8 @@ from scheduler.libvirt.network.devices import FILTER_BRIDGED
 from scheduler.libvirt.network.namespaces import Namespace
 from scheduler.libvirt.network.taps import veth_name
 from scheduler.libvirt.wire import UNIX, Access, Agent
-from scheduler.lifecycle.networking.security_groups import NewRule
-from scheduler.lifecycle.networking.subnets import NewSubnet
+from scheduler.networks.operations.security_groups import NewRule
+from scheduler.networks.operations.subnets import NewSubnet
 from scheduler.requests.networks import CreateNetwork
 from scheduler.requests.ports import CreatePort, ListPorts
 from scheduler.requests.security_groups import AddRule, CreateSecurityGroup

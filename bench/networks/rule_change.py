@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 
 from bench.networks.cloud import GROUP, PROJECT, Cloud, Guest, network_of
 from bench.systems.base import SystemFailed, wait_s
-from scheduler.lifecycle.networking.security_groups import NewRule
+from scheduler.networks.operations.security_groups import NewRule
 from scheduler.requests.security_groups import AddRule, RemoveRule
 
 A = TypeVar("A")

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from old_imports.members import extension
+from scheduler.xen.pool.cache import PoolCache
 from scheduler.xen.pool.facts import text, vbds_of
-from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import DISK, Record
 from scheduler.xen.verbs.arrivals import Arrivals, DiskTags
 

@@ -6,7 +6,7 @@ import base64
 from typing import Any
 
 from ringstead.commands.cloud.client import Controller
-from ringstead.commands.cloud.first_boot import take_first_boot
+from ringstead.commands.cloud.compute.first_boot import take_first_boot
 from scheduler.service.service import DEFAULT_PROJECT
 
 

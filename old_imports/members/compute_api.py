@@ -8,7 +8,7 @@ from ringstead.api.core.errors import ApiError
 from scheduler.errors import ServiceError
 from scheduler.networks.ports import NewNic
 from scheduler.requests.networks import ListNetworks
-from scheduler.service.defaults import usual_networks
+from scheduler.service.compute.defaults import usual_networks
 
 
 async def usual_cards(call: Call) -> list[NewNic]:

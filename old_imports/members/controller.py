@@ -19,7 +19,7 @@ from scheduler.errors import ServiceError
 from scheduler.records.types import PoolRecord
 from scheduler.requests.base import Request
 from scheduler.requests.pools import AddPool
-from scheduler.service.pools import connect_and_record
+from scheduler.service.infrastructure.pools import connect_and_record
 from scheduler.service.service import CloudService, Context, handles
 
 _OF_SERVER_DESK: Final = {

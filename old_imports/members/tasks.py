@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from scheduler.lifecycle.machine import Event, Stage
-from scheduler.lifecycle.task_kinds import Action, TaskKind, all_kinds
 from scheduler.records.types import TaskRecord
+from scheduler.tasks.machine import Event, Stage
+from scheduler.tasks.task_kinds import Action, TaskKind, all_kinds
 
 
 @dataclass(frozen=True, slots=True)

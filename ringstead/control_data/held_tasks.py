@@ -1,7 +1,7 @@
 """Holds or frees the open tasks in an image of the scheduler's database, before it replaces the database.
 
 A restored backup, or a standby's copy after a crash, may be older than the pools. The pools' marks show that too
-(`scheduler.lifecycle.holds`), but not for tasks that an earlier release ran, nor in pools that keep no marks.
+(`scheduler.tasks.holds`), but not for tasks that an earlier release ran, nor in pools that keep no marks.
 
 The image is changed, not the installed file, so that no crash leaves a database without its holds. Plain SQL is used
 because the image may have any earlier schema.
@@ -16,9 +16,9 @@ from contextlib import closing
 from typing import Final
 
 from ringstead.errors import RingsteadError
-from scheduler.lifecycle.holds import NEVER_S, hold_text
-from scheduler.lifecycle.task_kinds import kind_of
 from scheduler.records.types import TaskData
+from scheduler.tasks.holds import NEVER_S, hold_text
+from scheduler.tasks.task_kinds import kind_of
 
 RESTORED: Final = "the controller's database was restored from a backup"
 TAKEN_OVER: Final = "the controller continues with a copy of its database that may lack the last changes"

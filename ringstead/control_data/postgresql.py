@@ -18,10 +18,10 @@ from sqlalchemy.exc import SQLAlchemyError
 
 from ringstead.control_data.sqlite_file import SqliteFile
 from ringstead.errors import RingsteadError
-from scheduler.database import open_engine, with_snapshots
 from scheduler.errors import SchedulerError
-from scheduler.postgresql import allow_long_work
 from scheduler.records.schema import open_database, sqlite_url
+from scheduler.sql.database import open_engine, with_snapshots
+from scheduler.sql.postgresql import allow_long_work
 
 _ROWS_AT_ONCE: Final = 1000
 _VERSION: Final = text("SELECT version_num FROM alembic_version")

@@ -52,7 +52,7 @@ from storage_node.wire.operations import GetRings, Statistics
 
 if TYPE_CHECKING:  # clusters without pools never load the scheduler
     from scheduler.lifecycle.health.report import CloudHealth
-    from scheduler.lifecycle.safety.ring import RingHealth
+    from scheduler.pools.safety.ring import RingHealth
 
 _OF_CONTROLLER: Final = (
     "host-down", "host-maintenance", "pool-down", "servers-down", "servers-paused", "single-copy", "routers-down",

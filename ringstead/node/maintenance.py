@@ -25,7 +25,7 @@ from proxy.monitoring.health.verdict import Level, judge
 from ring.ring import Ring
 
 if TYPE_CHECKING:
-    from scheduler.lifecycle.safety.ring import RingHealth
+    from scheduler.pools.safety.ring import RingHealth
 
 POLL_S: Final = 2.0
 CONFIRM_S: Final = 4.0

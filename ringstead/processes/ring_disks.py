@@ -22,7 +22,7 @@ from ringstead.processes.findings import Finding
 from ringstead.processes.host_notes import noted_hosts
 
 if TYPE_CHECKING:  # clusters without hosts never load the scheduler
-    from scheduler.lifecycle.safety.ring import RingHealth
+    from scheduler.pools.safety.ring import RingHealth
 
 News: TypeAlias = Mapping[str, Any] | None
 """A `RingHealth` as JSON. Empty: the cluster has the ring, and nothing more is known here. None: no ring is known here."""
@@ -68,8 +68,8 @@ def health_of(news: Iterable[News]) -> RingHealth | None:
         return None
     from cattrs import structure
 
-    from scheduler.lifecycle.safety.disks import Safety
-    from scheduler.lifecycle.safety.ring import RingHealth, Trouble
+    from scheduler.pools.safety.disks import Safety
+    from scheduler.pools.safety.ring import RingHealth, Trouble
 
     if best := max(told, key=lambda each: (bool(each), each.get("known"))):
         return structure(best, RingHealth)

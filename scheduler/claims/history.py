@@ -15,10 +15,10 @@ from dataclasses import dataclass
 
 from sqlalchemy import ColumnElement, Connection, bindparam, func, insert, or_, select, update
 
-from scheduler import statements
 from scheduler.claims.tables import SPANS
 from scheduler.placement.claim import Claim, Role
 from scheduler.records.tables import SERVERS
+from scheduler.sql import statements
 
 
 def _of_server(name: str) -> ColumnElement[str]:

@@ -24,7 +24,7 @@ from scheduler.placement.claim import (
     SrUsage,
 )
 from scheduler.placement.request import Membership, Policy
-from scheduler.statements import IDS_MAX, Lookup
+from scheduler.sql.statements import IDS_MAX, Lookup
 
 USAGE_FIELDS = ("servers", "vcpus", "memory_mib", "volumes", "disk_bytes")
 _COPY: Final = "/copy-in/"

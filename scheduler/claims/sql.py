@@ -4,7 +4,7 @@ A call is one transaction over a snapshot. It reads the rows that the rule of `c
 the outcome touches only if it is still the one that was read; where one is not, all is rolled back and the call begins
 anew. So a refusal is right at the moment of the snapshot, an acceptance at the moment of the commit, without locks held
 while thinking. (PostgreSQL runs these transactions in REPEATABLE READ and refuses by itself to write a row that changed
-since; SQLite's run one after the other, see `scheduler.database`. The comparison of generations stands below both.)
+since; SQLite's run one after the other, see `scheduler.sql.database`. The comparison of generations stands below both.)
 
 What covers what: a claim's host and SR rows cover limits, and hard anti-affinity, since both rivals touch the same
 host's row; the group's row covers hard affinity; the project's row covers quotas and the state of the owner itself
@@ -33,7 +33,6 @@ from typing import TypeVar
 from sqlalchemy import Connection, Engine, bindparam, delete, func, insert, select, update
 from sqlalchemy.exc import DBAPIError, IntegrityError
 
-from scheduler import statements
 from scheduler.claims.check import (
     Outcome,
     change,
@@ -60,7 +59,6 @@ from scheduler.claims.rows import (
 )
 from scheduler.claims.tables import CLAIMS, HOSTS, KEYS, PROJECTS, SRS
 from scheduler.claims.write import Raced, write
-from scheduler.database import with_snapshots
 from scheduler.errors import ClaimStateError, Conflict, KeyReused, KeySpent, SchedulerError
 from scheduler.placement import reasons
 from scheduler.placement.claim import (
@@ -78,6 +76,8 @@ from scheduler.placement.claim import (
     SrUsage,
 )
 from scheduler.placement.reserve import Domains
+from scheduler.sql import statements
+from scheduler.sql.database import with_snapshots
 
 T = TypeVar("T")
 ATTEMPTS_MAX = 50

@@ -11,8 +11,8 @@ from sqlalchemy import Engine, select
 from scheduler.claims.check import change
 from scheduler.claims.rows import SELECT_CLAIMS, ClaimsSnapshot, claims_of, host_of, project_of, sr_of
 from scheduler.claims.tables import CLAIMS, DISKS, HOSTS, PROJECTS, SRS
-from scheduler.database import with_snapshots
 from scheduler.placement.claim import ProjectUsage, Quota
+from scheduler.sql.database import with_snapshots
 
 
 def wrong_sums(engine: Engine) -> list[str]:

@@ -23,7 +23,7 @@ from sqlalchemy import (
     Text,
 )
 
-from scheduler.metadata import METADATA
+from scheduler.sql.metadata import METADATA
 
 _ID = String(255)
 

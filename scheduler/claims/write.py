@@ -11,11 +11,11 @@ from collections.abc import Sequence
 
 from sqlalchemy import Connection, Insert, Update, bindparam, delete, insert, update
 
-from scheduler import statements
 from scheduler.claims.check import Outcome
 from scheduler.claims.rows import USAGE_FIELDS, ClaimsSnapshot, claim_row, disk_rows
 from scheduler.claims.tables import CLAIMS, DISKS, GROUPS, HOSTS, PROJECTS, SRS
 from scheduler.placement.claim import Change, Claim
+from scheduler.sql import statements
 
 _UPDATE_HOST = (
     update(HOSTS)

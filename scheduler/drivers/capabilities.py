@@ -128,7 +128,7 @@ class DisownVerbs(Protocol):
 
 
 class MarkVerbs(Protocol):
-    """A few short texts that the pool keeps for this cluster: see `scheduler.lifecycle.holds`."""
+    """A few short texts that the pool keeps for this cluster: see `scheduler.tasks.holds`."""
 
     refusal: str
     """Why the pool did not permit the last write; empty if it did. Such a write raises nothing."""

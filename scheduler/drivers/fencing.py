@@ -2,8 +2,8 @@
 
 An XCP-ng master checks a host before it lets go of its disks. A libvirt host that does not answer may only have lost its
 agent or its network. For a driver with these verbs, the lifecycle calls `Hypervisor.declare_dead` only once the host's
-power is known to be off (`scheduler.lifecycle.fencing`). The driver then reports the host as `HostFacts.fenced`, until it
-answers again.
+power is known to be off (`scheduler.lifecycle.failover.fencing`). The driver then reports the host as `HostFacts.fenced`,
+until it answers again.
 """
 
 from __future__ import annotations

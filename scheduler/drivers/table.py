@@ -47,7 +47,9 @@ class Driver:
 
 
 XENAPI: Final = Driver("xenapi", "scheduler.xen.connect", ("https", "http"), "https://HOST")
-LIBVIRT: Final = Driver("libvirt", "scheduler.libvirt.connect", ("libvirt",), "libvirt://cluster", is_own_nodes=True)
+LIBVIRT: Final = Driver(
+    "libvirt", "scheduler.libvirt.controller.connect", ("libvirt",), "libvirt://cluster", is_own_nodes=True
+)
 DRIVERS: Final = (XENAPI, LIBVIRT)
 
 

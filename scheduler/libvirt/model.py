@@ -158,7 +158,7 @@ class Vm:
     snapshots: tuple[VmSnapshot, ...] = ()
     move: Move | None = None
     adopted: str = field(default="", repr=False)
-    """The hardware that it had before its adoption: see `scheduler.libvirt.agent.adopted_xml`."""
+    """The hardware that it had before its adoption: see `scheduler.libvirt.agent.reports.adopted_xml`."""
     reverts: int = 0
     """How many have begun: see `RevertVm`."""
     system_uuid: str = ""

@@ -29,41 +29,42 @@ from scheduler.drivers.access import KnownHosts, access_verbs
 from scheduler.drivers.hypervisor import Hypervisor, HypervisorError
 from scheduler.drivers.network_plan import Cluster
 from scheduler.errors import SchedulerError
-from scheduler.lifecycle import known_hosts, tasks
 from scheduler.lifecycle.backups.planner import run_planner
-from scheduler.lifecycle.chooser import RingChooser
-from scheduler.lifecycle.default_flavors import add_to_new_cloud
-from scheduler.lifecycle.executor import Executor, ExecutorSettings
+from scheduler.lifecycle.failover.fencing import Fencer
 from scheduler.lifecycle.failover.keeper import FailoverKeeper
-from scheduler.lifecycle.fencing import Fencer
-from scheduler.lifecycle.hardware_choice import is_upgraded
+from scheduler.lifecycle.failover.returns import keep_returning
 from scheduler.lifecycle.health.room import RoomCheck
-from scheduler.lifecycle.image_transfers import ImageTransfers
+from scheduler.lifecycle.images.image_transfers import ImageTransfers
 from scheduler.lifecycle.metrics.monitor import Monitor
-from scheduler.lifecycle.networking import keeper
-from scheduler.lifecycle.networking.node_addresses import record_nodes
 from scheduler.lifecycle.observed.image_copies import keep_sweeping
 from scheduler.lifecycle.observed.refresh import Refresher
 from scheduler.lifecycle.observed.store_audit import StoreAudit
 from scheduler.lifecycle.observed.watch import Watcher
-from scheduler.lifecycle.operations import TransactionContext
-from scheduler.lifecycle.pools import PoolLink
-from scheduler.lifecycle.returns import keep_returning
 from scheduler.lifecycle.ring_upkeep.keeper import keep_ring
 from scheduler.lifecycle.self_service import SelfService
-from scheduler.lifecycle.storage_choice import ring_problem
-from scheduler.lifecycle.summaries import Summaries
-from scheduler.lifecycle.task_kinds import kind_of
-from scheduler.lifecycle.tools import Tools
-from scheduler.lifecycle.volume_limits import keep_limits
+from scheduler.lifecycle.servers.default_flavors import add_to_new_cloud
+from scheduler.lifecycle.servers.hardware_choice import is_upgraded
+from scheduler.lifecycle.servers.summaries import Summaries
+from scheduler.lifecycle.volumes.volume_limits import keep_limits
 from scheduler.networks.guest_services import store_settings
 from scheduler.networks.nodes import Nodes
+from scheduler.networks.operations import keeper
+from scheduler.networks.operations.node_addresses import record_nodes
 from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO
+from scheduler.pools import known_hosts
+from scheduler.pools.chooser import RingChooser
+from scheduler.pools.links import PoolLink
+from scheduler.pools.storage_choice import ring_problem
 from scheduler.records import store
 from scheduler.records.guest_services import GuestServicesRecord
 from scheduler.records.secrets import PoolSecrets, login_stamp
 from scheduler.records.server_cache import ServerCache
 from scheduler.records.types import PoolRecord, TaskRecord, TaskState
+from scheduler.tasks import tasks
+from scheduler.tasks.executor import Executor, ExecutorSettings
+from scheduler.tasks.task_kinds import kind_of
+from scheduler.tasks.tools import Tools
+from scheduler.transactions.operations import TransactionContext
 
 T = TypeVar("T")
 

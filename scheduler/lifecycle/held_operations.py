@@ -1,4 +1,4 @@
-"""The operator's decision on a held task (`scheduler.lifecycle.holds`): run it, or drop it.
+"""The operator's decision on a held task (`scheduler.tasks.holds`): run it, or drop it.
 
 Dropping changes no pool and runs no rollback. The records may then differ from the pools, and `ringstead reconcile` says
 where.
@@ -11,12 +11,12 @@ from dataclasses import replace
 
 from sqlalchemy import Connection
 
-from scheduler.lifecycle import holds
-from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis
-from scheduler.lifecycle.task_kinds import kind_of
-from scheduler.lifecycle.task_results import note
 from scheduler.records import store
 from scheduler.records.types import TaskRecord, TaskState
+from scheduler.tasks import holds
+from scheduler.tasks.task_kinds import kind_of
+from scheduler.tasks.task_results import note
+from scheduler.transactions.operations import TransactionContext, WrongStateForThis
 
 
 def run_task(transaction: TransactionContext, task_id: int, marks: Iterable[holds.Mark]) -> TaskRecord:

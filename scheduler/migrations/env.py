@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from alembic import context
 
-from scheduler.metadata import METADATA
+from scheduler.sql.metadata import METADATA
 
 context.configure(
     connection=context.config.attributes["connection"],

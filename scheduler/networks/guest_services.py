@@ -9,10 +9,10 @@ from typing import Final
 
 from sqlalchemy import Connection, select
 
-from scheduler import statements
 from scheduler.records import store
 from scheduler.records.guest_services import GuestServicesRecord
 from scheduler.records.networks import AddressRecord, SubnetRecord
+from scheduler.sql import statements
 
 _USED: Final = store.TABLES[AddressRecord].c
 _SERVICE_ADDRESSES: Final = select(_USED.owner_id, _USED.address).where(

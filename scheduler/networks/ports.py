@@ -21,7 +21,7 @@ from typing import Final
 from sqlalchemy import Connection, bindparam, select, text
 
 from ring.messages import short
-from scheduler import quotas, references, statements
+from scheduler import quotas, references
 from scheduler.drivers.network_plan import SERVICE_MAC, autoconfigured
 from scheduler.errors import RequestError
 from scheduler.networks import nodes, xcp_limits
@@ -53,6 +53,7 @@ from scheduler.records.networks import (
 )
 from scheduler.records.types import ServerRecord
 from scheduler.references import find_network, joinable_network
+from scheduler.sql import statements
 
 NICS_MAX: Final = 7
 """What a pool gives one VM."""
@@ -74,7 +75,7 @@ class NewNic:
 
     port            a standalone port instead, which brings its network, addresses and security groups
     default_group   if the network filters and no security group is named, the NIC is in the project's default group;
-                    for a new server, `scheduler.service.defaults` sets it
+                    for a new server, `scheduler.service.compute.defaults` sets it
     """
 
     network: str

@@ -20,7 +20,6 @@ from typing import Final
 
 from sqlalchemy import Connection, select
 
-from scheduler import statements
 from scheduler.drivers.table import is_own_nodes
 from scheduler.errors import RequestError
 from scheduler.networks.errors import Unenforceable
@@ -30,6 +29,7 @@ from scheduler.records import store
 from scheduler.records.networks import AddressRecord, NetworkRecord, PortRecord, Protection, RouterRecord, RuleRecord
 from scheduler.records.tables import POOLS
 from scheduler.records.types import ServerRecord
+from scheduler.sql import statements
 
 _POOL_URLS: Final = select(POOLS.c.id, POOLS.c.url)
 

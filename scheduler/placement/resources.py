@@ -10,7 +10,7 @@ twice. What servers that are not ours take is part of `Host.reserved_memory_mib`
 
 Rejected: free memory as the hypervisor gives it (`host.compute_free_memory`) as the figure to place by. It lags behind
 claims whose build has not begun, and two builds would see the same memory. It is only an upper bound of a host's
-room (`scheduler.lifecycle.pools.hosts_of`).
+room (`scheduler.pools.links.hosts_of`).
 
 Invariants: sizes are not negative; a host's device is of kind `host`, an SR's of kind `sr`.
 """

@@ -20,7 +20,7 @@ from typing import Any, Final, TypeVar
 from sqlalchemy import JSON, Table
 
 from scheduler.records.json_fields import JsonFields
-from scheduler.statements import Converter, sqlite_decoder
+from scheduler.sql.statements import Converter, sqlite_decoder
 
 R = TypeVar("R")
 

@@ -27,7 +27,9 @@ KINDS: Final = (
         name="flavor",
         owner=Owner.CLOUD,
         listing=Listing("ListFlavors", "flavors", by_project=False),
-        command=Command("flavor", "ringstead.commands.cloud.flavors", SERVERS, "Server sizes: vCPUs, memory and disk."),
+        command=Command(
+            "flavor", "ringstead.commands.cloud.compute.flavors", SERVERS, "Server sizes: vCPUs, memory and disk."
+        ),
     ),
     Kind(
         "server group",
@@ -42,7 +44,7 @@ KINDS: Final = (
         Stored("scheduler.records.types.HostRecord", "hosts", indexed="pool_id"),
         name="host",
         listing=Listing("ListHosts", "hosts", by_project=False),
-        command=Command("host", "ringstead.commands.cloud.hosts", HOSTS, "Hosts of the pools."),
+        command=Command("host", "ringstead.commands.cloud.infrastructure.hosts", HOSTS, "Hosts of the pools."),
     ),
     Kind(
         "image",
@@ -52,7 +54,7 @@ KINDS: Final = (
         quota=Quota("images", 1000),
         listing=Listing("ListImages", "images"),
         command=Command(
-            "image", "ringstead.commands.cloud.images", SERVERS, "Disk images and ISOs that servers boot from."
+            "image", "ringstead.commands.cloud.image.images", SERVERS, "Disk images and ISOs that servers boot from."
         ),
     ),
     Kind(
@@ -60,7 +62,7 @@ KINDS: Final = (
         Stored("scheduler.records.types.PoolRecord", "pools", unique=("name",), wide="verify"),
         name="pool",
         listing=Listing("ListPools", "pools", by_project=False),
-        command=Command("pool", "ringstead.commands.cloud.pools", HOSTS, "Pools of hosts."),
+        command=Command("pool", "ringstead.commands.cloud.infrastructure.pools", HOSTS, "Pools of hosts."),
     ),
     Kind(
         "template",
@@ -69,7 +71,10 @@ KINDS: Final = (
         owner=Owner.CLOUD,
         listing=Listing("ListTemplates"),
         command=Command(
-            "template", "ringstead.commands.cloud.templates", SERVERS, "Templates of the pools, and who may use them."
+            "template",
+            "ringstead.commands.cloud.image.templates",
+            SERVERS,
+            "Templates of the pools, and who may use them.",
         ),
     ),
     Kind(
@@ -78,7 +83,7 @@ KINDS: Final = (
         name="server",
         owner=Owner.PROJECT,
         listing=Listing("ListServers", "servers"),
-        command=Command("server", "ringstead.commands.cloud.servers", SERVERS, "Virtual machines."),
+        command=Command("server", "ringstead.commands.cloud.compute.servers", SERVERS, "Virtual machines."),
     ),
     Kind(
         "SR",
@@ -99,7 +104,7 @@ KINDS: Final = (
         name="volume",
         owner=Owner.PROJECT,
         listing=Listing("ListVolumes", "volumes"),
-        command=Command("volume", "ringstead.commands.cloud.volumes", SERVERS, "Disks that outlive servers."),
+        command=Command("volume", "ringstead.commands.cloud.volume.volumes", SERVERS, "Disks that outlive servers."),
     ),
     Kind(
         "volume type",
@@ -122,7 +127,7 @@ KINDS: Final = (
         listing=Listing("ListBackups", "backups"),
         command=Command(
             "backup",
-            "ringstead.commands.cloud.backups",
+            "ringstead.commands.cloud.volume.backups",
             BACKUPS,
             "Backups of servers, volumes and the cluster's control data.",
         ),
@@ -144,7 +149,7 @@ KINDS: Final = (
         owner=Owner.PROJECT,
         listing=Listing("ListKeyPairs", "keypairs"),
         command=Command(
-            "keypair", "ringstead.commands.cloud.key_pairs", SERVERS, "SSH keys for logging in to servers."
+            "keypair", "ringstead.commands.cloud.compute.key_pairs", SERVERS, "SSH keys for logging in to servers."
         ),
     ),
     Kind(
@@ -156,7 +161,7 @@ KINDS: Final = (
         listing=Listing("ListBalancers"),
         command=Command(
             "load-balancer",
-            "ringstead.commands.cloud.balancers",
+            "ringstead.commands.cloud.network.balancers",
             NETWORKS,
             "Load balancers for TCP, UDP, HTTP and TLS.",
         ),
@@ -169,7 +174,10 @@ KINDS: Final = (
         quota=Quota("certificates", 1000),
         listing=Listing("ListCertificates"),
         command=Command(
-            "certificate", "ringstead.commands.cloud.certificates", NETWORKS, "TLS certificates of load balancers."
+            "certificate",
+            "ringstead.commands.cloud.network.certificates",
+            NETWORKS,
+            "TLS certificates of load balancers.",
         ),
     ),
     Kind(
@@ -179,7 +187,7 @@ KINDS: Final = (
         owner=Owner.PROJECT,
         quota=Quota("networks", 1000, only_on_libvirt=True),
         listing=Listing("ListNetworks", "networks"),
-        command=Command("network", "ringstead.commands.cloud.networks", NETWORKS, "Networks that span pools."),
+        command=Command("network", "ringstead.commands.cloud.network.networks", NETWORKS, "Networks that span pools."),
     ),
     Kind(
         "subnet",
@@ -188,7 +196,9 @@ KINDS: Final = (
         owner=Owner.PROJECT,
         quota=Quota("subnets", 2000, only_on_libvirt=True),
         listing=Listing("ListSubnets", "subnets"),
-        command=Command("subnet", "ringstead.commands.cloud.subnets", NETWORKS, "Blocks of addresses on networks."),
+        command=Command(
+            "subnet", "ringstead.commands.cloud.network.subnets", NETWORKS, "Blocks of addresses on networks."
+        ),
     ),
     Kind(
         "subnet pool",
@@ -206,7 +216,10 @@ KINDS: Final = (
         quota=Quota("ports", 5000, only_on_libvirt=True, help="Number of ports (NICs)."),
         listing=Listing("ListPorts"),
         command=Command(
-            "port", "ringstead.commands.cloud.ports", NETWORKS, "Network ports, their filters and allowed addresses."
+            "port",
+            "ringstead.commands.cloud.network.ports",
+            NETWORKS,
+            "Network ports, their filters and allowed addresses.",
         ),
     ),
     Kind(
@@ -217,7 +230,10 @@ KINDS: Final = (
         quota=Quota("security_groups", 2000, only_on_libvirt=True),
         listing=Listing("ListSecurityGroups", "security_groups"),
         command=Command(
-            "security-group", "ringstead.commands.cloud.security_groups", NETWORKS, "Packet filters that hosts enforce."
+            "security-group",
+            "ringstead.commands.cloud.network.security_groups",
+            NETWORKS,
+            "Packet filters that hosts enforce.",
         ),
     ),
     Kind(
@@ -239,7 +255,10 @@ KINDS: Final = (
         quota=Quota("routers", 100, only_on_libvirt=True, default_counts="on_hosts"),
         listing=Listing("ListRouters", "routers"),
         command=Command(
-            "router", "ringstead.commands.cloud.routers", NETWORKS, "Routers between subnets and an external network."
+            "router",
+            "ringstead.commands.cloud.network.routers",
+            NETWORKS,
+            "Routers between subnets and an external network.",
         ),
     ),
     Kind(
@@ -251,7 +270,7 @@ KINDS: Final = (
         listing=Listing("ListFloatingIps", "floating_ips", field="address"),
         command=Command(
             "floating-ip",
-            "ringstead.commands.cloud.floating_ips",
+            "ringstead.commands.cloud.network.floating_ips",
             NETWORKS,
             "External addresses that routers forward to servers.",
         ),
@@ -266,7 +285,9 @@ KINDS: Final = (
         name="qos-policy",
         owner=Owner.PROJECT,
         listing=Listing("ListQosPolicies"),
-        command=Command("qos", "ringstead.commands.cloud.qos", NETWORKS, "Bandwidth limits for ports and networks."),
+        command=Command(
+            "qos", "ringstead.commands.cloud.network.qos", NETWORKS, "Bandwidth limits for ports and networks."
+        ),
     ),
     Kind(
         "zone",
@@ -276,7 +297,7 @@ KINDS: Final = (
         listing=Listing("ListZones", "zones", by_project=False, field="zone"),
         command=Command(
             "zone",
-            "ringstead.commands.cloud.zones",
+            "ringstead.commands.cloud.infrastructure.zones",
             HOSTS,
             "Inspect and drain a zone, or preview and rehearse its loss.",
         ),

@@ -88,7 +88,7 @@ class SubnetRecord(Stamped):
     range_end: str
     dns: tuple[str, ...] = ()
     dhcp_asked: bool = False
-    """Hosts serve DHCP only if the subnet also has a service address; see `scheduler.lifecycle.networking.dhcp`."""
+    """Hosts serve DHCP only if the subnet also has a service address; see `scheduler.networks.operations.dhcp`."""
     display_name: str | None = None
     description: str = ""
     tags: tuple[str, ...] = ()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sqlalchemy import Column, Connection, LargeBinary, String, Table, select
 
-from scheduler.metadata import METADATA
+from scheduler.sql.metadata import METADATA
 
 POOL_NOTES = Table(
     "pool_notes",

@@ -18,11 +18,11 @@ from sqlalchemy import Connection, Engine, inspect, text
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.schema import CreateColumn
 
-from scheduler.database import open_engine
 from scheduler.errors import SchedulerError
-from scheduler.postgresql import allow_long_work
 from scheduler.records import store
 from scheduler.records.pool_notes import POOL_NOTES
+from scheduler.sql.database import open_engine
+from scheduler.sql.postgresql import allow_long_work
 
 _MIGRATIONS = str(Path(__file__).resolve().parent.parent / "migrations")
 ADVISORY_LOCK = 0x52494E47

@@ -21,7 +21,7 @@ from sqlalchemy.ext.compiler import compiles
 from scheduler.records.decoding import stored_row_reader
 from scheduler.records.tables import SERVERS
 from scheduler.records.types import ServerRecord
-from scheduler.statements import JsonArray, Lookup, stored_rows
+from scheduler.sql.statements import JsonArray, Lookup, stored_rows
 
 SINGLE_READS_MAX: Final = 100
 """If more servers have changed, and most of them, one query for all is cheaper."""

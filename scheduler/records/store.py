@@ -37,7 +37,6 @@ from sqlalchemy import (
 from sqlalchemy.exc import IntegrityError
 
 from ring.messages import short
-from scheduler import statements
 from scheduler.errors import SchedulerError
 from scheduler.records import tables
 from scheduler.records.decoding import from_values as from_values
@@ -46,6 +45,7 @@ from scheduler.records.kinds import KINDS
 from scheduler.records.types import (
     TaskRecord,
 )
+from scheduler.sql import statements
 
 R = TypeVar("R")
 """The record of a kind in `scheduler.records.kinds`."""

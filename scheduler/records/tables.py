@@ -12,9 +12,9 @@ from typing import Any, Final
 
 from sqlalchemy import Column, Index, LargeBinary, String, Table
 
-from scheduler.metadata import METADATA
 from scheduler.records.columns import derive_table
 from scheduler.records.kinds import KINDS
+from scheduler.sql.metadata import METADATA
 
 TABLES: Final[Mapping[type[Any], Table]] = {
     kind.record: derive_table(kind.record, kind.stored, METADATA) for kind in KINDS if kind.stored

@@ -175,7 +175,7 @@ class ImageRecord:
     transfer: Transfer = Transfer.NONE
     transfer_id: str = ""
     transfer_heartbeat: int = 0
-    """See `scheduler.lifecycle.image_transfers`."""
+    """See `scheduler.lifecycle.images.image_transfers`."""
 
     @property
     def visibility_name(self) -> str:
@@ -339,7 +339,7 @@ class ServerRecord:
     rescue_image: str = ""
     """Name of the image that it boots from while it is in rescue."""
     display_name: str | None = None
-    """See `scheduler.lifecycle.display_names`."""
+    """See `scheduler.transactions.display_names`."""
     description: str = ""
     creator: str = ""
     locked_by: str = ""
@@ -354,13 +354,13 @@ class ServerRecord:
     revision: int = field(default=0, compare=False)
     """Every UPDATE raises it, so that lists read only the servers that changed."""
     offloaded: bool = field(default=False, kw_only=True)
-    """Its claim was emptied of memory and vCPUs. See `scheduler.lifecycle.offloading`, and ask `is_offloaded`."""
+    """Its claim was emptied of memory and vCPUs. See `scheduler.lifecycle.servers.offloading`, and ask `is_offloaded`."""
     device_tags: Mapping[str, str] = field(default_factory=dict, kw_only=True)
     """By a NIC's MAC or a disk's id. See `scheduler.first_boot.devices`."""
     device_places: Mapping[str, Sequence[str]] = field(default_factory=dict, kw_only=True, compare=False)
     """Bus, address and path of the tagged devices, as the pool last showed them."""
     access_ipv4: str = ""
-    """This field and the next four are notes; see `scheduler.lifecycle.server_notes`."""
+    """This field and the next four are notes; see `scheduler.lifecycle.servers.server_notes`."""
     access_ipv6: str = ""
     auto_disk_config: bool = False
     reservation_id: str = ""
@@ -452,7 +452,7 @@ class VolumeRecord:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class TaskData(JsonFields):
-    """What a task of any kind can remember. `scheduler.lifecycle.task_data` has a subclass for each kind."""
+    """What a task of any kind can remember. `scheduler.tasks.task_data` has a subclass for each kind."""
 
     user: str = ""
     """Who asked for it, and in `request` the id of that request."""
@@ -476,7 +476,7 @@ class TaskData(JsonFields):
     refusals: int = field(default=0, metadata=OMIT_DEFAULT)
     """How often in a row a stage that only success ends was refused. Somebody has to do something first."""
     held: str | None = None
-    """Why it waits for the operator. This and the fields below belong to `scheduler.lifecycle.holds`."""
+    """Why it waits for the operator. This and the fields below belong to `scheduler.tasks.holds`."""
     marks: tuple[str, ...] = ()
     """The nonces of its marks."""
     cleared_marks: tuple[str, ...] = ()
@@ -489,7 +489,7 @@ class TaskData(JsonFields):
 class TaskRecord:
     """A piece of work on one subject.
 
-    kind, stage    which machine, and where it is in it (`scheduler.lifecycle.machine`)
+    kind, stage    which machine, and where it is in it (`scheduler.tasks.machine`)
     subject        id of the server, volume, image, host or zone that it is about; its tasks run one after the other
     data           what the work was asked with and has found out so far
     attempt        how often the present stage was tried

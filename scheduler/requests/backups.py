@@ -9,7 +9,7 @@ from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
     from scheduler.lifecycle.backups.schedules import ScheduleSettings
-    from scheduler.lifecycle.volume_operations import Notes
+    from scheduler.lifecycle.volumes.volume_operations import Notes
     from scheduler.records.backup_notes import BackupNotesRecord
     from scheduler.records.backups import BackupRecord
     from scheduler.requests.answers.servers import ServerWork

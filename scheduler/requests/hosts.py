@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
-    from scheduler.lifecycle.labels import Labels
+    from scheduler.lifecycle.servers.labels import Labels
     from scheduler.records.aggregates import AggregateRecord
     from scheduler.records.types import HostRecord
     from scheduler.requests.answers.hosts import (

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
-    from scheduler.lifecycle.image_catalog import ImageSettings
+    from scheduler.lifecycle.images.image_catalog import ImageSettings
     from scheduler.records.templates import Template
     from scheduler.records.types import Firmware, FlavorRecord, ImageRecord, Sharing, Visibility
     from scheduler.requests.answers.images import ImageDetails, ImageFile, ImageMember, ImageWork, TemplateDetails

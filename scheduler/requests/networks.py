@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Literal
 from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
-    from scheduler.lifecycle.networking import subnets
-    from scheduler.lifecycle.networking.notes import Notes
-    from scheduler.lifecycle.networking.subnet_pools import PoolSettings
-    from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
     from scheduler.networks import ports
+    from scheduler.networks.operations import subnets
+    from scheduler.networks.operations.notes import Notes
+    from scheduler.networks.operations.subnet_pools import PoolSettings
+    from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
     from scheduler.records.networks import NetworkRecord, SubnetPoolRecord, SubnetRecord
     from scheduler.requests.answers.networks import NetworkDetails, NicWork, SubnetDetails
 

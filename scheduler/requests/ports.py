@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request, Resource, deferred
 
 if TYPE_CHECKING:
-    from scheduler.lifecycle.networking import port_security
-    from scheduler.lifecycle.networking.notes import Notes
     from scheduler.networks import ports
+    from scheduler.networks.operations import port_security
+    from scheduler.networks.operations.notes import Notes
     from scheduler.networks.trace.values import Trace
     from scheduler.records.networks import PortRecord
     from scheduler.requests.answers.networks import NodePorts, PortDetails

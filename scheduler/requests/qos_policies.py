@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
-    from scheduler.lifecycle.networking.notes import Notes
+    from scheduler.networks.operations.notes import Notes
     from scheduler.records.networks import Direction
     from scheduler.records.qos import BandwidthLimitRecord, QosPolicyRecord
     from scheduler.requests.answers.networks import QosPolicyDetails

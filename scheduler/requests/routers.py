@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
-    from scheduler.lifecycle.networking.notes import Notes
-    from scheduler.lifecycle.networking.port_forwarding import Forwarding
     from scheduler.networks import ports
+    from scheduler.networks.operations.notes import Notes
+    from scheduler.networks.operations.port_forwarding import Forwarding
     from scheduler.records.networks import FloatingIpRecord
     from scheduler.requests.answers.networks import FloatingIpDetails, Gateway, RouterDetails, RouterWork
 

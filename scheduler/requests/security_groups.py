@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
-    from scheduler.lifecycle.networking import security_groups
-    from scheduler.lifecycle.networking.notes import Notes
+    from scheduler.networks.operations import security_groups
+    from scheduler.networks.operations.notes import Notes
     from scheduler.records.networks import RuleRecord, SecurityGroupRecord
     from scheduler.records.types import ServerRecord
     from scheduler.requests.answers.networks import RuleDetails, SecurityGroupDetails

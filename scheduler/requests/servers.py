@@ -9,16 +9,16 @@ from scheduler.requests.base import InProject, Request, Resource, deferred
 
 if TYPE_CHECKING:
     from scheduler.drivers.hypervisor import PowerAction
-    from scheduler.lifecycle import operations
     from scheduler.lifecycle.clones.request import NewClone
-    from scheduler.lifecycle.labels import Labels
-    from scheduler.lifecycle.migrations import ServerMigration
-    from scheduler.lifecycle.new_server import NewServer
-    from scheduler.lifecycle.server_notes import ServerNotes
-    from scheduler.lifecycle.summaries import ServerSummary
+    from scheduler.lifecycle.servers.labels import Labels
+    from scheduler.lifecycle.servers.migrations import ServerMigration
+    from scheduler.lifecycle.servers.new_server import NewServer
+    from scheduler.lifecycle.servers.server_notes import ServerNotes
+    from scheduler.lifecycle.servers.summaries import ServerSummary
     from scheduler.placement.request import Policy
     from scheduler.records.types import GroupRecord, SnapshotRecord
     from scheduler.requests.answers.servers import GroupDetails, PlacementReport, Preview, ServerDetails, ServerWork
+    from scheduler.transactions import operations
 
 
 class CreateServer(Request["ServerWork"], action="server.create"):

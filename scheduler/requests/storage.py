@@ -9,7 +9,7 @@ from scheduler.requests.base import Request
 
 if TYPE_CHECKING:
     from scheduler.drivers.storage import StorageChange, StorageOutcome, StorageSpec
-    from scheduler.lifecycle.safety.ring import RingHealth
+    from scheduler.pools.safety.ring import RingHealth
     from scheduler.records.volume_limits import QosSpecRecord
     from scheduler.records.volume_types import VolumeTypeRecord
     from scheduler.requests.answers.storage import DefaultStorage, StorageDetails, VolumeTypeDetails

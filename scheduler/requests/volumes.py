@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
-    from scheduler.lifecycle.labels import Labels
-    from scheduler.lifecycle.volume_operations import Notes
+    from scheduler.lifecycle.servers.labels import Labels
+    from scheduler.lifecycle.volumes.volume_operations import Notes
     from scheduler.records.types import SnapshotRecord
     from scheduler.requests.answers.storage import Message, VolumeDetails, VolumeWork
 

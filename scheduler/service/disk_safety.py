@@ -1,4 +1,4 @@
-"""How safe disks are, as answers show it. `scheduler.lifecycle.safety` judges them."""
+"""How safe disks are, as answers show it. `scheduler.pools.safety` judges them."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from dataclasses import replace
 
 from sqlalchemy import Connection, select
 
-from scheduler.lifecycle.safety.disks import NOT_REPORTED, DiskSafety, Safety
-from scheduler.lifecycle.safety.ring import JudgedRing, Loss, RingHealth, Trouble, loss_of, ring_disks, ring_health
-from scheduler.lifecycle.safety.words import NAMES_MAX
+from scheduler.pools.safety.disks import NOT_REPORTED, DiskSafety, Safety
+from scheduler.pools.safety.ring import JudgedRing, Loss, RingHealth, Trouble, loss_of, ring_disks, ring_health
+from scheduler.pools.safety.words import NAMES_MAX
 from scheduler.records.tables import SERVERS, VOLUMES
 from scheduler.records.types import ServerRecord, VolumeRecord
 from scheduler.requests.storage import ShowRingHealth

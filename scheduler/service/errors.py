@@ -16,13 +16,13 @@ from sqlalchemy.exc import TimeoutError as NoFreeConnection
 from scheduler.drivers.hypervisor import HypervisorError, NextHost, NextSr, TryAgain, WrongState
 from scheduler.errors import ErrorKind, NoValidHost, QuotaExceeded, RequestError, SchedulerError, ServiceError
 from scheduler.images.library import ImageUnreadable
-from scheduler.lifecycle.operations import Busy, NoPlace
-from scheduler.lifecycle.tools import CAPACITY, QUOTA
 from scheduler.networks.errors import SubnetExhausted
-from scheduler.postgresql import TIMEOUT_SQLSTATES
 from scheduler.records.schema import DatabaseUnusable
 from scheduler.records.secrets import SecretUnreadable
 from scheduler.records.store import AmbiguousName, NoSuchName, NoSuchRecord
+from scheduler.sql.postgresql import TIMEOUT_SQLSTATES
+from scheduler.tasks.tools import CAPACITY, QUOTA
+from scheduler.transactions.operations import Busy, NoPlace
 
 _KINDS: Final[tuple[tuple[type[Exception], ErrorKind], ...]] = (
     (RequestError, ErrorKind.INVALID),

@@ -5,15 +5,15 @@ from __future__ import annotations
 from sqlalchemy import Connection
 
 from scheduler.errors import ErrorKind, ServiceError
-from scheduler.lifecycle.networking.security_groups import delete_group
+from scheduler.networks.operations.security_groups import delete_group
 from scheduler.records import store
 from scheduler.records.networks import SecurityGroupRecord
 from scheduler.records.types import TaskRecord
 from scheduler.requests.projects import ClearProject
-from scheduler.service.flavors import withdraw_flavors
-from scheduler.service.image_members import forget_member
+from scheduler.service.compute.flavors import withdraw_flavors
+from scheduler.service.image.image_members import forget_member
+from scheduler.service.image.templates import forget_project
 from scheduler.service.service import Context, handles
-from scheduler.service.templates import forget_project
 
 
 @handles(ClearProject)

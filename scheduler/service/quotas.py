@@ -8,15 +8,15 @@ from typing import Final
 from scheduler.drivers.replication import RING_SR
 from scheduler.errors import RequestError
 from scheduler.lifecycle.held_operations import held_count
-from scheduler.lifecycle.operations import check_name, open_task_count
-from scheduler.lifecycle.storage_choice import read_default
-from scheduler.lifecycle.task_guard import mark_refusals
 from scheduler.placement.claim import Quota, Role
+from scheduler.pools.storage_choice import read_default
 from scheduler.records import store
 from scheduler.records.types import PoolRecord
 from scheduler.requests.answers.projects import QuotaDetails, Statistics
 from scheduler.requests.projects import SetQuota, ShowQuota, ShowStatistics
 from scheduler.service.service import Context, handles
+from scheduler.tasks.task_guard import mark_refusals
+from scheduler.transactions.operations import check_name, open_task_count
 
 _NOT_CONNECTED: Final = "not connected; the controller's log says why"
 

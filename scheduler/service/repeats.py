@@ -25,17 +25,17 @@ from sqlalchemy import Connection
 
 from scheduler import references
 from scheduler.errors import ErrorKind, RequestError, SchedulerError, ServiceError
-from scheduler.lifecycle.creation_operations import first_task
-from scheduler.lifecycle.networking import keeper
-from scheduler.lifecycle.operations import TransactionContext, check_id, check_name
-from scheduler.lifecycle.task_data.common import Uses
-from scheduler.lifecycle.tasks import open_task
+from scheduler.lifecycle.servers.creation_operations import first_task
+from scheduler.networks.operations import keeper
 from scheduler.records import store
 from scheduler.records.networks import RouterRecord
 from scheduler.records.types import ImageRecord, ServerRecord, SnapshotRecord, TaskRecord, VolumeRecord
 from scheduler.requests.base import InProject, Request
 from scheduler.service.service import Context
 from scheduler.service.tasks import await_claim
+from scheduler.tasks.task_data.common import Uses
+from scheduler.tasks.tasks import open_task
+from scheduler.transactions.operations import TransactionContext, check_id, check_name
 
 IDS_MAX: Final = 250
 """In one request. Each is looked for in every table and every pool."""

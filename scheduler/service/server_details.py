@@ -10,9 +10,8 @@ from sqlalchemy import Connection, Table, select
 from scheduler.drivers.fencing import fencing_verbs
 from scheduler.drivers.hypervisor import HostFacts
 from scheduler.drivers.stalls import Stall
-from scheduler.lifecycle import tasks
-from scheduler.lifecycle.pools import PoolLink
-from scheduler.lifecycle.zones import RecordedZones
+from scheduler.pools.links import PoolLink
+from scheduler.pools.zones import RecordedZones
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.tables import FIRST_BOOTS, GROUPS, HOSTS, IMAGES
@@ -27,6 +26,7 @@ from scheduler.records.types import (
     VolumeRecord,
 )
 from scheduler.requests.answers.servers import ServerDetails
+from scheduler.tasks import tasks
 
 
 def server_details(connection: Connection, server: ServerRecord) -> ServerDetails:

@@ -30,11 +30,9 @@ from old_imports import renamed_in
 from scheduler.drivers.hypervisor import Hypervisor, HypervisorError, PoolInventory
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.images.library import ImageLibrary
-from scheduler.lifecycle.operations import NoPlace, TransactionContext
-from scheduler.lifecycle.pools import Pools
-from scheduler.lifecycle.tools import Tools
 from scheduler.networks import ports
 from scheduler.networks.errors import Unenforceable
+from scheduler.pools.links import Pools
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.store import NoSuchName
 from scheduler.records.types import PoolRecord
@@ -42,6 +40,8 @@ from scheduler.references import other_owners
 from scheduler.requests.base import A, Request, Resource
 from scheduler.service.errors import explain, in_other_projects
 from scheduler.service.host_names import without_hosts
+from scheduler.tasks.tools import Tools
+from scheduler.transactions.operations import NoPlace, TransactionContext
 
 if TYPE_CHECKING:  # commands import this module, and must not load the controller
     from scheduler.lifecycle.controller import Controller

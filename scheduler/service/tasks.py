@@ -7,14 +7,16 @@ from typing import TYPE_CHECKING, Final
 
 from sqlalchemy import Connection
 
-from scheduler.lifecycle import creation_operations, operations, takeover_operations
-from scheduler.lifecycle.task_guard import seen_marks
-from scheduler.lifecycle.task_names import subject_names
-from scheduler.lifecycle.tasks import with_data
+from scheduler.lifecycle.adoption import takeover_operations
+from scheduler.lifecycle.servers import creation_operations
 from scheduler.records import store
 from scheduler.records.types import TaskData, TaskRecord, TaskState
 from scheduler.requests.tasks import DropTask, ListTasks, RunTask, WaitForTask
 from scheduler.service.service import Context, handles
+from scheduler.tasks.task_guard import seen_marks
+from scheduler.tasks.task_names import subject_names
+from scheduler.tasks.tasks import with_data
+from scheduler.transactions import operations
 
 if TYPE_CHECKING:  # commands import this module, and must not load the controller
     from scheduler.lifecycle.controller import Controller

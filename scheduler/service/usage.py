@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from scheduler.claims.history import spans_between
-from scheduler.lifecycle.requests import guest_memory_mib
+from scheduler.pools.placement_requests import guest_memory_mib
 from scheduler.requests.answers.projects import UsageHistory
 from scheduler.requests.projects import ShowUsage
 from scheduler.service.service import Context, handles

@@ -47,10 +47,10 @@ from scheduler.xen.api.tasks import nothing
 from scheduler.xen.checks.verbs import Checks
 from scheduler.xen.networking.pool import XenNetworking
 from scheduler.xen.pool.access import Access
+from scheduler.xen.pool.cache import PoolCache
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import InventoryCache, host_facts, inventory, promised_bytes, text
 from scheduler.xen.pool.follower import Follower
-from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.verbs.adoptions import Adoptions
 from scheduler.xen.verbs.arrivals import Arrivals
 from scheduler.xen.verbs.attachments import Attachments

@@ -25,7 +25,7 @@ import pytest
 
 from ringstead.errors import ClusterDown
 from ringstead.processes.control import ask, control_path
-from scheduler.lifecycle.task_kinds import all_kinds
+from scheduler.tasks.task_kinds import all_kinds
 from tests.support.cluster import GuestCluster
 from tests.support.hosts import needs_hosts
 from tests.support.operator import Operator

@@ -27,7 +27,7 @@ from scheduler.first_boot import keys
 from scheduler.first_boot.drive import config_drive
 from scheduler.first_boot.guest import Guest, GuestAddress, GuestInterface
 from scheduler.images.prepare import prepare
-from scheduler.libvirt.driver import LibvirtPool
+from scheduler.libvirt.controller.driver import LibvirtPool
 from tests.guests.xen.host import GUEST_ADDRESS, XenHost, xen_host
 from tests.scheduler.xen.simulated import MIB, Image
 from tests.support.exports import exported

@@ -14,8 +14,8 @@ import trio
 from ringstead.api.core.rights import may
 from scheduler.libvirt.calls.networks import ApplyPlan, Identity
 from scheduler.libvirt.wire import Agent
-from scheduler.lifecycle.networking import keeper
-from scheduler.lifecycle.networking.fabric import fabric_status
+from scheduler.networks.operations import keeper
+from scheduler.networks.operations.fabric import fabric_status
 from scheduler.networks.ports import WantedAddress
 from scheduler.records import store
 from scheduler.records.networks import PortRecord

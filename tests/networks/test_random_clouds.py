@@ -8,9 +8,9 @@ from random import Random
 import pytest
 import trio
 
-from scheduler.lifecycle.networking.port_forwarding import Forwarding
-from scheduler.lifecycle.networking.security_groups import NewRule
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
+from scheduler.networks.operations.port_forwarding import Forwarding
+from scheduler.networks.operations.security_groups import NewRule
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.trace.values import Outcome
 from scheduler.records import store
 from scheduler.records.networks import Direction, Protection, RuleRecord

@@ -14,7 +14,7 @@ import pytest
 
 from scheduler.libvirt.agent import tpm_launcher
 from scheduler.libvirt.agent.tpm import LAUNCHER_SOCKET
-from scheduler.libvirt.hosts import Note
+from scheduler.libvirt.controller.hosts import Note
 from scheduler.libvirt.nvram import Nvram
 from scheduler.libvirt.wire import unpack
 from tests.nodes.cloud_site import FLOATING, SERVER, CloudNode, CloudSite, open_cloud_site

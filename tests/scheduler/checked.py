@@ -15,14 +15,11 @@ import trio
 
 from ringstead.api.core.rights import may
 from scheduler.claims.sql import SqlClaims
-from scheduler.database import Database
 from scheduler.drivers.checks import Finding, Status
 from scheduler.exercise import steps
-from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
-from scheduler.lifecycle.executor import ExecutorSettings
-from scheduler.lifecycle.pools import Pools
-from scheduler.lifecycle.tools import Tools
+from scheduler.pools.chooser import RingChooser, TrackedClaims
+from scheduler.pools.links import Pools
 from scheduler.records import store
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord
@@ -31,6 +28,9 @@ from scheduler.requests.answers.pools import ExerciseProgress
 from scheduler.requests.base import Request
 from scheduler.requests.pools import CheckPool, ExercisePool, WatchExercise
 from scheduler.service.service import Caller, CloudService
+from scheduler.sql.database import Database
+from scheduler.tasks.executor import ExecutorSettings
+from scheduler.tasks.tools import Tools
 from scheduler.xen.driver import XenPool
 from scheduler.xensim.model.database import Row
 from tests.scheduler.lifecycle.world import Shelf, memory_engine

@@ -14,15 +14,12 @@ from typing import Any
 import trio
 
 from scheduler.claims.sql import SqlClaims
-from scheduler.database import Database
-from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
-from scheduler.lifecycle.executor import ExecutorSettings
-from scheduler.lifecycle.new_server import NewServer
 from scheduler.lifecycle.observed.repair import compare
-from scheduler.lifecycle.pools import Pools
-from scheduler.lifecycle.tools import Tools
+from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.placement.settings import PlacementSettings
+from scheduler.pools.chooser import RingChooser, TrackedClaims
+from scheduler.pools.links import Pools
 from scheduler.records import store
 from scheduler.records.schema import open_database, sqlite_url
 from scheduler.records.secrets import PoolSecrets
@@ -32,6 +29,9 @@ from scheduler.requests.answers.servers import ServerDetails
 from scheduler.requests.base import Request
 from scheduler.requests.tasks import ListTasks
 from scheduler.service.service import Caller, CloudService
+from scheduler.sql.database import Database
+from scheduler.tasks.executor import ExecutorSettings
+from scheduler.tasks.tools import Tools
 from scheduler.xensim.model.database import Row
 from tests.scheduler.lifecycle.world import Shelf
 from tests.scheduler.xen.simulated import MIB, Simulation, content_of, simulation

@@ -20,18 +20,15 @@ from sqlalchemy import event
 
 from ringstead.services.controller.backup_store import StoreBackups
 from scheduler.claims.sql import SqlClaims
-from scheduler.database import Database
 from scheduler.drivers.hypervisor import Hypervisor
 from scheduler.drivers.table import LIBVIRT
 from scheduler.errors import ServiceError
 from scheduler.lifecycle.backups import planner
-from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
-from scheduler.lifecycle.executor import ExecutorSettings
-from scheduler.lifecycle.new_server import NewServer
 from scheduler.lifecycle.observed.repair import compare
-from scheduler.lifecycle.pools import PoolLink, Pools
-from scheduler.lifecycle.tools import Tools
+from scheduler.lifecycle.servers.new_server import NewServer
+from scheduler.pools.chooser import RingChooser, TrackedClaims
+from scheduler.pools.links import PoolLink, Pools
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord
 from scheduler.records.secrets import PoolSecrets
@@ -39,6 +36,9 @@ from scheduler.records.types import PoolRecord, ServerRecord, TaskRecord, TaskSt
 from scheduler.requests import backups, images, servers, volumes
 from scheduler.requests.base import Request
 from scheduler.service.service import Caller, CloudService, May
+from scheduler.sql.database import Database
+from scheduler.tasks.executor import ExecutorSettings
+from scheduler.tasks.tools import Tools
 from scheduler.xensim.model import storage
 from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.pool import Account

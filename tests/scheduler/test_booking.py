@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from scheduler.booking import Booking
+from scheduler.claims.booking import Booking
 from scheduler.errors import KeyReused, NoValidHost, NoValidSr
 from scheduler.placement.claim import Role
 from scheduler.placement.request import Disk, ServerRequest, VolumeRequest

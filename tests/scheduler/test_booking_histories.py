@@ -18,11 +18,11 @@ from hypothesis.stateful import run_state_machine_as_test
 from sqlalchemy import Connection, Engine, Update, select
 
 from scheduler.claims import check, sql, write
-from scheduler.database import open_engine
-from scheduler.metadata import METADATA
 from scheduler.placement import reasons
 from scheduler.placement.claim import Batch, Change, Claim
 from scheduler.placement.request import Policy
+from scheduler.sql.database import open_engine
+from scheduler.sql.metadata import METADATA
 from scheduler.testing.claims_memory import MemoryClaims
 from tests.scheduler.claims.naive import QUOTA, STATE
 from tests.scheduler.histories.machine import Histories

@@ -8,7 +8,7 @@ from functools import partial
 import trio
 import trio.testing
 
-from scheduler import database
+from scheduler.sql import database
 
 
 async def test_threads_with_one_connection_never_find_the_file_locked(tmp_path, monkeypatch):

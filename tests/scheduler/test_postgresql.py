@@ -15,11 +15,11 @@ from trio.testing import MockClock
 
 from ringstead.control_data import postgresql as backups
 from ringstead.errors import RingsteadError
-from scheduler import postgresql as limits
-from scheduler.database import open_engine
 from scheduler.networks.ports import lock
 from scheduler.records.schema import DatabaseUnusable, open_database
 from scheduler.service.errors import explain
+from scheduler.sql import postgresql as limits
+from scheduler.sql.database import open_engine
 from tests.scheduler.lifecycle.world import World
 from tests.support.cluster import free_port
 from tests.support.postgresql import PostgresServer, run_postgresql

@@ -7,7 +7,7 @@ import trio
 import trustme
 
 from scheduler.drivers.fabric import BalancerStatus, FabricStatus
-from scheduler.service import balancers
+from scheduler.service.network import balancers
 
 
 def allow_balancers(monkeypatch: pytest.MonkeyPatch) -> None:

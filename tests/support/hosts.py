@@ -47,8 +47,8 @@ from ringstead.settings.config_file import render
 from scheduler.drivers.notes import MemoryNotes, Notes
 from scheduler.drivers.replication import RING_SR
 from scheduler.libvirt.calls.ring import CONTROL_SOCKET, FOLDER, ConfigureRing, RingConfig, Store
-from scheduler.libvirt.driver import LibvirtPool
-from scheduler.libvirt.hosts import Member
+from scheduler.libvirt.controller.driver import LibvirtPool
+from scheduler.libvirt.controller.hosts import Member
 from scheduler.libvirt.model import local_sr
 from scheduler.libvirt.wire import UNIX, Access, Agent, first_error
 from tests.support.capabilities import keep_capabilities, seed_capabilities

@@ -16,26 +16,26 @@ from unittest.mock import patch
 import trio
 
 from scheduler.claims.sql import SqlClaims
-from scheduler.database import Database
 from scheduler.drivers.hypervisor import HostFacts, PowerState, Unreachable
 from scheduler.drivers.network_plan import NetworkPlan
 from scheduler.drivers.notes import MemoryNotes
 from scheduler.libvirt.calls.host import AwaitChange, Describe
 from scheduler.libvirt.calls.marks import ReadMarks, WriteMarks
 from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, Identity, NetworkStatus
-from scheduler.libvirt.driver import LibvirtPool
-from scheduler.libvirt.hosts import Member
+from scheduler.libvirt.controller.driver import LibvirtPool
+from scheduler.libvirt.controller.hosts import Member
 from scheduler.libvirt.model import Nic, Report, Vm, VmReport
 from scheduler.libvirt.wire import NO_ANSWER, SILENCE_S, Access, Agent, Call, pack, unpack
-from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
-from scheduler.lifecycle.pools import Pools
-from scheduler.lifecycle.tools import Tools
+from scheduler.pools.chooser import RingChooser, TrackedClaims
+from scheduler.pools.links import Pools
 from scheduler.records import store
 from scheduler.records.schema import open_database, sqlite_url
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord
 from scheduler.service.service import CloudService
+from scheduler.sql.database import Database
+from scheduler.tasks.tools import Tools
 from tests.scheduler.lifecycle.world import Shelf
 from tests.scheduler.served import ServedCloud
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import UserDict
 from dataclasses import replace
 
-from scheduler.lifecycle.task_kinds import Action, all_kinds
+from scheduler.tasks.task_kinds import Action, all_kinds
 
 ACTION_NAMES = {
     kind.name: {name: stage.action.__name__ for name, stage in kind.stages.items()} for kind in all_kinds().values()

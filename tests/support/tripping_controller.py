@@ -54,7 +54,7 @@ def points_file(data: Path) -> Path:
 def _install(data: Path) -> None:
     from scheduler.drivers.hypervisor import Refused
     from scheduler.libvirt.wire import Agent, Call
-    from scheduler.lifecycle.tools import Job, Outcome
+    from scheduler.tasks.tools import Job, Outcome
     from tests.support.task_actions import ACTIONS
 
     at_work: ContextVar[tuple[str, list[str]] | None] = ContextVar("stage and its calls", default=None)

@@ -17,9 +17,9 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered, ordered, page
 from ringstead.api.core.routes import Api, Routes, Rule
 from ringstead.api.network.collection import scope
-from scheduler.lifecycle.display_names import displayed
 from scheduler.records.balancers import CertificateRecord
 from scheduler.requests.certificates import CreateCertificate, DeleteCertificate, ListCertificates
+from scheduler.transactions.display_names import displayed
 
 _LABELS: Final = ("algorithm", "bit_length", "mode", "secret_type", "payload_content_type")
 """Barbican stores these without acting on them, and its client always sends some."""

@@ -7,7 +7,6 @@ from collections.abc import Iterable
 from ringstead.api.balancer import bodies
 from ringstead.api.core.call import Json, time_z
 from ringstead.api.network.collection import owned_by
-from scheduler.lifecycle.display_names import displayed
 from scheduler.networks.balancers.rules import HTTP_CHECKS
 from scheduler.networks.balancers.status import COUNTERS
 from scheduler.records.balancers import (
@@ -19,6 +18,7 @@ from scheduler.records.balancers import (
     MonitorRecord,
 )
 from scheduler.requests.answers.networks import BalancerDetails
+from scheduler.transactions.display_names import displayed
 
 
 def time_text(time_s: float) -> str | None:

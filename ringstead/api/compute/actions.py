@@ -36,7 +36,7 @@ from scheduler.requests.guests import CreateConsoleToken, ShowConsoleLog
 from scheduler.requests.images import CaptureImage
 from scheduler.requests.security_groups import ChangeServerGroups
 from scheduler.requests.servers import DeleteServer, LockServer, MigrateServer, OffloadServer, SetServer, SwitchServer
-from scheduler.service.consoles import NoSerialPort
+from scheduler.service.compute.consoles import NoSerialPort
 
 Action = Callable[[Call, ServerRecord, Fields], Awaitable[Response | None]]
 

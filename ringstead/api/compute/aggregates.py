@@ -12,7 +12,7 @@ from ringstead.api.core.cloud import (
 )
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.routes import Routes, Rule
-from scheduler.lifecycle.labels import Labels
+from scheduler.lifecycle.servers.labels import Labels
 from scheduler.requests.answers.hosts import AggregateDetails
 from scheduler.requests.hosts import CreateAggregate, DeleteAggregate, ListAggregates, SetAggregate
 

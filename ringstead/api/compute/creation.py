@@ -27,9 +27,9 @@ from ringstead.api.volume.storage import stored_type
 from scheduler.drivers.traits import Traits
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.first_boot.servers import FirstBoot
-from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.new_server import BlockDevice, DefaultNetwork, NewServer
-from scheduler.lifecycle.server_notes import ServerNotes
+from scheduler.lifecycle.servers.labels import Labels
+from scheduler.lifecycle.servers.new_server import BlockDevice, DefaultNetwork, NewServer
+from scheduler.lifecycle.servers.server_notes import ServerNotes
 from scheduler.networks.ports import DEFAULT_GROUP, NewNic
 from scheduler.requests.hosts import ListZones
 from scheduler.requests.servers import CreateServer, DeleteServer

@@ -9,7 +9,7 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.drivers.metrics import Load
 from scheduler.lifecycle.metrics.history import Totals
-from scheduler.lifecycle.networking.status import ServerStatus
+from scheduler.networks.operations.status import ServerStatus
 from scheduler.requests.servers import ShowServer
 from scheduler.requests.stats import ShowServerStats
 

@@ -17,12 +17,12 @@ from ringstead.api.core.cloud import (
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import listing
 from ringstead.api.core.routes import Routes, Rule
-from scheduler.lifecycle.task_data.servers import PowerData, ResizeData
 from scheduler.records.types import (
     TaskRecord,
     TaskState,
 )
 from scheduler.requests.tasks import ListTasks
+from scheduler.tasks.task_data.servers import PowerData, ResizeData
 
 _RESULTS: Final = {TaskState.OPEN: None, TaskState.DONE: "Success", TaskState.FAILED: "Error"}
 

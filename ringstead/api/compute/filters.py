@@ -19,8 +19,8 @@ from ringstead.api.core.cloud import (
     PAGING,
 )
 from ringstead.api.core.fields import Fields
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.summaries import ServerSummary
+from scheduler.lifecycle.servers.summaries import ServerSummary
+from scheduler.transactions.display_names import displayed
 
 Test = Callable[[ServerSummary], bool]
 

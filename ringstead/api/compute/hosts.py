@@ -17,7 +17,7 @@ from ringstead.api.core.cloud import (
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered, listing
 from ringstead.api.core.routes import Routes, Rule
-from scheduler.lifecycle.summaries import ServerSummary
+from scheduler.lifecycle.servers.summaries import ServerSummary
 from scheduler.requests.answers.hosts import HostDetails
 from scheduler.requests.answers.storage import StorageDetails
 from scheduler.requests.hosts import DisableHost, EnableHost, ForceHostDown, ListHosts

@@ -15,8 +15,8 @@ from ringstead.api.core.cloud import (
 )
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.routes import Routes, Rule
-from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.summaries import ServerSummary
+from scheduler.lifecycle.servers.labels import Labels
+from scheduler.lifecycle.servers.summaries import ServerSummary
 from scheduler.records.types import (
     ServerRecord,
 )

@@ -16,7 +16,7 @@ from ringstead.api.core.call import Call, Json, time_us
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered, listing
 from ringstead.api.core.routes import Routes, Rule
-from scheduler.lifecycle.migrations import MigrationKind, Phase, ServerMigration
+from scheduler.lifecycle.servers.migrations import MigrationKind, Phase, ServerMigration
 from scheduler.records.types import TaskState
 from scheduler.requests.servers import AbortMigration, ListMigrations
 

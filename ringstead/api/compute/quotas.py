@@ -7,8 +7,8 @@ from typing import Final
 from ringstead.api.compute.versions import PREFIX, at_least
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.routes import Routes, Rule
-from scheduler.lifecycle.image_catalog import LABELS_MAX
-from scheduler.lifecycle.labels import KEYS_MAX
+from scheduler.lifecycle.images.image_catalog import LABELS_MAX
+from scheduler.lifecycle.servers.labels import KEYS_MAX
 from scheduler.requests.projects import SetQuota, ShowNetworkQuota, ShowQuota
 from scheduler.requests.servers import ListGroups
 

@@ -13,11 +13,11 @@ from ringstead.api.compute.versions import at_least, offered, reference, since
 from ringstead.api.core.call import Call, json_response
 from ringstead.api.core.fields import Fields
 from scheduler.errors import ServiceError
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.labels import Labels
+from scheduler.lifecycle.servers.labels import Labels
 from scheduler.records.types import ServerRecord
 from scheduler.requests.images import ShowImage
 from scheduler.requests.server_changes import RebuildServer
+from scheduler.transactions.display_names import displayed
 
 
 def _request(call: Call, server: ServerRecord, body: Fields) -> RebuildServer:

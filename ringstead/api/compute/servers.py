@@ -27,14 +27,14 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.lists import listing, listing_of, ordered
 from ringstead.api.core.routes import Routes, Rule
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.labels import check_description
-from scheduler.lifecycle.summaries import ServerSummary
+from scheduler.lifecycle.servers.labels import check_description
+from scheduler.lifecycle.servers.summaries import ServerSummary
 from scheduler.records.types import ServerRecord
 from scheduler.requests.guests import ForgetPassword, ShowEncryptedPassword, ShowUserData
 from scheduler.requests.hosts import ListHostStates
 from scheduler.requests.server_changes import RenameServer
 from scheduler.requests.servers import DeleteServer, SetServer, SummarizeServers
+from scheduler.transactions.display_names import displayed
 
 routes = Routes(PREFIX)
 

@@ -25,12 +25,12 @@ from ringstead.api.core.cloud import (
 )
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.first_boot.guest import hostname_for
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.summaries import ServerSummary
+from scheduler.lifecycle.servers.summaries import ServerSummary
 from scheduler.records.types import (
     ServerRecord,
     ServerState,
 )
+from scheduler.transactions.display_names import displayed
 
 FORMS_MAX: Final = 4
 """Kept for one server; they differ by microversion, role and URL."""

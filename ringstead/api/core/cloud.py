@@ -13,7 +13,7 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.errors import ErrorKind, ServiceError
-from scheduler.lifecycle.labels import Labels
+from scheduler.lifecycle.servers.labels import Labels
 from scheduler.public_names import zone_label as zone_label
 from scheduler.records.types import TaskState
 from scheduler.requests.base import Request

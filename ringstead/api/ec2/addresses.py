@@ -12,7 +12,7 @@ from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.instances import INSTANCES
 from ringstead.api.ec2.protocol import Actions
 from ringstead.api.ec2.resources import Kind, as_words, ec2_id, from_words, tag_set, wanted_tags
-from scheduler.lifecycle.networking.notes import Notes
+from scheduler.networks.operations.notes import Notes
 from scheduler.records.networks import FloatingIpRecord
 from scheduler.requests import routers
 from scheduler.requests.answers.networks import FloatingIpDetails

@@ -25,9 +25,9 @@ from ringstead.api.core.routes import audit_entry, refusal_for
 from ringstead.api.ec2 import addresses, catalog, instances, key_pairs, launch, security_groups, tags, volumes
 from ringstead.api.ec2.protocol import NAMESPACE, Action, parse_parameters, render
 from scheduler.errors import ErrorKind, ServiceError
-from scheduler.lifecycle.operations import InUse
 from scheduler.networks.errors import Unenforceable
 from scheduler.records.store import NameTaken
+from scheduler.transactions.operations import InUse
 
 ACTIONS: Final[dict[str, Action]] = {
     name: action

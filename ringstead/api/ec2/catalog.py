@@ -12,12 +12,12 @@ from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.protocol import DONE, Actions
 from ringstead.api.ec2.resources import LISTING, Kind, ec2_id, from_words, tag_set
 from scheduler.drivers.traits import Traits
-from scheduler.lifecycle.display_names import displayed
 from scheduler.records.networks import SubnetRecord
 from scheduler.records.types import ImageRecord, ImageState, Visibility
 from scheduler.requests.hosts import ListZones
 from scheduler.requests.images import DeleteImage, ListFlavors, ListImages
 from scheduler.requests.networks import ListNetworks, ListSubnets
+from scheduler.transactions.display_names import displayed
 
 ROOT_DEVICE: Final = Traits().root_device
 PLATFORM: Final[Json] = {

@@ -21,8 +21,7 @@ from ringstead.api.ec2.resources import LISTING, Kind, ec2_id, page, tag_set, wa
 from ringstead.api.ec2.security_groups import GROUPS
 from ringstead.api.volume.volumes import device_path
 from scheduler.drivers.hypervisor import PowerAction
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.summaries import ServerSummary
+from scheduler.lifecycle.servers.summaries import ServerSummary
 from scheduler.records.types import ServerState, VolumeRecord
 from scheduler.requests.answers.networks import PortDetails
 from scheduler.requests.answers.servers import ServerDetails
@@ -34,7 +33,8 @@ from scheduler.requests.security_groups import ChangeServerGroups
 from scheduler.requests.server_changes import ResizeServer
 from scheduler.requests.servers import DeleteServer, ListServers, SummarizeServers, SwitchServer
 from scheduler.requests.volumes import ListVolumes
-from scheduler.service.consoles import NoSerialPort
+from scheduler.service.compute.consoles import NoSerialPort
+from scheduler.transactions.display_names import displayed
 
 TERMINATED_SHOWN_S: Final = 3600.0
 CONSOLE_BYTES_MAX: Final = 64 << 10

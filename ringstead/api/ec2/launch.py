@@ -20,8 +20,8 @@ from ringstead.api.ec2.security_groups import GROUPS
 from ringstead.api.ec2.volumes import PLAIN_TYPE, wanted_snapshot, wanted_type
 from scheduler.drivers.replication import RING
 from scheduler.first_boot.servers import FirstBoot
-from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.new_server import BlockDevice, DefaultNetwork, NewServer
+from scheduler.lifecycle.servers.labels import Labels
+from scheduler.lifecycle.servers.new_server import BlockDevice, DefaultNetwork, NewServer
 from scheduler.networks.ports import NewNic
 
 _ROOT_DEVICES: Final = (ROOT_DEVICE, "/dev/vda", "/dev/sda", "/dev/sda1")

@@ -18,9 +18,9 @@ from ringstead.api.ec2.protocol import Actions
 from ringstead.api.ec2.resources import LISTING, Kind, as_words, page
 from ringstead.api.ec2.security_groups import GROUPS
 from ringstead.api.ec2.volumes import SNAPSHOTS, VOLUMES
-from scheduler.lifecycle import volume_operations
-from scheduler.lifecycle.labels import Labels, changed_metadata
-from scheduler.lifecycle.networking.notes import Notes
+from scheduler.lifecycle.servers.labels import Labels, changed_metadata
+from scheduler.lifecycle.volumes import volume_operations
+from scheduler.networks.operations.notes import Notes
 from scheduler.records.types import ImageRecord
 from scheduler.requests.base import Request
 from scheduler.requests.images import UpdateImage

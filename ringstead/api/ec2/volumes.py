@@ -14,14 +14,14 @@ from ringstead.api.ec2.protocol import Actions
 from ringstead.api.ec2.resources import LISTING, Kind, ec2_id, repeatable_id, tag_set, wanted_tags
 from ringstead.api.volume.storage import find_type, stored_type
 from ringstead.api.volume.volumes import device_path
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.task_data.common import Uses
-from scheduler.lifecycle.task_data.storage import SnapshotData
-from scheduler.lifecycle.volume_operations import Notes
+from scheduler.lifecycle.servers.labels import Labels
+from scheduler.lifecycle.volumes.volume_operations import Notes
 from scheduler.records.types import SnapshotRecord, VolumeRecord, VolumeState
 from scheduler.requests import volumes
 from scheduler.requests.answers.storage import VolumeDetails
+from scheduler.tasks.task_data.common import Uses
+from scheduler.tasks.task_data.storage import SnapshotData
+from scheduler.transactions.display_names import displayed
 
 PLAIN_TYPE: Final = "standard"
 """Of volumes without a type."""

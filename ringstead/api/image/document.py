@@ -14,9 +14,9 @@ from ring.messages import short
 from ringstead.api.core.call import Json, time_z
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.image_catalog import VALUE_CHARACTERS_MAX, ImageSettings
+from scheduler.lifecycle.images.image_catalog import VALUE_CHARACTERS_MAX, ImageSettings
 from scheduler.records.types import Firmware, ImageRecord, ImageState, Sharing, Transfer, Visibility
+from scheduler.transactions.display_names import displayed
 
 WRITABLE: Final = {
     **dict.fromkeys(("name", "owner", "visibility", "disk_format", "container_format"), "string"),

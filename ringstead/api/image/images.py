@@ -18,7 +18,7 @@ from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.image.document import document_of, modern_step, patched, refuse_reserved, settings_of
 from ringstead.api.image.filters import matching
 from scheduler.errors import ErrorKind, ServiceError
-from scheduler.lifecycle.image_catalog import ImageSettings
+from scheduler.lifecycle.images.image_catalog import ImageSettings
 from scheduler.records.types import ImageRecord
 from scheduler.requests.images import (
     ActivateImage,
@@ -31,7 +31,7 @@ from scheduler.requests.images import (
     UpdateImage,
     UploadImage,
 )
-from scheduler.service.image_members import STATUSES
+from scheduler.service.image.image_members import STATUSES
 
 PATCH_TYPE: Final = "application/openstack-images-v2.1-json-patch"
 OLD_PATCH_TYPE: Final = "application/openstack-images-v2.0-json-patch"

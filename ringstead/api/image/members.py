@@ -10,7 +10,7 @@ from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.image.images import image_of
 from scheduler.requests.answers.images import ImageMember
 from scheduler.requests.images import AddImageMember, ListImageMembers, RemoveImageMember, SetImageMember
-from scheduler.service.image_members import STATUSES
+from scheduler.service.image.image_members import STATUSES
 
 routes = Routes("/v2/images/{image}/members")
 

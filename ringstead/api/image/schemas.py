@@ -8,7 +8,7 @@ from ringstead.api.core.call import Json
 from ringstead.api.core.fields import TEXT_CHARS_MAX
 from ringstead.api.image.document import READ_ONLY, VISIBILITIES, WRITABLE
 from scheduler.images.receive import FORMATS
-from scheduler.service.image_members import STATUSES
+from scheduler.service.image.image_members import STATUSES
 
 _TEXT: Final = {"type": "string"}
 _UUID: Final = {**_TEXT, "pattern": "^[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}$"}

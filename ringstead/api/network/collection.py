@@ -16,7 +16,7 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.network.lists import neutron_listing, selected
-from scheduler.lifecycle.networking.notes import Notes, R
+from scheduler.networks.operations.notes import Notes, R
 from scheduler.records.stamps import Stamped
 from scheduler.requests.base import Request as Operation
 

@@ -11,7 +11,8 @@ from ringstead.api.core.call import Call
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.routes import Handler, Routes
 from scheduler.errors import ServiceError
-from scheduler.lifecycle.networking.errors import (
+from scheduler.networks.errors import AddressTaken, MacTaken, PortInUse, SubnetExhausted
+from scheduler.networks.operations.errors import (
     GatewayInUse,
     InterfacesOverlap,
     NoRouter,
@@ -19,9 +20,8 @@ from scheduler.lifecycle.networking.errors import (
     RevisionChanged,
     SubnetsOverlap,
 )
-from scheduler.lifecycle.operations import InUse
-from scheduler.networks.errors import AddressTaken, MacTaken, PortInUse, SubnetExhausted
 from scheduler.records.store import NoSuchRecord
+from scheduler.transactions.operations import InUse
 
 _BY_CAUSE: Final[Mapping[type[object], tuple[int, str]]] = {
     AddressTaken: (409, "IpAddressAlreadyAllocated"),

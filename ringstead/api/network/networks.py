@@ -23,12 +23,12 @@ from ringstead.api.network.collection import (
 )
 from ringstead.api.network.released import released_status
 from ringstead.api.network.waiting import finish
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.networking.subnets import NewNetwork
+from scheduler.networks.operations.subnets import NewNetwork
 from scheduler.records.networks import NetworkState, Protection
 from scheduler.requests import networks
 from scheduler.requests.answers.networks import NetworkDetails
 from scheduler.requests.network_batches import CreateNetworks
+from scheduler.transactions.display_names import displayed
 
 TYPE: Final = "provider:network_type"
 PHYSICAL: Final = "provider:physical_network"

@@ -21,7 +21,7 @@ from ringstead.api.network.collection import (
     update_notes,
 )
 from ringstead.api.network.released import released_status
-from scheduler.lifecycle.networking.port_security import WantedPair
+from scheduler.networks.operations.port_security import WantedPair
 from scheduler.networks.ports import ADDRESSES_MAX, WantedAddress
 from scheduler.records.networks import Protection
 from scheduler.requests import ports

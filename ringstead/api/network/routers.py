@@ -32,10 +32,10 @@ from ringstead.api.network.ports import INTERFACE, PORTS, has_addresses, ports_o
 from ringstead.api.network.released import released_status
 from ringstead.api.network.subnets import SUBNETS
 from ringstead.api.network.waiting import RETRY_S, WAIT_S_MAX, finish, in_turn
-from scheduler.lifecycle.display_names import displayed
 from scheduler.networks.router_config import UNCONFIRMED
 from scheduler.requests import routers
 from scheduler.requests.answers.networks import Gateway, RouterDetails
+from scheduler.transactions.display_names import displayed
 
 GATEWAY: Final = "external_gateway_info"
 EXTENSIONS: Final = {

@@ -27,7 +27,6 @@ from ringstead.api.network.collection import (
 )
 from scheduler.drivers.network_plan import ANY
 from scheduler.errors import ServiceError
-from scheduler.lifecycle.display_names import displayed
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.ports import DEFAULT_GROUP
 from scheduler.networks.rules import NewRule, is_icmp
@@ -36,6 +35,7 @@ from scheduler.records.store import NameTaken
 from scheduler.requests import security_groups as groups
 from scheduler.requests.answers.networks import SecurityGroupDetails
 from scheduler.requests.network_batches import AddRulesToGroups, CreateSecurityGroups
+from scheduler.transactions.display_names import displayed
 
 _VERSIONS: Final = {"ipv4": 4, "ipv6": 6}
 

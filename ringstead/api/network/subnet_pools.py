@@ -20,7 +20,7 @@ from ringstead.api.network.collection import (
     scope,
     update_notes,
 )
-from scheduler.lifecycle.networking.subnet_pools import PoolSettings
+from scheduler.networks.operations.subnet_pools import PoolSettings
 from scheduler.records.networks import SubnetPoolRecord
 from scheduler.requests import networks
 

@@ -24,13 +24,13 @@ from ringstead.api.network.collection import (
 from ringstead.api.network.networks import EXTERNAL, NETWORKS
 from ringstead.api.network.released import released_status
 from ringstead.api.network.subnet_pools import SUBNET_POOLS
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.networking.subnets import NewSubnet, SubnetChange
 from scheduler.networks.addresses import parse_cidr, version_of
+from scheduler.networks.operations.subnets import NewSubnet, SubnetChange
 from scheduler.records.networks import SubnetRecord
 from scheduler.requests import networks
 from scheduler.requests.answers.networks import SubnetDetails
 from scheduler.requests.network_batches import CreateSubnets
+from scheduler.transactions.display_names import displayed
 
 _WRITABLE: Final = ("name", "gateway_ip", "allocation_pools", "dns_nameservers", "enable_dhcp", "host_routes")
 _MODES: Final = ("ipv6_address_mode", "ipv6_ra_mode")

@@ -16,12 +16,12 @@ from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.forms import require_version, since
 from ringstead.api.volume.storage import DEFAULT_TYPE
 from ringstead.api.volume.volumes import delete_volume, find_volume, type_name
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.image_catalog import image_metadata
-from scheduler.lifecycle.labels import Labels
+from scheduler.lifecycle.images.image_catalog import image_metadata
+from scheduler.lifecycle.servers.labels import Labels
 from scheduler.records.types import Sharing, Visibility, VolumeRecord
 from scheduler.requests.images import UploadVolume
 from scheduler.requests.volumes import ExtendVolume, MoveVolume, ReserveVolume, RevertVolume, SetVolume, UnreserveVolume
+from scheduler.transactions.display_names import displayed
 
 _Action = Callable[[Call, VolumeRecord, Fields], Awaitable[Json | Response | None]]
 

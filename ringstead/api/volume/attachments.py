@@ -15,10 +15,10 @@ from ringstead.api.core.errors import ApiError, conflict_is_400
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.forms import FILTERS, listed
 from ringstead.api.volume.volumes import find_volume, status_of
-from scheduler.lifecycle.task_data.common import Uses
 from scheduler.records.types import VolumeRecord
 from scheduler.requests.answers.storage import VolumeDetails
 from scheduler.requests.volumes import ListVolumes, ReserveVolume, UnreserveVolume
+from scheduler.tasks.task_data.common import Uses
 
 _SINCE: Final = (3, 27)
 _BRIEF: Final = ("id", "status", "instance", "volume_id")

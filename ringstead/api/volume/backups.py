@@ -20,9 +20,8 @@ from ringstead.api.volume.forms import (
     since,
 )
 from ringstead.api.volume.volumes import find_volume
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.pools import UUID
-from scheduler.lifecycle.volume_operations import Notes
+from scheduler.lifecycle.volumes.volume_operations import Notes
+from scheduler.pools.links import UUID
 from scheduler.records.backup_notes import BackupNotesRecord
 from scheduler.records.backups import BackupState
 from scheduler.requests.answers.storage import VolumeBackup
@@ -35,6 +34,7 @@ from scheduler.requests.backups import (
     ShowVolumeBackup,
 )
 from scheduler.requests.volumes import CreateVolume
+from scheduler.transactions.display_names import displayed
 
 _ERRORS: Final = (BackupState.FAILED, BackupState.DAMAGED)
 

@@ -14,8 +14,8 @@ from ringstead.api.core.cloud import (
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.lists import PAGE_ITEMS_MAX, filtered, ordered, page
 from ringstead.api.core.routes import dotted
-from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.volume_operations import Notes
+from scheduler.lifecycle.servers.labels import Labels
+from scheduler.lifecycle.volumes.volume_operations import Notes
 
 NOTES: Final = ("name", "description", "display_name", "display_description", "metadata")
 FILTERS: Final[Mapping[str, tuple[str, ...]]] = {

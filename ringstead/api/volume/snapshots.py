@@ -19,16 +19,16 @@ from ringstead.api.core.cloud import (
 from ringstead.api.core.errors import ApiError, conflict_is_400
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.forms import FILTERS, NOTES, listed, new_notes, notes_of, since
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.task_data.common import Uses
-from scheduler.lifecycle.task_data.storage import NewSnapshotData, SnapshotData
-from scheduler.lifecycle.volume_operations import Notes
+from scheduler.lifecycle.servers.labels import Labels
+from scheduler.lifecycle.volumes.volume_operations import Notes
 from scheduler.records.types import (
     SnapshotRecord,
 )
 from scheduler.requests.answers.storage import VolumeDetails
 from scheduler.requests.volumes import DeleteVolumeSnapshot, ListVolumes, SetVolumeSnapshot, ShowVolume, SnapshotVolume
+from scheduler.tasks.task_data.common import Uses
+from scheduler.tasks.task_data.storage import NewSnapshotData, SnapshotData
+from scheduler.transactions.display_names import displayed
 
 routes = Routes("/snapshots")
 

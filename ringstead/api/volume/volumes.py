@@ -38,18 +38,18 @@ from ringstead.api.volume.forms import (
 )
 from ringstead.api.volume.storage import DEFAULT_TYPE, find_type, stored_type
 from scheduler.errors import ErrorKind, ServiceError
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.image_catalog import image_metadata
-from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.pools import UUID
-from scheduler.lifecycle.task_data.storage import VolumeMoveData
-from scheduler.lifecycle.volume_operations import Notes
+from scheduler.lifecycle.images.image_catalog import image_metadata
+from scheduler.lifecycle.servers.labels import Labels
+from scheduler.lifecycle.volumes.volume_operations import Notes
+from scheduler.pools.links import UUID
 from scheduler.records.types import (
     VolumeRecord,
 )
 from scheduler.requests.answers.storage import VolumeDetails, VolumeWork
 from scheduler.requests.tasks import WaitForTask
 from scheduler.requests.volumes import CreateVolume, DeleteVolume, ListVolumes, SetVolume, ShowVolume
+from scheduler.tasks.task_data.storage import VolumeMoveData
+from scheduler.transactions.display_names import displayed
 
 HOLD_S_MAX: Final = 10.0
 _STATUS_OF_TASK: Final = {

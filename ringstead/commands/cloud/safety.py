@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.output import zone_text
-from scheduler.lifecycle.safety.words import ANSWERS, storage_answer
+from scheduler.pools.safety.words import ANSWERS, storage_answer
 
 COLUMN: Final = "SURVIVES HOST"
 

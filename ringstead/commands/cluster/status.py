@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from ringstead.processes.findings import Finding
     from ringstead.rings.change import Progress
     from scheduler.lifecycle.health.report import CloudHealth
-    from scheduler.lifecycle.safety.ring import RingHealth
+    from scheduler.pools.safety.ring import RingHealth
 
 EXIT_CODES: Final = (0, 0, 3, 4)
 """By the verdict's level: 3 where data has fewer copies, 4 where requests fail. 1 is left to "no device answers"."""

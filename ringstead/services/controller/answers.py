@@ -12,10 +12,7 @@ from enum import Enum
 from typing import Any, Final
 
 from ringstead.processes.control import Answer
-from scheduler.lifecycle.holds import is_held
-from scheduler.lifecycle.safety.disks import DiskSafety, worst
-from scheduler.lifecycle.task_data.hosts import MovesProgress
-from scheduler.lifecycle.task_names import stage_text, task_text, verb_of
+from scheduler.pools.safety.disks import DiskSafety, worst
 from scheduler.records.json_fields import JsonFields
 from scheduler.records.stamps import without_stamps
 from scheduler.records.templates import data_images
@@ -52,6 +49,9 @@ from scheduler.requests.answers.projects import Statistics
 from scheduler.requests.answers.servers import ConsoleToken, GroupDetails, PlacementReport, ServerDetails, ServerWork
 from scheduler.requests.answers.storage import BackupWork, ScheduleDetails, VolumeDetails, VolumeWork
 from scheduler.requests.base import Request
+from scheduler.tasks.holds import is_held
+from scheduler.tasks.task_data.hosts import MovesProgress
+from scheduler.tasks.task_names import stage_text, task_text, verb_of
 
 Writer = Callable[[Any], Answer]
 Writers = Mapping[type[Request[Any]], Writer]

@@ -1,7 +1,7 @@
 """The console endpoint: a WebSocket at `/console?token=TOKEN` that carries a server's RFB, or its serial console.
 
-The token is all that authorises (`scheduler.service.consoles`). No cookie does, so the page's origin does not matter. The
-pool is connected before the handshake is accepted: a failure is an HTTP status with a sentence.
+The token is all that authorises (`scheduler.service.compute.consoles`). No cookie does, so the page's origin does not
+matter. The pool is connected before the handshake is accepted: a failure is an HTTP status with a sentence.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from trio_websocket import ConnectionClosed, WebSocketRequest, wrap_server_strea
 from ringstead.errors import ConfigError
 from ringstead.services.controller.websocket_relay import relay
 from scheduler.errors import ErrorKind
-from scheduler.lifecycle.tools import Tools
-from scheduler.service.consoles import open_console
+from scheduler.service.compute.consoles import open_console
 from scheduler.service.errors import explain
+from scheduler.tasks.tools import Tools
 
 log = structlog.get_logger("ringstead.console")
 

@@ -164,7 +164,7 @@ class Failover:
             await stop.wait()
 
     async def replicated(self, version: object) -> None:
-        """For `scheduler.database.Database`. Like a commit, the wait can't be cancelled."""
+        """For `scheduler.sql.database.Database`. Like a commit, the wait can't be cancelled."""
         if self._replication.journaling:
             with trio.CancelScope(shield=True):
                 await self._commits.wait(version)

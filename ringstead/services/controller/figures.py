@@ -22,7 +22,7 @@ from scheduler.drivers.metrics import Load
 from scheduler.errors import SchedulerError, ServiceError
 from scheduler.lifecycle.health.report import CloudHealth
 from scheduler.lifecycle.metrics.history import Totals
-from scheduler.lifecycle.safety.ring import RingHealth
+from scheduler.pools.safety.ring import RingHealth
 from scheduler.requests.answers.hosts import HostStats, ServerStats, StorageUsage
 from scheduler.requests.stats import ListHostStats, ListServerStats, ListStorageUsage, ShowCloudHealth
 from scheduler.requests.storage import ShowRingHealth

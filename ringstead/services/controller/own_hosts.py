@@ -18,7 +18,7 @@ from ringstead.settings.hosts_file import read_hosts, read_nodes
 from scheduler.drivers.hypervisor import Unreachable
 from scheduler.drivers.table import LIBVIRT, is_own_nodes
 from scheduler.errors import ServiceError
-from scheduler.libvirt.hosts import Member
+from scheduler.libvirt.controller.hosts import Member
 from scheduler.networks.nodes import Nodes
 from scheduler.requests.pools import AddPool, ListPools
 from scheduler.service.service import CloudService

@@ -20,18 +20,18 @@ from ringstead.services.controller.old_messages.reading import Message, Reader, 
 from ringstead.services.controller.old_messages.storage import storage_readers
 from scheduler.images.library import ImageLibrary
 from scheduler.lifecycle.controller import Controller
-from scheduler.lifecycle.new_server import NewServer
-from scheduler.lifecycle.operations import check_id, known_zone
-from scheduler.lifecycle.pools import PoolLink
+from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.placement.moves import MovePlan
 from scheduler.placement.resources import Zone
+from scheduler.pools.links import PoolLink
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import FlavorRecord, PoolRecord, ServerRecord, TaskRecord, VolumeRecord
 from scheduler.requests.answers.pools import PoolDetails
-from scheduler.service.evacuation import levelling_of
+from scheduler.service.infrastructure.evacuation import levelling_of
 from scheduler.service.server_details import server_details
 from scheduler.service.service import CloudService, Connect
-from scheduler.service.volumes import volume_details
+from scheduler.service.volume.volumes import volume_details
+from scheduler.transactions.operations import check_id, known_zone
 
 __all__ = ["Connect", "new_nic", "plain"]
 

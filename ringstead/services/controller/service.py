@@ -59,25 +59,21 @@ from ringstead.settings.config_file import load
 from ringstead.settings.master_keys import MasterKeyFile
 from ringstead.settings.wire_tls import client_context
 from scheduler.claims.sql import SqlClaims
-from scheduler.database import Database, lengthen_sqlite_log
 from scheduler.drivers import network_plan, table
 from scheduler.drivers.hypervisor import Hypervisor
 from scheduler.errors import RequestError, SchedulerError, ServiceError
 from scheduler.first_boot.keys import public_keys
 from scheduler.images.allow_list import AllowList
-from scheduler.libvirt.connect import ClusterHosts
+from scheduler.libvirt.controller.connect import ClusterHosts
 from scheduler.libvirt.wire import Access
-from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
-from scheduler.lifecycle.default_flavors import DEFAULT_FLAVORS
-from scheduler.lifecycle.executor import ExecutorSettings
-from scheduler.lifecycle.networking.subnets import VLAN_MAX
-from scheduler.lifecycle.pool_notes import DatabaseNotes
-from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.self_service import SelfService
-from scheduler.lifecycle.tasks import database_clock
-from scheduler.lifecycle.tools import Tools
+from scheduler.lifecycle.servers.default_flavors import DEFAULT_FLAVORS
+from scheduler.networks.operations.subnets import VLAN_MAX
 from scheduler.placement.settings import PlacementSettings
+from scheduler.pools.chooser import RingChooser, TrackedClaims
+from scheduler.pools.links import Pools
+from scheduler.pools.pool_notes import DatabaseNotes
 from scheduler.records.guest_services import GuestServicesRecord
 from scheduler.records.networks import Protection
 from scheduler.records.schema import open_database, sqlite_url
@@ -86,6 +82,10 @@ from scheduler.records.types import PoolRecord
 from scheduler.requests.images import CreateFlavor, ListFlavors
 from scheduler.requests.pools import AddPool, ListPools
 from scheduler.service.service import CloudService
+from scheduler.sql.database import Database, lengthen_sqlite_log
+from scheduler.tasks.executor import ExecutorSettings
+from scheduler.tasks.tasks import database_clock
+from scheduler.tasks.tools import Tools
 from storage_node.cluster_time import MajorityClock
 
 log = structlog.get_logger("ringstead.controller")

@@ -64,7 +64,7 @@ def _start_events() -> None:
 
 
 def is_stalled(domain: Domain) -> bool:
-    """Whether QEMU or this host has paused it for a disk: see `scheduler.libvirt.agent.stalls`. Blocks."""
+    """Whether QEMU or this host has paused it for a disk: see `scheduler.libvirt.agent.servers.stalls`. Blocks."""
     state = tuple(domain.state())
     is_asked = state == (libvirt.VIR_DOMAIN_PAUSED, libvirt.VIR_DOMAIN_PAUSED_USER)
     return state == IO_ERROR or (is_asked and _is_marked(domain))

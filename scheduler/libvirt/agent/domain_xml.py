@@ -332,7 +332,7 @@ def nic_element(vm: Vm, nic: Nic) -> Element:
 
 
 def _add_user_mode_nics(domain: Element, vm: Vm, outbound: bool) -> None:
-    """See `scheduler.libvirt.agent.user_network`."""
+    """See `scheduler.libvirt.agent.servers.user_network`."""
     model = "virtio-net-pci" if vm.hardware.nic_model in ("", "virtio") else vm.hardware.nic_model
     for nic in (each for each in vm.nics if each.bridge == USER_NETWORK):
         name, is_q35 = f"user{nic.position}", vm.chipset == "q35"

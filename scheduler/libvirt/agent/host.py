@@ -70,7 +70,7 @@ class Host:
         self.storages: dict[str, Storage] = {}
         """By uuid."""
         self.guests: dict[str, Guest] = {}
-        """By server id: see `scheduler.libvirt.agent.guests`."""
+        """By server id: see `scheduler.libvirt.agent.servers.guests`."""
         self.stalls: dict[str, Stall | None] = {}
         """By server id: the guests that have trouble with a disk, with the reason once they are paused for it."""
         self.definitions: dict[str, Definition] = {}

@@ -14,38 +14,31 @@ from typing import Any, Final
 import trio
 
 from scheduler.drivers.hypervisor import Refused
-from scheduler.libvirt.agent import (
-    added_storage,
+from scheduler.libvirt.agent import marks, ring, tpm
+from scheduler.libvirt.agent.channel import Handlers, answer
+from scheduler.libvirt.agent.checks import host as checks
+from scheduler.libvirt.agent.disks import added_storage, copying, imports, merging, volumes
+from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.reports import metrics, report
+from scheduler.libvirt.agent.servers import (
     adoption,
     attaching,
     backups,
     building,
     changes,
-    checks,
     consoles,
-    copying,
     guests,
     hardware,
-    imports,
     leases,
-    marks,
-    merging,
-    metrics,
     nics,
     ports,
     power,
     quiescing,
-    report,
-    ring,
     snapshots,
     stalls,
     takeover,
-    tpm,
-    volumes,
 )
-from scheduler.libvirt.agent.channel import Handlers, answer
-from scheduler.libvirt.agent.host import Host
-from scheduler.libvirt.agent.moving import recovery, source, target, tunnels
+from scheduler.libvirt.agent.servers.moving import recovery, source, target, tunnels
 from scheduler.libvirt.agent.settings import AgentSettings
 from scheduler.libvirt.agent.sockets import listen_at
 from scheduler.libvirt.wire import UNIX, Access, split_address

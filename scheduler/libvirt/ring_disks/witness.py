@@ -4,7 +4,7 @@ Problem: a controller that has just taken over does not know how long a host has
 from one whose services were stopped for an upgrade.
 
 Idea: the disk services send each other heartbeats anyway, so each one keeps the count. A service that stops in order tells
-the others. `scheduler.libvirt.losses` judges what they say.
+the others. `scheduler.libvirt.controller.losses` judges what they say.
 
 Invariants:
 - Silence counts only while this host hears most zones. So the count starts again after a cut that hit all hosts.

@@ -15,17 +15,17 @@ from scheduler.errors import Conflict
 from scheduler.lifecycle.actions.networks import put_nics
 from scheduler.lifecycle.actions.servers import read_server
 from scheduler.lifecycle.actions.volumes import read_volume
-from scheduler.lifecycle.machine import DONE, Event, claiming, step
 from scheduler.lifecycle.observed.adoption import adoption_of
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.observed.repair import claim_where_it_is
-from scheduler.lifecycle.task_data.servers import AdoptData
-from scheduler.lifecycle.task_data.storage import VolumeAdoptData
-from scheduler.lifecycle.task_kinds import TaskKind
-from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.networks.ports import ports_of
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, VolumeRecord, VolumeState
+from scheduler.tasks.machine import DONE, Event, claiming, step
+from scheduler.tasks.task_data.servers import AdoptData
+from scheduler.tasks.task_data.storage import VolumeAdoptData
+from scheduler.tasks.task_kinds import TaskKind
+from scheduler.tasks.tools import Job, Outcome
 
 POLLS_MAX: Final = 5
 """How often a claim is tried for a VM that the host's limit still counts as somebody else's."""

@@ -23,21 +23,21 @@ from scheduler.first_boot.read_back import read_guest
 from scheduler.first_boot.servers import FirstBoot, first_boot_with, put_first_boot
 from scheduler.lifecycle.actions.server_delete import forget_server
 from scheduler.lifecycle.actions.servers import read_server
-from scheduler.lifecycle.adopted_ports import in_use
+from scheduler.lifecycle.adoption.adopted_ports import in_use
 from scheduler.lifecycle.backups.description import config_drive_id, vm_of
 from scheduler.lifecycle.backups.operations import scratch_id
-from scheduler.lifecycle.machine import DONE, FAILED, Event, step, until_done
-from scheduler.lifecycle.networking import hosts, keeper
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.observed.repair import claim_where_it_is
-from scheduler.lifecycle.task_data.servers import AdoptVmData
-from scheduler.lifecycle.task_kinds import TaskKind, always
-from scheduler.lifecycle.tools import Change, Job, Outcome
 from scheduler.networks import ports, xcp_limits
+from scheduler.networks.operations import hosts, keeper
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.networks import NetworkRecord, PortRecord, Protection, SubnetRecord
 from scheduler.records.types import Firmware, ServerRecord, SnapshotRecord, TaskData, VolumeRecord
+from scheduler.tasks.machine import DONE, FAILED, Event, step, until_done
+from scheduler.tasks.task_data.servers import AdoptVmData
+from scheduler.tasks.task_kinds import TaskKind, always
+from scheduler.tasks.tools import Change, Job, Outcome
 
 _ON_THE_BRIDGE: Final = "nothing protects it directly on the bridge; replace it with `ringstead server nic`"
 

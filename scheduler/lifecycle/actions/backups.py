@@ -35,19 +35,19 @@ from scheduler.drivers.hypervisor import (
     TryAgain,
 )
 from scheduler.drivers.replication import RING_SR
-from scheduler.lifecycle import tasks
 from scheduler.lifecycle.backups import boot_test, description
 from scheduler.lifecycle.backups.operations import Source, backup_store, repository_of, scratch_id, snapshot_id
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest
-from scheduler.lifecycle.machine import DONE, FAILED, Event, step, until_done
-from scheduler.lifecycle.storage_choice import saved_type
-from scheduler.lifecycle.task_data.backups import BackupData, BackupProgress, NewBackupData, PruneData, VerifyData
-from scheduler.lifecycle.task_kinds import TaskKind
-from scheduler.lifecycle.tools import Change, Job, Outcome
+from scheduler.pools.storage_choice import saved_type
 from scheduler.records import store
 from scheduler.records.backup_notes import BackupNotesRecord
 from scheduler.records.backups import ROOT, BackupDisk, BackupRecord, BackupState, SourceKind
 from scheduler.records.types import ServerRecord, TaskData, VolumeRecord
+from scheduler.tasks import tasks
+from scheduler.tasks.machine import DONE, FAILED, Event, step, until_done
+from scheduler.tasks.task_data.backups import BackupData, BackupProgress, NewBackupData, PruneData, VerifyData
+from scheduler.tasks.task_kinds import TaskKind
+from scheduler.tasks.tools import Change, Job, Outcome
 
 COPY_SHARE: Final = 0.7
 """Of an export's progress; the rest is verification."""

@@ -23,23 +23,23 @@ from scheduler.drivers.changes import ChangeVerbs, change_verbs
 from scheduler.drivers.hypervisor import DiskFacts, Gone, Hardware, Hypervisor, HypervisorError, PowerAction, VmFacts
 from scheduler.first_boot import servers as first_boot
 from scheduler.first_boot.guest import Guest
-from scheduler.lifecycle import from_image
 from scheduler.lifecycle.actions.drive import present_guest
 from scheduler.lifecycle.actions.server_power import start_again
 from scheduler.lifecycle.actions.servers import read_server
 from scheduler.lifecycle.backups.description import saved_first_boot, vm_of
 from scheduler.lifecycle.backups.restores import read_manifest
-from scheduler.lifecycle.hardware_choice import combined, firmware_for, host_for_image
-from scheduler.lifecycle.machine import DONE, FAILED, step, until_done
-from scheduler.lifecycle.task_data.backups import RestoreData
-from scheduler.lifecycle.task_data.common import StartData
-from scheduler.lifecycle.task_data.servers import ImageData, RebuildData
-from scheduler.lifecycle.task_kinds import TaskKind
-from scheduler.lifecycle.tools import Change, Job, Outcome
+from scheduler.lifecycle.servers import from_image
+from scheduler.lifecycle.servers.hardware_choice import combined, firmware_for, host_for_image
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.hardware import VirtualHardware
 from scheduler.records.types import ImageRecord, ServerRecord, ServerState, TaskData, VolumeRecord
+from scheduler.tasks.machine import DONE, FAILED, step, until_done
+from scheduler.tasks.task_data.backups import RestoreData
+from scheduler.tasks.task_data.common import StartData
+from scheduler.tasks.task_data.servers import ImageData, RebuildData
+from scheduler.tasks.task_kinds import TaskKind
+from scheduler.tasks.tools import Change, Job, Outcome
 
 SHUTDOWN_S_MAX: Final = 60.0
 """A guest that needs a rescue or a rebuild may not react; then its power is cut."""

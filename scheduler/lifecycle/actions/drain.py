@@ -32,27 +32,27 @@ from sqlalchemy import Connection, func, select
 from scheduler.drivers.hypervisor import Gone, HypervisorError
 from scheduler.drivers.replication import ring_verbs
 from scheduler.errors import ClaimStateError, Conflict, KeyReused, KeySpent
-from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.move import fence_advice, needs_fence, servers_on_ring
 from scheduler.lifecycle.actions.networks import unfit_for
-from scheduler.lifecycle.machine import DONE, Event, step
 from scheduler.lifecycle.maintenance.moves import Requests, leaving, returning
-from scheduler.lifecycle.recovery import recovery_of
-from scheduler.lifecycle.requests import move_request_of
 from scheduler.lifecycle.ring_upkeep.replacements import groups_of
-from scheduler.lifecycle.safety.disks import BEHIND, current_without, majority, members
-from scheduler.lifecycle.task_data.hosts import DrainProgress, HostsData, MovesProgress
-from scheduler.lifecycle.task_data.servers import MoveData
-from scheduler.lifecycle.task_kinds import TaskKind
-from scheduler.lifecycle.task_names import ZONE_PREFIX
-from scheduler.lifecycle.tools import Job, Outcome, Tools
+from scheduler.lifecycle.servers.recovery import recovery_of
 from scheduler.placement import reasons
 from scheduler.placement.claim import Claim, Role
 from scheduler.placement.moves import Move, MovePlan
 from scheduler.placement.request import Policy, ServerRequest
 from scheduler.placement.resources import Zone, zone_name
+from scheduler.pools.placement_requests import move_request_of
+from scheduler.pools.safety.disks import BEHIND, current_without, majority, members
 from scheduler.records import store, tables
 from scheduler.records.types import GroupRecord, ServerRecord, TaskRecord, TaskState, VolumeRecord
+from scheduler.tasks import tasks
+from scheduler.tasks.machine import DONE, Event, step
+from scheduler.tasks.task_data.hosts import DrainProgress, HostsData, MovesProgress
+from scheduler.tasks.task_data.servers import MoveData
+from scheduler.tasks.task_kinds import TaskKind
+from scheduler.tasks.task_names import ZONE_PREFIX
+from scheduler.tasks.tools import Job, Outcome, Tools
 
 POLL_S: Final = 0.25
 

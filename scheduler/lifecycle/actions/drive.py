@@ -11,11 +11,11 @@ from scheduler.drivers.hypervisor import PowerState, VmFacts
 from scheduler.first_boot.devices import guest_devices
 from scheduler.first_boot.guest import Guest, GuestInterface
 from scheduler.first_boot.servers import drive_spec, guest_of
-from scheduler.lifecycle.tools import Job
 from scheduler.networks.guest_services import read_services
 from scheduler.networks.layout import read_ports
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, TaskRecord
+from scheduler.tasks.tools import Job
 
 
 async def present_guest(job: Job, server: ServerRecord, vm: VmFacts, *, pending: bool = False) -> Guest | None:

@@ -17,17 +17,17 @@ from sqlalchemy import Connection
 
 from scheduler.drivers.fencing import failover_verbs, is_lost_host
 from scheduler.drivers.hypervisor import NextHost, Refused, WrongState
-from scheduler.lifecycle import holds, tasks
 from scheduler.lifecycle.actions.drain import requests_on
 from scheduler.lifecycle.actions.move import abort_move, claim_target, settle_move
 from scheduler.lifecycle.actions.server_power import start_again
 from scheduler.lifecycle.actions.servers import read_server
-from scheduler.lifecycle.machine import DONE, FAILED, Event, step, until_done
-from scheduler.lifecycle.task_data.servers import FAILOVER, FailoverData
-from scheduler.lifecycle.task_kinds import TaskKind, always, kind_of
-from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records import store
 from scheduler.records.types import ServerState, TaskData, TaskRecord, TaskState
+from scheduler.tasks import holds, tasks
+from scheduler.tasks.machine import DONE, FAILED, Event, step, until_done
+from scheduler.tasks.task_data.servers import FAILOVER, FailoverData
+from scheduler.tasks.task_kinds import TaskKind, always, kind_of
+from scheduler.tasks.tools import Job, Outcome
 
 TURN_POLL_S: Final = 0.5
 TURN_S_MAX: Final = 60.0

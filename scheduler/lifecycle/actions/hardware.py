@@ -8,13 +8,13 @@ from typing import Final
 from scheduler.disk_ids import Companion
 from scheduler.drivers.hypervisor import Refused
 from scheduler.drivers.virtual_hardware import hardware_verbs
-from scheduler.lifecycle import from_image
 from scheduler.lifecycle.actions.changes import Subject
 from scheduler.lifecycle.actions.drive import refresh_drive
-from scheduler.lifecycle.machine import DONE, FAILED, step, until_done
-from scheduler.lifecycle.task_data.servers import CdData, HardwareData
-from scheduler.lifecycle.task_kinds import TaskKind
-from scheduler.lifecycle.tools import Change, Job, Outcome
+from scheduler.lifecycle.servers import from_image
+from scheduler.tasks.machine import DONE, FAILED, step, until_done
+from scheduler.tasks.task_data.servers import CdData, HardwareData
+from scheduler.tasks.task_kinds import TaskKind
+from scheduler.tasks.tools import Change, Job, Outcome
 
 
 async def change_hardware(job: Job) -> Outcome:

@@ -17,17 +17,17 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.drain import await_moves, failures_of, requests_on
-from scheduler.lifecycle.machine import DONE, Event, step
-from scheduler.lifecycle.task_data.hosts import HostsData, LevelProgress
-from scheduler.lifecycle.task_data.servers import MoveData
-from scheduler.lifecycle.task_kinds import TaskKind
-from scheduler.lifecycle.tools import Job, Outcome, Tools
 from scheduler.placement.moves import MovePlan
 from scheduler.placement.request import Policy, ServerRequest
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, ServerState, SnapshotRecord
+from scheduler.tasks import tasks
+from scheduler.tasks.machine import DONE, Event, step
+from scheduler.tasks.task_data.hosts import HostsData, LevelProgress
+from scheduler.tasks.task_data.servers import MoveData
+from scheduler.tasks.task_kinds import TaskKind
+from scheduler.tasks.tools import Job, Outcome, Tools
 
 
 async def plan_level(job: Job) -> Outcome:

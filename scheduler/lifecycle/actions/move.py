@@ -32,26 +32,26 @@ from scheduler.drivers.hypervisor import (
 from scheduler.drivers.replication import RING_SR
 from scheduler.drivers.stalls import Ending
 from scheduler.errors import NoValidHost
-from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.networks import enforce_after_move, match_nics, unfit_for
 from scheduler.lifecycle.actions.servers import read_server
-from scheduler.lifecycle.machine import DECIDE, DONE, MOVE_ROUNDS_MAX, Event, Go, claiming, on_host, step, until_done
 from scheduler.lifecycle.maintenance.away import after_move
-from scheduler.lifecycle.networking.hosts import hosts_in, require_one
 from scheduler.lifecycle.observed.changes import STATES
-from scheduler.lifecycle.pools import Pools
-from scheduler.lifecycle.pools import networks_between as networks_between
-from scheduler.lifecycle.requests import converted, move_request_of, parse_zone, type_on
-from scheduler.lifecycle.task_data.servers import MoveData
-from scheduler.lifecycle.task_kinds import TaskKind, always
-from scheduler.lifecycle.tools import Job, Outcome
-from scheduler.lifecycle.zones import RecordedZones
+from scheduler.networks.operations.hosts import hosts_in, require_one
 from scheduler.placement import reasons
 from scheduler.placement.claim import Role
 from scheduler.placement.request import ServerRequest
 from scheduler.placement.resources import Zone
+from scheduler.pools.links import Pools
+from scheduler.pools.links import networks_between as networks_between
+from scheduler.pools.placement_requests import converted, move_request_of, parse_zone, type_on
+from scheduler.pools.zones import RecordedZones
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, ServerState, SnapshotRecord, VolumeRecord
+from scheduler.tasks import tasks
+from scheduler.tasks.machine import DECIDE, DONE, MOVE_ROUNDS_MAX, Event, Go, claiming, on_host, step, until_done
+from scheduler.tasks.task_data.servers import MoveData
+from scheduler.tasks.task_kinds import TaskKind, always
+from scheduler.tasks.tools import Job, Outcome
 
 ARRIVAL_POLLS: Final = 5
 """How often the new pool is looked at, ever more slowly, before a move is over without the server having been seen there."""

@@ -15,19 +15,19 @@ from sqlalchemy import Connection
 from scheduler.drivers.fabric import fabric_of
 from scheduler.drivers.hypervisor import HypervisorError, NextHost, PowerState, VmFacts
 from scheduler.drivers.networking import WantedNic, networking_of
-from scheduler.lifecycle.hardware_choice import hosts_without_hardware
-from scheduler.lifecycle.machine import DONE, FAILED, step, until_done
-from scheduler.lifecycle.networking import hosts, router_kinds
-from scheduler.lifecycle.networking.subnets import forget_network
-from scheduler.lifecycle.task_data.networks import NicData, VlanData
-from scheduler.lifecycle.task_kinds import TaskKind
-from scheduler.lifecycle.tools import Job, Outcome, Tools
+from scheduler.lifecycle.servers.hardware_choice import hosts_without_hardware
 from scheduler.networks import ports, xcp_limits
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.layout import Port, read_layout_for, read_own_layout, read_ports
+from scheduler.networks.operations import hosts, router_kinds
+from scheduler.networks.operations.subnets import forget_network
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord, NetworkState, RouterRecord
 from scheduler.records.types import ServerRecord, TaskData, TaskRecord
+from scheduler.tasks.machine import DONE, FAILED, step, until_done
+from scheduler.tasks.task_data.networks import NicData, VlanData
+from scheduler.tasks.task_kinds import TaskKind
+from scheduler.tasks.tools import Job, Outcome, Tools
 
 log = structlog.get_logger("scheduler.networks")
 

@@ -25,15 +25,15 @@ from scheduler.exercise.places import Place, first_places, second_places
 from scheduler.exercise.scratch import MIB, Guest, Problem, Scratch, scratch_id
 from scheduler.exercise.server_steps import VCPU_COUNT_MAX
 from scheduler.exercise.steps import AREA, STEPS, failed, first_cause, run_steps
-from scheduler.lifecycle import from_image
-from scheduler.lifecycle.machine import DONE, Event, step
-from scheduler.lifecycle.requests import memory_claim_mib
-from scheduler.lifecycle.task_data.hosts import PoolCheckData
-from scheduler.lifecycle.task_kinds import TaskKind
-from scheduler.lifecycle.tools import Job, LostLease, Outcome
+from scheduler.lifecycle.servers import from_image
 from scheduler.placement.claim import Batch, Claim, DiskShare, HostShare, Role
+from scheduler.pools.placement_requests import memory_claim_mib
 from scheduler.records import store
 from scheduler.records.types import TaskRecord
+from scheduler.tasks.machine import DONE, Event, step
+from scheduler.tasks.task_data.hosts import PoolCheckData
+from scheduler.tasks.task_kinds import TaskKind
+from scheduler.tasks.tools import Job, LostLease, Outcome
 
 KIND: Final = "pool-check"
 SAVE_EVERY_S: Final = 0.5

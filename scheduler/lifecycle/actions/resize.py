@@ -23,16 +23,16 @@ from scheduler.lifecycle.actions.move import abort_move, claim_target, move_serv
 from scheduler.lifecycle.actions.server_power import switch
 from scheduler.lifecycle.actions.servers import apply_size, has_traits, read_server
 from scheduler.lifecycle.actions.unshelve import claim_again
-from scheduler.lifecycle.machine import DONE, FAILED, Event, claiming, step, until_done
-from scheduler.lifecycle.pools import MIB
-from scheduler.lifecycle.requests import memory_claim_mib, move_request_of
-from scheduler.lifecycle.task_data.servers import MoveData, ResizeData
-from scheduler.lifecycle.task_kinds import TaskKind
-from scheduler.lifecycle.tools import CAPACITY, Job, Outcome
 from scheduler.placement import reasons
 from scheduler.placement.claim import Size
+from scheduler.pools.links import MIB
+from scheduler.pools.placement_requests import memory_claim_mib, move_request_of
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, ServerState, TaskData, TaskRecord
+from scheduler.tasks.machine import DONE, FAILED, Event, claiming, step, until_done
+from scheduler.tasks.task_data.servers import MoveData, ResizeData
+from scheduler.tasks.task_kinds import TaskKind
+from scheduler.tasks.tools import CAPACITY, Job, Outcome
 
 
 async def _before_and_after(job: Job) -> tuple[ServerRecord, ServerRecord]:

@@ -36,16 +36,8 @@ from scheduler.lifecycle.actions.servers import read_server
 from scheduler.lifecycle.backups.description import config_drive_id
 from scheduler.lifecycle.backups.operations import repository_of, scratch_id
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest, to_new_volume
-from scheduler.lifecycle.machine import DONE, FAILED, Event, step, until_done
-from scheduler.lifecycle.operations import TransactionContext
-from scheduler.lifecycle.task_data.backups import RestoreData, RestoreNewData, RestoreProgress, RestoreServerData
-from scheduler.lifecycle.task_data.common import StartData
-from scheduler.lifecycle.task_data.servers import DeleteData
-from scheduler.lifecycle.task_kinds import TaskKind
-from scheduler.lifecycle.tasks import open_task
-from scheduler.lifecycle.tools import Job, Outcome
-from scheduler.lifecycle.volume_limits import apply_limits
-from scheduler.lifecycle.volume_operations import delete_volume
+from scheduler.lifecycle.volumes.volume_limits import apply_limits
+from scheduler.lifecycle.volumes.volume_operations import delete_volume
 from scheduler.records import store
 from scheduler.records.backup_notes import BackupNotesRecord
 from scheduler.records.backups import SourceKind
@@ -58,6 +50,14 @@ from scheduler.records.types import (
     VolumeRecord,
     VolumeState,
 )
+from scheduler.tasks.machine import DONE, FAILED, Event, step, until_done
+from scheduler.tasks.task_data.backups import RestoreData, RestoreNewData, RestoreProgress, RestoreServerData
+from scheduler.tasks.task_data.common import StartData
+from scheduler.tasks.task_data.servers import DeleteData
+from scheduler.tasks.task_kinds import TaskKind
+from scheduler.tasks.tasks import open_task
+from scheduler.tasks.tools import Job, Outcome
+from scheduler.transactions.operations import TransactionContext
 
 
 async def fill_disks(job: Job) -> Outcome:

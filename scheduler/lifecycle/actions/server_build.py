@@ -20,7 +20,6 @@ from scheduler.drivers.virtual_hardware import why_unfit
 from scheduler.errors import NoValidHost
 from scheduler.first_boot.guest import GuestInterface
 from scheduler.first_boot.servers import drive_spec, guest_of
-from scheduler.lifecycle import from_image, server_volumes
 from scheduler.lifecycle.actions.backups import part_of
 from scheduler.lifecycle.actions.drive import refresh_drive
 from scheduler.lifecycle.actions.networks import put_nics, read_ports_to_build, unfit_for
@@ -28,35 +27,22 @@ from scheduler.lifecycle.actions.server_delete import destroy_server, free_volum
 from scheduler.lifecycle.actions.servers import read_server, state_change
 from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.clones import steps as clones
-from scheduler.lifecycle.hardware_choice import (
+from scheduler.lifecycle.observed.changes import STATES
+from scheduler.lifecycle.servers import from_image, server_volumes
+from scheduler.lifecycle.servers.hardware_choice import (
     check_upgraded,
     combined,
     firmware_for,
     host_for_image,
     hosts_without_hardware,
 )
-from scheduler.lifecycle.machine import (
-    BUILD_ROUNDS_MAX,
-    DECIDE,
-    DONE,
-    Event,
-    Go,
-    claiming,
-    on_host,
-    step,
-    until_done,
-)
-from scheduler.lifecycle.networking.hosts import offering as hosts_offering
-from scheduler.lifecycle.observed.changes import STATES
-from scheduler.lifecycle.pools import MIB
-from scheduler.lifecycle.requests import request_of
-from scheduler.lifecycle.storage_choice import storage_of_copy
-from scheduler.lifecycle.task_data.servers import BuildData
-from scheduler.lifecycle.task_kinds import TaskKind, always
-from scheduler.lifecycle.tools import Job, Outcome, mac_of
-from scheduler.lifecycle.volume_limits import apply_limits
+from scheduler.lifecycle.volumes.volume_limits import apply_limits
 from scheduler.networks.guest_services import read_services
+from scheduler.networks.operations.hosts import offering as hosts_offering
 from scheduler.placement.request import ServerRequest
+from scheduler.pools.links import MIB
+from scheduler.pools.placement_requests import request_of
+from scheduler.pools.storage_choice import storage_of_copy
 from scheduler.records import store
 from scheduler.records.hardware import PLAIN, VirtualHardware
 from scheduler.records.types import (
@@ -67,6 +53,20 @@ from scheduler.records.types import (
     TaskRecord,
     VolumeRecord,
 )
+from scheduler.tasks.machine import (
+    BUILD_ROUNDS_MAX,
+    DECIDE,
+    DONE,
+    Event,
+    Go,
+    claiming,
+    on_host,
+    step,
+    until_done,
+)
+from scheduler.tasks.task_data.servers import BuildData
+from scheduler.tasks.task_kinds import TaskKind, always
+from scheduler.tasks.tools import Job, Outcome, mac_of
 
 
 async def claim_server(job: Job) -> Outcome:

@@ -10,10 +10,6 @@ from scheduler.drivers.hypervisor import (
     ImageFormat,
 )
 from scheduler.lifecycle.actions.servers import read_server
-from scheduler.lifecycle.machine import DONE, FAILED, Event, step, until_done
-from scheduler.lifecycle.task_data.servers import CaptureData
-from scheduler.lifecycle.task_kinds import TaskKind
-from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records import store
 from scheduler.records.types import (
     ImageRecord,
@@ -21,6 +17,10 @@ from scheduler.records.types import (
     TaskData,
     TaskRecord,
 )
+from scheduler.tasks.machine import DONE, FAILED, Event, step, until_done
+from scheduler.tasks.task_data.servers import CaptureData
+from scheduler.tasks.task_kinds import TaskKind
+from scheduler.tasks.tools import Job, Outcome
 
 
 async def freeze_disk(job: Job) -> Outcome:

@@ -10,13 +10,9 @@ from scheduler.drivers.hypervisor import (
     Hypervisor,
 )
 from scheduler.first_boot.servers import forget_first_boot
-from scheduler.lifecycle import server_volumes
 from scheduler.lifecycle.actions.servers import assert_identified, read_server
-from scheduler.lifecycle.machine import DONE, Event, until_done
 from scheduler.lifecycle.observed.adoption import identified
-from scheduler.lifecycle.task_data.servers import DeleteData
-from scheduler.lifecycle.task_kinds import TaskKind, always
-from scheduler.lifecycle.tools import Job, Outcome
+from scheduler.lifecycle.servers import server_volumes
 from scheduler.networks import ports
 from scheduler.records import store
 from scheduler.records.types import (
@@ -27,6 +23,10 @@ from scheduler.records.types import (
     VolumeRecord,
     VolumeState,
 )
+from scheduler.tasks.machine import DONE, Event, until_done
+from scheduler.tasks.task_data.servers import DeleteData
+from scheduler.tasks.task_kinds import TaskKind, always
+from scheduler.tasks.tools import Job, Outcome
 
 
 async def destroy_server(job: Job) -> Outcome:

@@ -20,24 +20,24 @@ from scheduler.drivers.hypervisor import (
 )
 from scheduler.drivers.stalls import Ending
 from scheduler.errors import RequestError
-from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.networks import match_nics
 from scheduler.lifecycle.actions.server_snapshots import finish_failed_revert
 from scheduler.lifecycle.actions.servers import read_server, state_change
-from scheduler.lifecycle.machine import DONE, Event, step
 from scheduler.lifecycle.observed.changes import STATES
-from scheduler.lifecycle.offloading import claim_host, release_host
-from scheduler.lifecycle.task_data.common import StopData
-from scheduler.lifecycle.task_data.servers import PowerData, RestartData
-from scheduler.lifecycle.task_kinds import TaskKind, always, kind_of
-from scheduler.lifecycle.task_names import work_text
-from scheduler.lifecycle.tools import Job, Outcome
+from scheduler.lifecycle.servers.offloading import claim_host, release_host
 from scheduler.records import store
 from scheduler.records.types import (
     ServerRecord,
     ServerState,
     TaskRecord,
 )
+from scheduler.tasks import tasks
+from scheduler.tasks.machine import DONE, Event, step
+from scheduler.tasks.task_data.common import StopData
+from scheduler.tasks.task_data.servers import PowerData, RestartData
+from scheduler.tasks.task_kinds import TaskKind, always, kind_of
+from scheduler.tasks.task_names import work_text
+from scheduler.tasks.tools import Job, Outcome
 
 TURN_S_MAX = 30.0
 """A restart then gives its worker up for a while, because an earlier one may need it."""

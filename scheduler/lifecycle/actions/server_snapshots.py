@@ -12,11 +12,7 @@ from scheduler.drivers.hypervisor import (
 )
 from scheduler.lifecycle.actions.networks import put_nics
 from scheduler.lifecycle.actions.servers import apply_size, read_server, state_change
-from scheduler.lifecycle.machine import Event, step
 from scheduler.lifecycle.observed.changes import STATES
-from scheduler.lifecycle.task_data.storage import NewSnapshotData, RevertData, SnapshotData
-from scheduler.lifecycle.task_kinds import TaskKind
-from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.networks import ports
 from scheduler.records import store
 from scheduler.records.types import (
@@ -26,6 +22,10 @@ from scheduler.records.types import (
     TaskRecord,
     TaskState,
 )
+from scheduler.tasks.machine import Event, step
+from scheduler.tasks.task_data.storage import NewSnapshotData, RevertData, SnapshotData
+from scheduler.tasks.task_kinds import TaskKind
+from scheduler.tasks.tools import Job, Outcome
 
 
 async def snapshot_server(job: Job) -> Outcome:

@@ -17,8 +17,7 @@ from scheduler.drivers.hypervisor import (
     VmFacts,
     WrongState,
 )
-from scheduler.lifecycle.pools import MIB
-from scheduler.lifecycle.tools import Change, Job
+from scheduler.pools.links import MIB
 from scheduler.records import store
 from scheduler.records.aggregates import AggregateRecord, aggregate_tags
 from scheduler.records.types import (
@@ -27,6 +26,7 @@ from scheduler.records.types import (
     ServerState,
     VolumeRecord,
 )
+from scheduler.tasks.tools import Change, Job
 
 
 async def read_server(job: Job) -> tuple[ServerRecord, list[VolumeRecord], GroupRecord | None]:

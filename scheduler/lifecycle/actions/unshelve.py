@@ -1,4 +1,4 @@
-"""The first stage of a `resize` task that brings back an offloaded server. See `scheduler.lifecycle.offloading`."""
+"""The first stage of a `resize` task that brings back an offloaded server. See `scheduler.lifecycle.servers.offloading`."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from scheduler.drivers.hypervisor import Refused
 from scheduler.errors import Conflict
 from scheduler.lifecycle.actions.networks import unfit_for
 from scheduler.lifecycle.actions.servers import has_traits, read_server
-from scheduler.lifecycle.machine import Event
-from scheduler.lifecycle.offloading import check_quota, claim_host
-from scheduler.lifecycle.requests import move_request_of, parse_zone
-from scheduler.lifecycle.task_data.servers import MoveData
-from scheduler.lifecycle.tools import CAPACITY, Job, Outcome
+from scheduler.lifecycle.servers.offloading import check_quota, claim_host
 from scheduler.placement import reasons
 from scheduler.placement.claim import Claim
+from scheduler.pools.placement_requests import move_request_of, parse_zone
 from scheduler.public_names import zone_label
 from scheduler.records import store
 from scheduler.records.types import GroupRecord, ServerRecord, TaskData, VolumeRecord
+from scheduler.tasks.machine import Event
+from scheduler.tasks.task_data.servers import MoveData
+from scheduler.tasks.tools import CAPACITY, Job, Outcome
 
 
 async def claim_again(job: Job) -> Outcome:

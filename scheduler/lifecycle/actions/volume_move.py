@@ -24,18 +24,18 @@ from scheduler.errors import NoValidSr
 from scheduler.lifecycle.actions.backups import assert_content, room_by_sr
 from scheduler.lifecycle.actions.volumes import read_volume
 from scheduler.lifecycle.backups.operations import scratch_id
-from scheduler.lifecycle.machine import DONE, FAILED, Event, claiming, step, until_done
-from scheduler.lifecycle.requests import volume_request_of
-from scheduler.lifecycle.task_data.storage import VolumeMoveData
-from scheduler.lifecycle.task_kinds import TaskKind
-from scheduler.lifecycle.tools import Job, Outcome
-from scheduler.lifecycle.zones import RecordedZones, preferred_zone
 from scheduler.placement import reasons
 from scheduler.placement.claim import Batch, Claim, Role
 from scheduler.placement.request import LOCAL, SHARED
 from scheduler.placement.resources import Sr, zone_name
+from scheduler.pools.placement_requests import volume_request_of
+from scheduler.pools.zones import RecordedZones, preferred_zone
 from scheduler.records import store
 from scheduler.records.types import VolumeRecord
+from scheduler.tasks.machine import DONE, FAILED, Event, claiming, step, until_done
+from scheduler.tasks.task_data.storage import VolumeMoveData
+from scheduler.tasks.task_kinds import TaskKind
+from scheduler.tasks.tools import Job, Outcome
 
 
 def _suits(job: Job, sr: Sr) -> bool:

@@ -15,11 +15,11 @@ from scheduler.drivers.hypervisor import DiskSpec, Gone, NextSr, WrongState
 from scheduler.lifecycle.actions.backups import room_by_sr, take_room_beside
 from scheduler.lifecycle.actions.volumes import read_volume
 from scheduler.lifecycle.backups.operations import scratch_id
-from scheduler.lifecycle.machine import DONE, Event, step, until_done
-from scheduler.lifecycle.task_data.storage import VolumeRevertData
-from scheduler.lifecycle.task_kinds import TaskKind
-from scheduler.lifecycle.tools import Job, Outcome
-from scheduler.lifecycle.volume_limits import apply_limits
+from scheduler.lifecycle.volumes.volume_limits import apply_limits
+from scheduler.tasks.machine import DONE, Event, step, until_done
+from scheduler.tasks.task_data.storage import VolumeRevertData
+from scheduler.tasks.task_kinds import TaskKind
+from scheduler.tasks.tools import Job, Outcome
 
 
 async def copy_snapshot(job: Job) -> Outcome:

@@ -14,13 +14,13 @@ from scheduler.drivers.hypervisor import Gone
 from scheduler.images import export
 from scheduler.lifecycle.actions.volumes import read_volume
 from scheduler.lifecycle.backups.operations import scratch_id
-from scheduler.lifecycle.machine import DONE, Event, step
-from scheduler.lifecycle.task_data.storage import VolumeUploadData
-from scheduler.lifecycle.task_kinds import TaskKind
-from scheduler.lifecycle.task_results import set_fault
-from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records import store
 from scheduler.records.types import ImageRecord, ImageState, TaskRecord
+from scheduler.tasks.machine import DONE, Event, step
+from scheduler.tasks.task_data.storage import VolumeUploadData
+from scheduler.tasks.task_kinds import TaskKind
+from scheduler.tasks.task_results import set_fault
+from scheduler.tasks.tools import Job, Outcome
 
 
 async def freeze_volume(job: Job) -> Outcome:

@@ -13,22 +13,11 @@ from scheduler.errors import Conflict, NoValidSr, RequestError
 from scheduler.lifecycle.actions.servers import assert_identified
 from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.backups.restores import restored_image
-from scheduler.lifecycle.machine import DECIDE, DONE, MOVE_ROUNDS_MAX, Event, claiming, on_host, step, until_done
-from scheduler.lifecycle.requests import volume_request_of
-from scheduler.lifecycle.storage_choice import storage_of_copy, storage_of_restored
-from scheduler.lifecycle.task_data.storage import (
-    AttachData,
-    DetachData,
-    ExtendData,
-    NewSnapshotData,
-    VolumeCreateData,
-    VolumeDeleteData,
-)
-from scheduler.lifecycle.task_kinds import TaskKind
-from scheduler.lifecycle.tools import CAPACITY, Job, Outcome
-from scheduler.lifecycle.volume_limits import apply_limits
-from scheduler.lifecycle.zones import RecordedZones
+from scheduler.lifecycle.volumes.volume_limits import apply_limits
 from scheduler.placement import reasons
+from scheduler.pools.placement_requests import volume_request_of
+from scheduler.pools.storage_choice import storage_of_copy, storage_of_restored
+from scheduler.pools.zones import RecordedZones
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord
 from scheduler.records.types import (
@@ -42,6 +31,17 @@ from scheduler.records.types import (
     VolumeRecord,
     VolumeState,
 )
+from scheduler.tasks.machine import DECIDE, DONE, MOVE_ROUNDS_MAX, Event, claiming, on_host, step, until_done
+from scheduler.tasks.task_data.storage import (
+    AttachData,
+    DetachData,
+    ExtendData,
+    NewSnapshotData,
+    VolumeCreateData,
+    VolumeDeleteData,
+)
+from scheduler.tasks.task_kinds import TaskKind
+from scheduler.tasks.tools import CAPACITY, Job, Outcome
 
 
 async def read_volume(job: Job) -> VolumeRecord:

@@ -40,12 +40,12 @@ from scheduler.first_boot.drive import DRIVE_BYTES, config_drive
 from scheduler.first_boot.guest import Guest
 from scheduler.lifecycle.backups.description import saved_first_boot
 from scheduler.lifecycle.backups.operations import repository_of, scratch_id
-from scheduler.lifecycle.pools import MIB
-from scheduler.lifecycle.requests import memory_claim_mib
-from scheduler.lifecycle.task_data.common import ScratchData
-from scheduler.lifecycle.tools import Job
 from scheduler.placement.claim import Claim
 from scheduler.placement.request import OFF_RING, Disk, Flavor, ServerRequest
+from scheduler.pools.links import MIB
+from scheduler.pools.placement_requests import memory_claim_mib
+from scheduler.tasks.task_data.common import ScratchData
+from scheduler.tasks.tools import Job
 
 BOOT_S_MAX: Final = 600.0
 """For a guest that is expected to give a sign. Without a network, many wait two minutes for one."""

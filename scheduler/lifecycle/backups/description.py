@@ -26,13 +26,11 @@ from scheduler.drivers.replication import RING
 from scheduler.errors import RequestError
 from scheduler.first_boot.guest import hostname_for
 from scheduler.first_boot.servers import first_boot_of
-from scheduler.lifecycle.operations import TransactionContext, check_name, check_zone
-from scheduler.lifecycle.storage_choice import has_ring_in
-from scheduler.lifecycle.task_data.servers import BuildData
 from scheduler.networks import ports
 from scheduler.networks.errors import AddressTaken
 from scheduler.networks.layout import read_ports
 from scheduler.networks.ports import NewNic
+from scheduler.pools.storage_choice import has_ring_in
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.networks import NetworkRecord, PortRecord
@@ -45,6 +43,8 @@ from scheduler.records.types import (
     TaskRecord,
     TaskState,
 )
+from scheduler.tasks.task_data.servers import BuildData
+from scheduler.transactions.operations import TransactionContext, check_name, check_zone
 
 _FIELDS: Final = ("memory_mib", "vcpus", "flavor", "firmware", "start_order", "tags", "metadata")
 

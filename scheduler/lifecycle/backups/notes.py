@@ -8,12 +8,12 @@ from sqlalchemy import Connection
 
 from scheduler.errors import RequestError
 from scheduler.lifecycle.backups.operations import named_backup, queue_of
-from scheduler.lifecycle.operations import InUse, WrongStateForThis, check_no_backup_waits
-from scheduler.lifecycle.task_data.common import Uses
 from scheduler.records import store
 from scheduler.records.backup_notes import BackupNotesRecord
 from scheduler.records.backups import BackupRecord, BackupState, SourceKind
 from scheduler.records.types import TaskRecord, TaskState, VolumeRecord, VolumeState
+from scheduler.tasks.task_data.common import Uses
+from scheduler.transactions.operations import InUse, WrongStateForThis, check_no_backup_waits
 
 
 def volume_backup(connection: Connection, name: str, project: str) -> BackupRecord:

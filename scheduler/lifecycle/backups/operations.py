@@ -20,11 +20,7 @@ from scheduler.backups import policy
 from scheduler.backups.repository import BackupStore, Repository
 from scheduler.drivers.capabilities import BACKUP_DISK, SCRATCH_DISK
 from scheduler.errors import RequestError, SchedulerError
-from scheduler.lifecycle.operations import Busy, InUse, TransactionContext, WrongStateForThis, check_name
-from scheduler.lifecycle.storage_choice import saved_type
-from scheduler.lifecycle.task_data.backups import NewBackupData, PruneData, VerifyData
-from scheduler.lifecycle.task_data.common import ScratchData, Uses
-from scheduler.lifecycle.tools import Tools
+from scheduler.pools.storage_choice import saved_type
 from scheduler.records import store
 from scheduler.records.backups import BackupDisk, BackupRecord, BackupState, SourceKind
 from scheduler.records.types import (
@@ -36,6 +32,10 @@ from scheduler.records.types import (
     VolumeRecord,
     VolumeState,
 )
+from scheduler.tasks.task_data.backups import NewBackupData, PruneData, VerifyData
+from scheduler.tasks.task_data.common import ScratchData, Uses
+from scheduler.tasks.tools import Tools
+from scheduler.transactions.operations import Busy, InUse, TransactionContext, WrongStateForThis, check_name
 
 TESTS_MAX: Final = 4
 """Test restores of one project at a time. They take memory, and count against no quota."""

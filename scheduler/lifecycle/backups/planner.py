@@ -21,17 +21,17 @@ from sqlalchemy import Connection
 from scheduler.backups import policy
 from scheduler.drivers.capabilities import BACKUP_DISK, SCRATCH_DISK, backup_verbs, is_temporary
 from scheduler.drivers.hypervisor import Hypervisor, HypervisorError, PoolInventory
-from scheduler.lifecycle import tasks
 from scheduler.lifecycle.backups import operations
 from scheduler.lifecycle.backups.operations import Source, queue_of
 from scheduler.lifecycle.backups.schedules import sources_of
-from scheduler.lifecycle.operations import TransactionContext
-from scheduler.lifecycle.task_data.backups import BackupData
-from scheduler.lifecycle.task_data.common import Uses
-from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord
 from scheduler.records.types import TaskRecord, TaskState
+from scheduler.tasks import tasks
+from scheduler.tasks.task_data.backups import BackupData
+from scheduler.tasks.task_data.common import Uses
+from scheduler.tasks.tools import Tools
+from scheduler.transactions.operations import TransactionContext
 
 log = structlog.get_logger("scheduler.backups")
 

@@ -28,15 +28,15 @@ from scheduler.backups.replica import Replica
 from scheduler.errors import SchedulerError
 from scheduler.lifecycle.backups.operations import COMPLETE, queue_of, repository_of, with_free_name
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest
-from scheduler.lifecycle.machine import DONE, FAILED, step, until_done
-from scheduler.lifecycle.operations import Busy, InUse, TransactionContext, check_name
-from scheduler.lifecycle.task_data.backups import RecoverData
-from scheduler.lifecycle.task_data.common import Uses
-from scheduler.lifecycle.task_kinds import TaskKind
-from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState, VolumeRecord
+from scheduler.tasks.machine import DONE, FAILED, step, until_done
+from scheduler.tasks.task_data.backups import RecoverData
+from scheduler.tasks.task_data.common import Uses
+from scheduler.tasks.task_kinds import TaskKind
+from scheduler.tasks.tools import Job, Outcome
+from scheduler.transactions.operations import Busy, InUse, TransactionContext, check_name
 
 KIND: Final = "backup-recover"
 NEIGHBOURS_MAX: Final = 32

@@ -16,8 +16,20 @@ from scheduler.errors import RequestError
 from scheduler.lifecycle.backups import description
 from scheduler.lifecycle.backups.notes import check_overwritable
 from scheduler.lifecycle.backups.operations import complete_backup, repository_of
-from scheduler.lifecycle.networking.hosts import candidates
-from scheduler.lifecycle.operations import (
+from scheduler.lifecycle.volumes.volume_operations import idle_volume, type_id_of
+from scheduler.networks.operations.hosts import candidates
+from scheduler.pools.links import Pools
+from scheduler.pools.placement_requests import parse_zone
+from scheduler.public_names import zone_label
+from scheduler.records import store
+from scheduler.records.backups import BackupRecord, SourceKind
+from scheduler.records.types import ServerRecord, ServerState, TaskRecord, VolumeRecord, VolumeState
+from scheduler.tasks.task_data.backups import BackupData, RestoreData, RestoreNewData, RestoreServerData
+from scheduler.tasks.task_data.common import NewDiskData
+from scheduler.tasks.task_data.servers import BuildData
+from scheduler.tasks.task_data.storage import VolumeCreateData
+from scheduler.tasks.tools import Job
+from scheduler.transactions.operations import (
     NAME_CHARACTERS_MAX,
     TransactionContext,
     check_name,
@@ -25,18 +37,6 @@ from scheduler.lifecycle.operations import (
     check_not_offloaded,
     idle_server,
 )
-from scheduler.lifecycle.pools import Pools
-from scheduler.lifecycle.requests import parse_zone
-from scheduler.lifecycle.task_data.backups import BackupData, RestoreData, RestoreNewData, RestoreServerData
-from scheduler.lifecycle.task_data.common import NewDiskData
-from scheduler.lifecycle.task_data.servers import BuildData
-from scheduler.lifecycle.task_data.storage import VolumeCreateData
-from scheduler.lifecycle.tools import Job
-from scheduler.lifecycle.volume_operations import idle_volume, type_id_of
-from scheduler.public_names import zone_label
-from scheduler.records import store
-from scheduler.records.backups import BackupRecord, SourceKind
-from scheduler.records.types import ServerRecord, ServerState, TaskRecord, VolumeRecord, VolumeState
 
 
 async def read_backup(job: Job) -> BackupRecord:

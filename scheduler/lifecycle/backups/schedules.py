@@ -11,11 +11,11 @@ from scheduler import references
 from scheduler.backups.policy import DAY_S
 from scheduler.errors import RequestError
 from scheduler.lifecycle.backups.operations import Source, check_lock
-from scheduler.lifecycle.new_records import add_record
-from scheduler.lifecycle.operations import TransactionContext, check_name
 from scheduler.records import store
 from scheduler.records.backups import ScheduleRecord
 from scheduler.records.types import ServerRecord, VolumeRecord
+from scheduler.transactions.new_records import add_record
+from scheduler.transactions.operations import TransactionContext, check_name
 
 KEEP_MAX: Final = 1000
 SOURCES_MAX: Final = 1000

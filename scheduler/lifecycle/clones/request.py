@@ -13,17 +13,17 @@ from scheduler.first_boot.devices import tag_devices
 from scheduler.first_boot.guest import hostname_for
 from scheduler.first_boot.servers import first_boot_of
 from scheduler.lifecycle.backups.description import config_drive_id, describe, is_data_disk, vm_of
-from scheduler.lifecycle.display_names import names_for
-from scheduler.lifecycle.image_catalog import inherited_metadata
-from scheduler.lifecycle.operations import Busy, TransactionContext, check_name, check_zone, idle_server
-from scheduler.lifecycle.snapshot_operations import snapshot_of
-from scheduler.lifecycle.storage_choice import saved_type
-from scheduler.lifecycle.task_data.servers import CloneData
-from scheduler.lifecycle.zones import RecordedZones
+from scheduler.lifecycle.images.image_catalog import inherited_metadata
+from scheduler.lifecycle.servers.snapshot_operations import snapshot_of
 from scheduler.networks import ports
+from scheduler.pools.storage_choice import saved_type
+from scheduler.pools.zones import RecordedZones
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord, PortRecord
 from scheduler.records.types import HostRecord, ServerRecord, ServerState, TaskRecord, VolumeRecord, VolumeState
+from scheduler.tasks.task_data.servers import CloneData
+from scheduler.transactions.display_names import names_for
+from scheduler.transactions.operations import Busy, TransactionContext, check_name, check_zone, idle_server
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,7 +159,7 @@ def _zone_of(transaction: TransactionContext, source: ServerRecord) -> str:
 
 
 def _add_volume(transaction: TransactionContext, original: VolumeRecord, wanted: NewClone) -> VolumeRecord:
-    """A volume that the clone's build creates (`scheduler.lifecycle.server_volumes`)."""
+    """A volume that the clone's build creates (`scheduler.lifecycle.servers.server_volumes`)."""
     transaction.not_busy("volume", original.name, original.id)
     connection, key, project = transaction.connection, transaction.new_id(), original.project
     volume = VolumeRecord(

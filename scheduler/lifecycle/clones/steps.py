@@ -15,10 +15,10 @@ from scheduler.drivers.capabilities import Consistency, backup_verbs, instant_ve
 from scheduler.drivers.hypervisor import DiskSpec, Hypervisor, HypervisorError, PowerState, WrongState
 from scheduler.lifecycle.backups.description import config_drive_id
 from scheduler.lifecycle.backups.operations import scratch_id
-from scheduler.lifecycle.task_data.servers import BuildData, CloneData
-from scheduler.lifecycle.tools import Job
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState, VolumeRecord
+from scheduler.tasks.task_data.servers import BuildData, CloneData
+from scheduler.tasks.tools import Job
 
 
 def is_clone(task: TaskRecord) -> bool:

@@ -7,10 +7,10 @@ from datetime import UTC, datetime
 
 from sqlalchemy import Connection, select
 
-from scheduler.lifecycle.task_data.servers import FAILOVER, FailoverData
 from scheduler.records import store
 from scheduler.records.tables import TASKS
 from scheduler.records.types import HostRecord, ServerRecord, TaskRecord, TaskState
+from scheduler.tasks.task_data.servers import FAILOVER, FailoverData
 
 
 @dataclass(frozen=True, slots=True)

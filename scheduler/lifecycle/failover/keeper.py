@@ -14,19 +14,19 @@ import trio
 from sqlalchemy import Connection
 
 from scheduler.drivers.fencing import HostLoss, failover_verbs
-from scheduler.lifecycle import holds, tasks
 from scheduler.lifecycle.actions.failover import open_tasks
-from scheduler.lifecycle.executor import Executor
 from scheduler.lifecycle.failover import plan, rejoining
 from scheduler.lifecycle.failover.forecast import plan_for
 from scheduler.lifecycle.failover.history import failover_tasks
 from scheduler.lifecycle.observed.refresh import Refresher
-from scheduler.lifecycle.task_data.servers import FAILOVER, FailoverData
-from scheduler.lifecycle.task_names import verb_of
-from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
 from scheduler.records.host_failures import HostFailuresRecord
 from scheduler.records.types import ServerRecord, ServerState, TaskRecord, TaskState
+from scheduler.tasks import holds, tasks
+from scheduler.tasks.executor import Executor
+from scheduler.tasks.task_data.servers import FAILOVER, FailoverData
+from scheduler.tasks.task_names import verb_of
+from scheduler.tasks.tools import Tools
 
 POLL_S: Final = 1.0
 CALM_POLL_S: Final = 5.0

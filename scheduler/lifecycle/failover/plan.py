@@ -16,9 +16,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, PowerState, VmFacts
-from scheduler.lifecycle import holds
-from scheduler.lifecycle.task_kinds import kind_of
 from scheduler.records.types import Restart, ServerRecord, ServerState, TaskRecord, TaskState
+from scheduler.tasks import holds
+from scheduler.tasks.task_kinds import kind_of
 
 RETRY_S_FIRST: Final = 10.0
 RETRY_S_MAX: Final = 600.0

@@ -15,10 +15,10 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler.lifecycle import tasks
 from scheduler.records import store
 from scheduler.records.host_failures import HostFailuresRecord
 from scheduler.records.types import HostRecord
+from scheduler.tasks import tasks
 
 REJOIN_AFTER_S: Final = 30.0
 """How long a host must answer before its failure is over."""

@@ -17,15 +17,15 @@ from scheduler.drivers.fabric import fabric_of
 from scheduler.drivers.hypervisor import SYSTEM_SR_TYPES
 from scheduler.drivers.replication import RING
 from scheduler.drivers.stalls import Ending
-from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.health.facts import SUBJECTS_MAX, CloudFacts
 from scheduler.lifecycle.health.report import CloudHealth, Concern, StorageSpace
 from scheduler.lifecycle.observed.reconcile import LOST
-from scheduler.lifecycle.safety.words import listed, named
 from scheduler.placement.resources import is_full
+from scheduler.pools.safety.words import listed, named
 from scheduler.records.balancers import BalancerRecord
 from scheduler.records.networks import RouterRecord
 from scheduler.records.types import Restart, ServerRecord, ServerState, VolumeRecord, VolumeState
+from scheduler.transactions.display_names import displayed
 
 NEARLY_FULL_SHARE: Final = 0.9
 START_S: Final = 30.0

@@ -16,14 +16,12 @@ from sqlalchemy import ColumnElement, Connection, case, func, select
 from scheduler.backups import policy
 from scheduler.drivers.fabric import FabricStatus
 from scheduler.drivers.hypervisor import HostFacts
-from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.failover.history import Failover, failovers
 from scheduler.lifecycle.held_operations import held_count
-from scheduler.lifecycle.networking.fabric import fabric_status
 from scheduler.lifecycle.observed.recorded import Records, read_records
-from scheduler.lifecycle.pools import PoolLink
-from scheduler.lifecycle.tools import Tools
 from scheduler.networks import nodes
+from scheduler.networks.operations.fabric import fabric_status
+from scheduler.pools.links import PoolLink
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord
 from scheduler.records.balancers import BalancerRecord
@@ -32,6 +30,8 @@ from scheduler.records.networks import PortRecord, RouterRecord
 from scheduler.records.server_cache import ServerCache
 from scheduler.records.tables import BACKUPS, TASKS
 from scheduler.records.types import ServerRecord, ServerState, TaskState, VolumeRecord
+from scheduler.tasks.tools import Tools
+from scheduler.transactions.display_names import displayed
 
 FAILOVER_SHOWN_S: Final = 3600.0
 SUBJECTS_MAX: Final = 8

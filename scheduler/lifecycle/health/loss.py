@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping, Set
 
-from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.health.cloud import backup_words
 from scheduler.lifecycle.health.facts import CloudFacts
-from scheduler.lifecycle.safety.ring import Loss
-from scheduler.lifecycle.safety.words import NAMES_MAX, listed, named
+from scheduler.pools.safety.ring import Loss
+from scheduler.pools.safety.words import NAMES_MAX, listed, named
 from scheduler.records.types import ServerRecord
+from scheduler.transactions.display_names import displayed
 
 
 def servers_without(

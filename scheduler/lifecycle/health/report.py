@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from scheduler.lifecycle.safety.ring import Loss
+from scheduler.pools.safety.ring import Loss
 
 
 @dataclass(frozen=True, slots=True)

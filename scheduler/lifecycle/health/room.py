@@ -22,12 +22,12 @@ from scheduler.errors import SchedulerError
 from scheduler.lifecycle.failover.forecast import forecast
 from scheduler.lifecycle.health.facts import CloudFacts
 from scheduler.lifecycle.health.report import CloudHealth, Concern
-from scheduler.lifecycle.requests import memory_claim_mib
-from scheduler.lifecycle.tools import Tools
 from scheduler.placement.claim import HostShare
 from scheduler.placement.reserve import Domains, domains_of, without_room
 from scheduler.placement.resources import Host
+from scheduler.pools.placement_requests import memory_claim_mib
 from scheduler.records.types import Restart, ServerRecord, ServerState
+from scheduler.tasks.tools import Tools
 
 PLANNED_SERVERS_MAX: Final = 100
 PLAN_S_MAX: Final = 3.0

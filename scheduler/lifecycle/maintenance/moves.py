@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Final, TypeAlias
 
 from scheduler.drivers.hypervisor import HostFacts, PoolInventory
-from scheduler.lifecycle.recovery import has_local_disk
+from scheduler.lifecycle.servers.recovery import has_local_disk
 from scheduler.placement.request import Policy, ServerRequest
 from scheduler.records.types import ServerRecord, ServerState
 

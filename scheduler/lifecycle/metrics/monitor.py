@@ -22,9 +22,9 @@ import trio
 from scheduler.drivers.hypervisor import HostFacts, HypervisorError
 from scheduler.drivers.metrics import Load, MetricVerbs, Sample, metric_verbs
 from scheduler.lifecycle.metrics.history import RETENTION_S, History, Period, Series, Totals
-from scheduler.lifecycle.periodic import PeriodicJobs
-from scheduler.lifecycle.pools import Pools
+from scheduler.pools.links import Pools
 from scheduler.records.types import ServerRecord, ServerState
+from scheduler.tasks.periodic import PeriodicJobs
 
 log = structlog.get_logger("scheduler.metrics")
 

@@ -14,11 +14,11 @@ from sqlalchemy import Connection
 
 from scheduler.disk_ids import cached_image
 from scheduler.drivers.hypervisor import DiskFacts, HypervisorError
-from scheduler.lifecycle.operations import open_task_count
-from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
 from scheduler.records.templates import data_images
 from scheduler.records.types import ImageRecord
+from scheduler.tasks.tools import Tools
+from scheduler.transactions.operations import open_task_count
 
 log = structlog.get_logger("scheduler.images")
 

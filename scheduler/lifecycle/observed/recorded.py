@@ -7,12 +7,12 @@ from operator import attrgetter
 
 from sqlalchemy import Connection
 
-from scheduler.lifecycle import tasks
 from scheduler.lifecycle.observed.adoption import Identities
-from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
 from scheduler.records.server_cache import ServerCache
 from scheduler.records.types import HostRecord, ServerRecord, SnapshotRecord, VolumeRecord
+from scheduler.tasks import tasks
+from scheduler.tasks.tools import Tools
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,12 +22,13 @@ from sqlalchemy import Connection, func, select
 
 from ring.topology import Device
 from scheduler.claims.claim import Claims
-from scheduler.database import Database
 from scheduler.drivers.capabilities import limit_verbs
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.drivers.replication import RING_SR
 from scheduler.errors import InventoryError, SchedulerError
-from scheduler.lifecycle.pools import (
+from scheduler.placement.claim import HostLimit, HostUsage, SrLimit, SrUsage
+from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO, Host, Sr, steadied
+from scheduler.pools.links import (
     SYSTEM_SR_TYPES,
     PoolLink,
     Pools,
@@ -36,17 +37,16 @@ from scheduler.lifecycle.pools import (
     srs_of,
     topology_devices,
 )
-from scheduler.lifecycle.requests import memory_claim_mib
-from scheduler.lifecycle.storage_choice import add_ring_type, is_ring_default, read_default
-from scheduler.lifecycle.zones import record_zones
-from scheduler.placement.claim import HostLimit, HostUsage, SrLimit, SrUsage
-from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO, Host, Sr, steadied
+from scheduler.pools.placement_requests import memory_claim_mib
+from scheduler.pools.storage_choice import add_ring_type, is_ring_default, read_default
+from scheduler.pools.zones import record_zones
 from scheduler.records import store
 from scheduler.records.aggregates import AggregateRecord, aggregate_tags
 from scheduler.records.tables import POOLS, SERVERS
 from scheduler.records.types import HostRecord, PoolRecord, ServerRecord, ServerState, SrRecord
 from scheduler.records.volume_limits import TypeLimitsRecord
 from scheduler.records.volume_types import VolumeTypeRecord, offered_types
+from scheduler.sql.database import Database
 
 log = structlog.get_logger("scheduler.refresh")
 

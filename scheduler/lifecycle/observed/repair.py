@@ -31,13 +31,10 @@ from scheduler.lifecycle.observed.reconcile import (
     vms_of_servers,
 )
 from scheduler.lifecycle.observed.recorded import identities, read_records
-from scheduler.lifecycle.offloading import claim_host
-from scheduler.lifecycle.requests import memory_claim_mib
-from scheduler.lifecycle.task_data.common import Uses
-from scheduler.lifecycle.task_data.servers import DeleteData
-from scheduler.lifecycle.tools import Tools
+from scheduler.lifecycle.servers.offloading import claim_host
 from scheduler.placement.claim import Batch, Claim, DiskShare, HostShare, Role
 from scheduler.placement.request import Membership, Policy
+from scheduler.pools.placement_requests import memory_claim_mib
 from scheduler.records import store, tables
 from scheduler.records.types import (
     GroupRecord,
@@ -48,6 +45,9 @@ from scheduler.records.types import (
     VolumeRecord,
     VolumeState,
 )
+from scheduler.tasks.task_data.common import Uses
+from scheduler.tasks.task_data.servers import DeleteData
+from scheduler.tasks.tools import Tools
 
 log = structlog.get_logger("scheduler.reconcile")
 

@@ -22,7 +22,6 @@ from scheduler.drivers.device_places import places_in
 from scheduler.drivers.hypervisor import Adoption, HypervisorError, PoolInventory
 from scheduler.drivers.imports import ImportState
 from scheduler.errors import ClaimStateError, Conflict, SchedulerError
-from scheduler.lifecycle import import_operations, tasks
 from scheduler.lifecycle.observed.adoption import Ambiguous, DiskAdoption, adoptions
 from scheduler.lifecycle.observed.changes import (
     ServerChange,
@@ -36,12 +35,14 @@ from scheduler.lifecycle.observed.changes import (
 from scheduler.lifecycle.observed.recorded import Records, identities, read_records
 from scheduler.lifecycle.observed.repair import claim_where_it_is
 from scheduler.lifecycle.observed.waiting import stalls_in
-from scheduler.lifecycle.offloading import claim_host
-from scheduler.lifecycle.task_data.servers import RestartData
-from scheduler.lifecycle.tools import Tools
+from scheduler.lifecycle.servers import import_operations
+from scheduler.lifecycle.servers.offloading import claim_host
 from scheduler.records import store
 from scheduler.records.server_cache import ServerCache
 from scheduler.records.types import HostRecord, ServerRecord, ServerState, SnapshotRecord, VolumeRecord
+from scheduler.tasks import tasks
+from scheduler.tasks.task_data.servers import RestartData
+from scheduler.tasks.tools import Tools
 
 Change: TypeAlias = tuple[type[Any], str, dict[str, Any]]
 """Kind and id of a record, and its new values."""

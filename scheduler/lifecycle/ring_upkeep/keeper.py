@@ -13,8 +13,6 @@ import trio
 
 from scheduler.drivers.hypervisor import HypervisorError, PoolInventory
 from scheduler.drivers.replication import RING_SR, CopyState, RingVerbs, ring_verbs
-from scheduler.lifecycle.periodic import describe
-from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.ring_upkeep.replacements import (
     Absences,
     Group,
@@ -26,9 +24,11 @@ from scheduler.lifecycle.ring_upkeep.replacements import (
     plan_replacements,
     stalls_after_poll,
 )
-from scheduler.lifecycle.tools import Tools
+from scheduler.pools.links import PoolLink
 from scheduler.records import store
 from scheduler.records.types import HostRecord
+from scheduler.tasks.periodic import describe
+from scheduler.tasks.tools import Tools
 
 RETRY_S: Final = 60.0
 """After a replacement was refused. Meanwhile other disks get their turn."""

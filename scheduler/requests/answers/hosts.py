@@ -12,8 +12,8 @@ from scheduler.drivers.traits import Traits
 from scheduler.lifecycle.failover.history import Failover
 from scheduler.lifecycle.health.report import CloudLoss
 from scheduler.lifecycle.metrics.history import Totals
-from scheduler.lifecycle.recovery import Recovery
-from scheduler.lifecycle.safety.ring import Loss
+from scheduler.lifecycle.servers.recovery import Recovery
+from scheduler.pools.safety.ring import Loss
 from scheduler.records.aggregates import AggregateRecord
 from scheduler.records.bmcs import BmcRecord
 from scheduler.records.types import HostRecord

@@ -9,11 +9,11 @@ from scheduler.drivers.checks import Status
 from scheduler.drivers.hypervisor import PoolInventory
 from scheduler.exercise.steps import AREA
 from scheduler.lifecycle.observed.reconcile import Difference, Foreign
-from scheduler.lifecycle.pools import PoolLink
-from scheduler.lifecycle.task_data.hosts import PoolCheckData
-from scheduler.lifecycle.zones import reported_zones, zones_of_pool
 from scheduler.placement.resources import zone_name
+from scheduler.pools.links import PoolLink
+from scheduler.pools.zones import reported_zones, zones_of_pool
 from scheduler.records.types import PoolRecord, TaskRecord, TaskState
+from scheduler.tasks.task_data.hosts import PoolCheckData
 
 
 @dataclass(frozen=True, slots=True)

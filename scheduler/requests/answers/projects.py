@@ -6,9 +6,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from scheduler.claims.history import Span
-from scheduler.lifecycle.executor import ExecutorStatistics
 from scheduler.placement.claim import ProjectUsage, Quota
 from scheduler.records.types import TaskRecord
+from scheduler.tasks.executor import ExecutorStatistics
 
 
 @dataclass(frozen=True, slots=True)

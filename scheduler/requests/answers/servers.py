@@ -7,11 +7,11 @@ from dataclasses import dataclass, field
 from scheduler.drivers.metrics import Load
 from scheduler.drivers.stalls import Stall
 from scheduler.lifecycle.failover.history import Failover
-from scheduler.lifecycle.networking.status import ServerStatus
-from scheduler.lifecycle.recovery import Recovery
-from scheduler.lifecycle.safety.disks import DiskSafety
+from scheduler.lifecycle.servers.recovery import Recovery
+from scheduler.networks.operations.status import ServerStatus
 from scheduler.placement.placement import HostVerdict, Placement
 from scheduler.placement.resources import Host
+from scheduler.pools.safety.disks import DiskSafety
 from scheduler.records.types import GroupRecord, ServerRecord, TaskRecord, VolumeRecord
 
 

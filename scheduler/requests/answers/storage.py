@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from scheduler.drivers.replication import RingSettings
-from scheduler.lifecycle.safety.disks import DiskSafety
+from scheduler.pools.safety.disks import DiskSafety
 from scheduler.records.backup_notes import BackupNotesRecord
 from scheduler.records.backups import BackupRecord, ScheduleRecord, SourceKind
 from scheduler.records.types import SnapshotRecord, TaskRecord, VolumeRecord

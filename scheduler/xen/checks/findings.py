@@ -14,9 +14,9 @@ from typing import Final
 from scheduler.drivers.checks import Finding, Status
 from scheduler.xen.checks.remedies import FREE_SR, LOG_IN_AGAIN, PLUG_SR, SUSPEND_SR
 from scheduler.xen.pool import tags
+from scheduler.xen.pool.cache import PoolCache
 from scheduler.xen.pool.facts import DISKLESS_SR_TYPES, mapping, network_facts, refs, sr_facts, text, uuid_of
 from scheduler.xen.pool.names import METADATA_BACKUP, disk_label, metadata_backup_uuid
-from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 
 VERSION_MIN: Final = (8, 3)

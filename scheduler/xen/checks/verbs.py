@@ -30,9 +30,9 @@ from scheduler.xen.api.errors import CertificateRefused, NotPermitted, PoolUnrea
 from scheduler.xen.api.settings import PoolSettings
 from scheduler.xen.checks import findings, remedies
 from scheduler.xen.networking.vlans import create_network
+from scheduler.xen.pool.cache import PoolCache
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import NULL, number, refs, text
-from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.hardware import check_hardware
 from scheduler.xen.verbs.traffic import Traffic, cookie_prefix

@@ -9,9 +9,9 @@ from datetime import UTC, datetime
 from typing import Final
 
 from scheduler.drivers.networking import GuestDisk, GuestFacts, NicFacts
-from scheduler.xen.networking.cards import vifs_of
+from scheduler.xen.networking.nics import vifs_of
+from scheduler.xen.pool.cache import PoolCache
 from scheduler.xen.pool.facts import mapping, number, reported_addresses, text, vbds_of
-from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 
 DATA_PREFIX: Final = "vm-data/ringstead/"

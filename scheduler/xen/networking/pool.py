@@ -9,8 +9,8 @@ import trio
 from scheduler.drivers.networking import GuestFacts, Networking, WantedNic
 from scheduler.records.networks import Protection
 from scheduler.xen.networking import vlans
-from scheduler.xen.networking.cards import Nics
 from scheduler.xen.networking.guests import DATA_PREFIX, guest_facts
+from scheduler.xen.networking.nics import Nics
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import is_arriving, is_server, mapping, text

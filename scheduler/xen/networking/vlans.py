@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from scheduler.drivers.hypervisor import Refused, WrongState
 from scheduler.xen.api.session import Value
+from scheduler.xen.pool.cache import PoolCache
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import NETWORK_TAG, is_server, mapping, number, refs, text
-from scheduler.xen.pool.picture import PoolCache
 
 
 def _ours(context: Context, cache: PoolCache, network_id: str) -> list[str]:

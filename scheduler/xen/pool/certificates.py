@@ -23,7 +23,7 @@ import trio
 from scheduler.drivers.access import KnownHost
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.xen.api.session import PoolSession
-from scheduler.xen.pool.picture import PoolCache
+from scheduler.xen.pool.cache import PoolCache
 
 ASK_S_MAX: Final = 3.0
 RETRY_S: Final = 60.0

@@ -18,10 +18,10 @@ from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.api.session import PoolSession
 from scheduler.xen.api.tasks import EVENT_S_MAX, Tasks
 from scheduler.xen.pool import tags
+from scheduler.xen.pool.cache import PoolCache
 from scheduler.xen.pool.facts import attached_hosts, is_arriving, refs, text, uuid_of
 from scheduler.xen.pool.follower import Follower
 from scheduler.xen.pool.ownership import Owned, owned
-from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 
 Result = TypeVar("Result")

@@ -13,8 +13,8 @@ from collections.abc import Callable, Mapping
 from typing import Generic, TypeVar
 
 from scheduler.xapi_records import Record, refs, text
+from scheduler.xen.pool.cache import PoolCache
 from scheduler.xen.pool.ownership import Owned
-from scheduler.xen.pool.picture import PoolCache
 
 Facts = TypeVar("Facts")
 

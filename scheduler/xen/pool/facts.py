@@ -32,9 +32,9 @@ from scheduler.xapi_records import refs as refs
 from scheduler.xapi_records import text as text
 from scheduler.xen.api.errors import CertificateRefused
 from scheduler.xen.pool import tags
+from scheduler.xen.pool.cache import PoolCache
 from scheduler.xen.pool.fact_cache import FactCache, vm_sources
 from scheduler.xen.pool.ownership import Claim, Owned
-from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 
 NULL = "OpaqueRef:NULL"

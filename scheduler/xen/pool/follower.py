@@ -39,8 +39,8 @@ from scheduler.xen.api.connection import HostConnection
 from scheduler.xen.api.errors import CertificateRefused, EventsLost, NoAnswer, PoolUnreachable
 from scheduler.xen.api.session import PoolSession, Worker
 from scheduler.xen.api.settings import Address, BadPoolSettings
+from scheduler.xen.pool.cache import CLASSES, Miscounted, Nonsense, PoolCache
 from scheduler.xen.pool.certificates import Certificates
-from scheduler.xen.pool.picture import CLASSES, Miscounted, Nonsense, PoolCache
 from scheduler.xen.pool.tags import Record
 
 Result = TypeVar("Result")

@@ -42,7 +42,7 @@ from functools import cached_property
 
 from scheduler.xen.api.tasks import plain_result
 from scheduler.xen.pool import tags
-from scheduler.xen.pool.picture import Key, PoolCache
+from scheduler.xen.pool.cache import Key, PoolCache
 from scheduler.xen.pool.tags import Record
 
 _DOUBTFUL = "doubtful"

@@ -24,9 +24,9 @@ import trio
 
 from scheduler.drivers.hypervisor import Gone
 from scheduler.xen.pool import tags
+from scheduler.xen.pool.cache import PoolCache
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import is_arriving, mapping, pool_uuid, text, vbds_of
-from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 
 LOST_S = 900.0

@@ -22,9 +22,9 @@ from scheduler.drivers.hypervisor import AttachedDisk, Gone, HypervisorError, Ne
 from scheduler.xen.api.errors import DetachRejected, NoAnswer
 from scheduler.xen.api.session import Value
 from scheduler.xen.pool import tags
+from scheduler.xen.pool.cache import PoolCache
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import attached_disk, attached_hosts, is_hvm, is_left_over, text
-from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.guest_tools import once_tools_run
 from scheduler.xen.verbs.undo import undoing

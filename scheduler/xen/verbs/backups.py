@@ -22,9 +22,9 @@ from scheduler.drivers.capabilities import ReadAt
 from scheduler.drivers.hypervisor import HypervisorError, Refused, TryAgain, Unreachable, WrongState
 from scheduler.drivers.nbd import NbdClient
 from scheduler.xen.pool import tags
+from scheduler.xen.pool.cache import PoolCache
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import mapping, number, refs, text
-from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.attachments import joins
 from scheduler.xen.verbs.building import CORES, socket_cores

@@ -22,10 +22,10 @@ from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.api.session import Value
 from scheduler.xen.api.tasks import nothing
 from scheduler.xen.pool import tags
+from scheduler.xen.pool.cache import PoolCache
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import is_template, mapping, number, text, vbds_of, vm_facts
 from scheduler.xen.pool.names import disk_label, vm_label
-from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.attachments import Attachments
 from scheduler.xen.verbs.disks import Disks

@@ -12,9 +12,9 @@ import itertools
 from scheduler.drivers.hypervisor import DiskSpec, Hardware, Progress, Refused, WrongState
 from scheduler.xen.api.tasks import nothing
 from scheduler.xen.pool import tags
+from scheduler.xen.pool.cache import PoolCache
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import mapping, number, refs, text
-from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.attachments import Attachments, joins
 from scheduler.xen.verbs.building import fit_sockets, set_size

@@ -30,11 +30,11 @@ from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.api.session import Value
 from scheduler.xen.api.tasks import nothing
 from scheduler.xen.pool import tags
+from scheduler.xen.pool.cache import PoolCache
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import NULL, is_left_over, number, refs, text
 from scheduler.xen.pool.names import disk_label
 from scheduler.xen.pool.ownership import Owned
-from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.image_cache import ImageCache
 from scheduler.xen.verbs.transfer import Transfers

@@ -44,9 +44,9 @@ from scheduler.xen.api.errors import CallFailed, Cancelled, NoAnswer, SessionLos
 from scheduler.xen.api.session import Value
 from scheduler.xen.api.tasks import nothing
 from scheduler.xen.pool import tags
+from scheduler.xen.pool.cache import PoolCache
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import attached_hosts, refs, text, uuid_of, vbds_of
-from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.arrivals import Arrivals
 from scheduler.xen.verbs.guest_tools import once_tools_run

@@ -15,8 +15,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from scheduler.drivers.hypervisor import Gone, Migration, MigrationTicket, Refused
+from scheduler.xen.pool.cache import PoolCache
 from scheduler.xen.pool.facts import attached_hosts, refs, text, uuid_of, vbds_of
-from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 
 OURS = "ringstead "

@@ -15,10 +15,10 @@ from __future__ import annotations
 from scheduler.drivers.hypervisor import Gone, WrongState
 from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.pool import tags
+from scheduler.xen.pool.cache import PoolCache
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import is_template, mapping, text, vbds_of
 from scheduler.xen.pool.names import vm_label
-from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.attachments import Attachments
 from scheduler.xen.verbs.backups import stop_tracking

@@ -32,9 +32,9 @@ from scheduler.drivers.hypervisor import HypervisorError, NextHost, Refused
 from scheduler.drivers.networking import Flow
 from scheduler.networks.flows import LOCK_PRIORITY_MIN, NETWORK_PRIORITIES, network_flows
 from scheduler.xen.pool import tags
+from scheduler.xen.pool.cache import PoolCache
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import NETWORK_TAG, has_host_address, mapping, refs, text, uuid_of
-from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 
 PLUGIN: Final = "sdncontroller.py"

@@ -13,10 +13,10 @@ from scheduler.drivers.hypervisor import DiskFacts, DiskSpec, ImageFormat, Progr
 from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.api.tasks import nothing
 from scheduler.xen.pool import tags
+from scheduler.xen.pool.cache import PoolCache
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import disk_facts, is_unplugged, number, text
 from scheduler.xen.pool.names import disk_label
-from scheduler.xen.pool.picture import PoolCache
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.disks import Disks
 from scheduler.xen.verbs.transfer import Transfers

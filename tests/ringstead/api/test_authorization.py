@@ -14,8 +14,8 @@ import pytest
 from proxy.identity.users import ProjectRole
 from ringstead.api.app import OPENSTACK_APIS
 from ringstead.api.core.routes import Rule
-from scheduler.lifecycle.networking.subnets import NewSubnet
 from scheduler.lifecycle.self_service import SelfService
+from scheduler.networks.operations.subnets import NewSubnet
 from scheduler.records import store
 from scheduler.records.networks import Direction
 from scheduler.records.qos import BandwidthLimitRecord, QosPolicyRecord

@@ -14,11 +14,11 @@ from scheduler.errors import ServiceError
 from scheduler.first_boot import keys
 from scheduler.first_boot.servers import FirstBoot, put_first_boot, record_first_boot, record_pending
 from scheduler.lifecycle.backups import description
-from scheduler.lifecycle.networking import keeper
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet, SubnetChange
 from scheduler.networks import ports
 from scheduler.networks.guest_services import store_settings
 from scheduler.networks.layout import read_ports
+from scheduler.networks.operations import keeper
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet, SubnetChange
 from scheduler.networks.plan import guests
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord

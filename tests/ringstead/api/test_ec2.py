@@ -14,8 +14,8 @@ import trio
 from proxy.identity.users import ProjectRole
 from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.api import ACTIONS
-from scheduler.lifecycle.networking.subnets import NewSubnet
 from scheduler.lifecycle.self_service import SelfService
+from scheduler.networks.operations.subnets import NewSubnet
 from scheduler.requests.images import CreateFlavor
 from scheduler.requests.networks import CreateProjectNetwork
 from scheduler.requests.routers import CreateRouter

@@ -14,8 +14,8 @@ import trio
 
 from ringstead.api.image.images import FILE_TYPE, OLD_PATCH_TYPE, PATCH_TYPE
 from scheduler.errors import ServiceError
-from scheduler.lifecycle.new_server import NewServer
 from scheduler.lifecycle.self_service import SelfService
+from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.records.types import Firmware
 from scheduler.requests.images import CaptureImage, ShowImage, UploadVolume
 from scheduler.requests.servers import CreateServer

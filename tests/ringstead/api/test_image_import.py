@@ -20,9 +20,9 @@ import trustme
 from ringstead.api.image.images import FILE_TYPE
 from scheduler.images.allow_list import AllowList
 from scheduler.images.receive import receive_url
-from scheduler.lifecycle.image_transfers import INTERRUPTED, SILENT_ROUNDS_MAX, ImageTransfers
+from scheduler.lifecycle.images.image_transfers import INTERRUPTED, SILENT_ROUNDS_MAX, ImageTransfers
 from scheduler.lifecycle.self_service import SelfService
-from scheduler.service import image_imports
+from scheduler.service.image import image_imports
 from tests.ringstead.api.support import ServedApi, served_api
 from tests.ringstead.api.test_image import DISK, IMAGES, patch, queue, upload
 from tests.scheduler.lifecycle.world import Shelf

@@ -13,7 +13,7 @@ import pytest
 from proxy.identity.projects import Projects
 from proxy.identity.registry import Project
 from scheduler.errors import ServiceError
-from scheduler.lifecycle.new_server import NewServer
+from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.records import store
 from scheduler.records.deleted_images import DeletedImageRecord
 from scheduler.records.tables import IMAGES as IMAGES_TABLE
@@ -23,7 +23,7 @@ from scheduler.requests.projects import ClearProject
 from scheduler.requests.server_changes import RebuildServer, RescueServer
 from scheduler.requests.servers import CreateServer
 from scheduler.requests.volumes import CreateVolume
-from scheduler.service import image_members
+from scheduler.service.image import image_members
 from scheduler.service.service import Caller
 from tests.proxy.identity.test_roles import before_call
 from tests.ringstead.api.support import ServedApi, served_api

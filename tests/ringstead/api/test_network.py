@@ -13,8 +13,8 @@ import pytest
 import trio
 
 from scheduler.errors import ServiceError
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.self_service import SelfService
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.ports import NewNic
 from scheduler.requests import networks, servers
 from tests.ringstead.api.support import ServedApi, served_api

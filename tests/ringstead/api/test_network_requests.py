@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 
 from scheduler.drivers.network_plan import SERVICE_MAC, Route, Translation, autoconfigured
 from scheduler.errors import ServiceError
-from scheduler.lifecycle.networking import keeper
-from scheduler.lifecycle.networking.subnet_pools import lowest_free
 from scheduler.lifecycle.self_service import SelfService
+from scheduler.networks.operations import keeper
+from scheduler.networks.operations.subnet_pools import lowest_free
 from scheduler.networks.ports import NewNic
 from tests.ringstead.api.support import served_api
 from tests.ringstead.api.test_network import Neutron

@@ -16,9 +16,9 @@ from ringstead.services.controller.control_api import control_operations
 from scheduler.errors import ServiceError
 from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.lifecycle.actions.server_build import network_of
-from scheduler.lifecycle.networking import keeper
-from scheduler.lifecycle.networking.overlays import VNI_FIRST, free_vni
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet, SubnetChange
+from scheduler.networks.operations import keeper
+from scheduler.networks.operations.overlays import VNI_FIRST, free_vni
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet, SubnetChange
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord, PortRecord, Protection, RuleRecord
 from scheduler.requests import networks, ports

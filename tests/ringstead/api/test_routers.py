@@ -15,16 +15,16 @@ from ringstead.commands.cloud.client import Controller
 from ringstead.services.controller.control_api import control_operations
 from scheduler.drivers.network_plan import Route, Router, Translation
 from scheduler.errors import ServiceError
-from scheduler.lifecycle.networking import keeper, port_forwarding
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.self_service import SelfService
+from scheduler.networks.operations import keeper, port_forwarding
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.ports import WantedAddress, release_addresses
 from scheduler.records import store
 from scheduler.records.networks import FloatingIpRecord, PortRecord
 from scheduler.records.types import PoolRecord
 from scheduler.requests import networks, ports, servers
 from scheduler.requests.routers import AddRouterSubnet, CreateRouter, DeleteRouter, ShowRouter, UpdateRouter
-from scheduler.service import routers
+from scheduler.service.network import routers
 from tests.ringstead.api.identity.openstack import openstack
 from tests.ringstead.api.support import PASSWORD, served_api
 from tests.ringstead.api.test_network import Neutron

@@ -16,8 +16,8 @@ from ringstead.processes.control import control_path, serve_control
 from ringstead.services.controller.control_api import control_operations
 from scheduler.drivers.network_plan import AddressPair, Bandwidth, Rule
 from scheduler.errors import ServiceError
-from scheduler.lifecycle.networking import keeper
-from scheduler.lifecycle.networking.subnets import NewNetwork
+from scheduler.networks.operations import keeper
+from scheduler.networks.operations.subnets import NewNetwork
 from scheduler.records import store
 from scheduler.records.networks import PortRecord, Protection
 from scheduler.records.types import ServerRecord, ServerState

@@ -17,12 +17,12 @@ from trio_websocket import open_websocket_url
 
 from ringstead.cli import cli
 from ringstead.commands.cloud.client import Controller
-from ringstead.commands.cloud.serial_terminal import ESCAPE, attach
+from ringstead.commands.cloud.compute.serial_terminal import ESCAPE, attach
 from ringstead.errors import RingsteadError
 from ringstead.processes.control import serve_control
 from ringstead.services.controller.console_proxy import ConsoleProxy
 from ringstead.services.controller.control_api import console_operations
-from scheduler.service.guest_text import RESET
+from scheduler.service.compute.guest_text import RESET
 from tests.ringstead.api.console.visitor import new_visitor
 from tests.ringstead.api.support import served_api
 from tests.ringstead.api.test_ec2 import ec2_of

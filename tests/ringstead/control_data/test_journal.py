@@ -23,10 +23,10 @@ from ringstead.control_data.sqlite_file import SqliteFile
 from ringstead.control_data.stored_database import CONTAINER, StoredDatabase
 from ringstead.errors import RingsteadError
 from ringstead.services.controller.failover import require_newest
-from scheduler.database import Database, open_engine
-from scheduler.lifecycle import tasks
 from scheduler.records.schema import sqlite_url
 from scheduler.records.tables import TASKS
+from scheduler.sql.database import Database, open_engine
+from scheduler.tasks import tasks
 from tests.proxy.store.records.site import A, B, C, Site, full, killed_while_writing, site_of
 from tests.support.small_cluster import CLUSTER_KEY
 

@@ -17,13 +17,13 @@ from ringstead.control_data.replication import NoCopy, Replaced, Replication
 from ringstead.control_data.sqlite_file import SqliteFile
 from ringstead.control_data.stored_database import CONTAINER, Block, Head, StoredDatabase
 from ringstead.errors import RingsteadError
-from scheduler.database import open_engine
-from scheduler.lifecycle import tasks
-from scheduler.lifecycle.holds import is_held
 from scheduler.records import store
 from scheduler.records.schema import sqlite_url
 from scheduler.records.tables import TASKS
 from scheduler.records.types import TaskRecord
+from scheduler.sql.database import open_engine
+from scheduler.tasks import tasks
+from scheduler.tasks.holds import is_held
 from tests.proxy.store.records.site import full
 from tests.support.small_cluster import CLUSTER_KEY, SmallCluster, small_cluster
 

@@ -26,7 +26,7 @@ from ringstead.control_data import archive, postgresql
 from ringstead.control_data.store_records import read_records
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.cluster_key import make_cluster_key
-from scheduler.database import open_engine
+from scheduler.sql.database import open_engine
 from tests.conftest import ClusterFactory
 from tests.support.cluster import TestCluster
 from tests.support.postgresql import find_binaries, run_postgresql

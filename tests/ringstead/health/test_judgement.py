@@ -14,7 +14,7 @@ from ringstead.node.maintenance import Permission
 from ringstead.node.protocol import Report
 from ringstead.settings.config import ProxyConfig
 from scheduler.lifecycle.health.report import CloudLoss
-from scheduler.lifecycle.safety.ring import Loss
+from scheduler.pools.safety.ring import Loss
 from tests.ringstead.commands.cluster.test_status_findings import nodes
 
 OBJECTS, FIRST = Permission(True, "all data keeps 2 of 3 copies"), ["192.0.2.1"]

@@ -11,13 +11,13 @@ from sqlalchemy import delete, update
 from scheduler.backups.policy import DAY_S
 from scheduler.backups.vhd import BLOCK_BYTES, ZEROS
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
-from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.observed.store_audit import StoreAudit
-from scheduler.lifecycle.tasks import forget_closed
+from scheduler.lifecycle.servers.labels import Labels
 from scheduler.records.backups import BackupRecord, BackupState
 from scheduler.records.tables import BACKUPS, TASKS
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState, VolumeRecord
 from scheduler.requests import backups, projects, servers, volumes
+from scheduler.tasks.tasks import forget_closed
 from tests.scheduler.site import MIB, Site
 from tests.support.sizes import full_size_only
 

@@ -17,7 +17,7 @@ from scheduler.libvirt.nvram import Nvram
 from scheduler.lifecycle.actions.backups import _Export
 from scheduler.lifecycle.backups.operations import snapshot_id
 from scheduler.lifecycle.clones.request import NewClone
-from scheduler.lifecycle.new_server import NewServer
+from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.records.backups import BackupRecord
 from scheduler.records.hardware import VirtualHardware
 from scheduler.records.tables import TASKS

@@ -15,13 +15,9 @@ import trio
 from sqlalchemy import update
 
 from scheduler.images import qemu
-from scheduler.lifecycle import holds
-from scheduler.lifecycle.machine import Event
-from scheduler.lifecycle.new_server import BlockDevice
 from scheduler.lifecycle.self_service import SelfService
-from scheduler.lifecycle.tasks import forget_closed
-from scheduler.lifecycle.tools import Job, Outcome
-from scheduler.lifecycle.volume_operations import Notes
+from scheduler.lifecycle.servers.new_server import BlockDevice
+from scheduler.lifecycle.volumes.volume_operations import Notes
 from scheduler.records import store
 from scheduler.records.backup_notes import BackupNotesRecord
 from scheduler.records.tables import TASKS, VOLUMES
@@ -29,6 +25,10 @@ from scheduler.records.types import Firmware, ImageRecord, ImageState, SnapshotR
 from scheduler.requests import backups, images, server_changes, servers, volumes
 from scheduler.requests.backups import BackUpVolume, RestoreVolumeBackup
 from scheduler.requests.images import UploadVolume
+from scheduler.tasks import holds
+from scheduler.tasks.machine import Event
+from scheduler.tasks.tasks import forget_closed
+from scheduler.tasks.tools import Job, Outcome
 from tests.scheduler.site import MIB, Site
 from tests.scheduler.xen.simulated import content_of
 from tests.support.task_actions import ACTION_NAMES, ACTIONS

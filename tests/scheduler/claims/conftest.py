@@ -9,8 +9,8 @@ from sqlalchemy import Engine
 
 from scheduler.claims.claim import Claims
 from scheduler.claims.sql import SqlClaims
-from scheduler.database import open_engine
-from scheduler.metadata import METADATA
+from scheduler.sql.database import open_engine
+from scheduler.sql.metadata import METADATA
 from scheduler.testing.claims_memory import MemoryClaims
 from tests.support.postgresql import PostgresServer
 

@@ -11,16 +11,16 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from sqlalchemy import Engine, event
 
-from scheduler.booking import Booking
+from scheduler.claims.booking import Booking
 from scheduler.claims.sql import SqlClaims
 from scheduler.claims.sums import wrong_sums
-from scheduler.database import open_engine
 from scheduler.errors import ClaimStateError, Conflict, KeyReused, NoValidHost, QuotaExceeded
-from scheduler.metadata import METADATA
 from scheduler.placement.claim import Batch, Claim, HostLimit, HostShare, Quota, Role, SrLimit
 from scheduler.placement.inventory import Inventory
 from scheduler.placement.request import Disk, Membership, Policy, ServerRequest
 from scheduler.placement.settings import PlacementSettings
+from scheduler.sql.database import open_engine
+from scheduler.sql.metadata import METADATA
 from tests.scheduler.placement.worlds import GIB, flavor, host, sr
 
 CONTROLLERS = 4

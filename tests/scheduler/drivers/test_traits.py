@@ -10,8 +10,8 @@ import trio
 
 from scheduler.errors import ServiceError
 from scheduler.lifecycle.actions.level import plan_moves
-from scheduler.lifecycle.new_server import BlockDevice
-from scheduler.lifecycle.requests import memory_claim_mib
+from scheduler.lifecycle.servers.new_server import BlockDevice
+from scheduler.pools.placement_requests import memory_claim_mib
 from scheduler.requests import hosts, images, server_changes, servers, volumes
 from tests.scheduler.lifecycle.world import GIB, MIB
 from tests.scheduler.spanning import QEMU, SpanningCloud, spanning_cloud, spanning_world

@@ -18,7 +18,7 @@ import trio
 from scheduler.first_boot import keys
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.images.prepare import prepare
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.ports import NewCard
 from scheduler.requests.networks import CreateNetwork
 from tests.scheduler.first_boot.test_drive import run

@@ -14,7 +14,7 @@ from scheduler.first_boot.drive import PARTITION_BYTES, config_drive
 from scheduler.first_boot.guest import Guest
 from scheduler.first_boot.read_back import read_guest
 from scheduler.first_boot.servers import FirstBoot
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.ports import NewNic
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.networks import PortRecord, Protection, RouterRecord

@@ -8,7 +8,7 @@ from typing import ClassVar
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine
 
-from scheduler.booking import Booking
+from scheduler.claims.booking import Booking
 from scheduler.placement.claim import Batch, Claim, Quota, Role
 from scheduler.placement.inventory import Inventory
 from scheduler.placement.request import ServerRequest

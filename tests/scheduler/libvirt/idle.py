@@ -8,7 +8,7 @@ from typing import Any
 import trio
 
 from scheduler.drivers.hypervisor import DiskSpec, NicSpec, PowerAction, ServerSpec, VmFacts
-from scheduler.libvirt.driver import LibvirtPool
+from scheduler.libvirt.controller.driver import LibvirtPool
 from scheduler.libvirt.view import network_uuid
 from tests.scheduler.xen.simulated import Image
 from tests.support.guest import IDLE_READY, idle_disk

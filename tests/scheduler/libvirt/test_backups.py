@@ -19,7 +19,7 @@ from scheduler.backups.vhd import BLOCK_BYTES
 from scheduler.drivers.capabilities import BACKUP_DISK, SCRATCH_DISK, Consistency
 from scheduler.drivers.hypervisor import DiskSpec, HypervisorError, Migration, PowerAction, PowerState, Refused
 from scheduler.drivers.storage import StorageKind, StorageSpec
-from scheduler.libvirt.driver import LibvirtPool
+from scheduler.libvirt.controller.driver import LibvirtPool
 from tests.scheduler.libvirt.idle import MIB, idle_spec, place_of, until, write_through_qemu
 from tests.scheduler.xen.simulated import Image
 from tests.support.exports import exported

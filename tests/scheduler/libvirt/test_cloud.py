@@ -14,19 +14,15 @@ import trio
 from trio_websocket import open_websocket_url
 
 from scheduler.claims.sql import SqlClaims
-from scheduler.database import Database
 from scheduler.disk_ids import cached_image
 from scheduler.drivers.checks import Status
 from scheduler.errors import ServiceError
-from scheduler.libvirt.verbs.snapshots import Snapshots
-from scheduler.lifecycle import tasks
-from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
+from scheduler.libvirt.controller.verbs.snapshots import Snapshots
 from scheduler.lifecycle.controller import Controller, ControllerSettings
-from scheduler.lifecycle.executor import ExecutorSettings
-from scheduler.lifecycle.networking.subnets import NewNetwork
 from scheduler.lifecycle.observed.repair import compare
-from scheduler.lifecycle.pools import Pools
-from scheduler.lifecycle.tools import Tools
+from scheduler.networks.operations.subnets import NewNetwork
+from scheduler.pools.chooser import RingChooser, TrackedClaims
+from scheduler.pools.links import Pools
 from scheduler.records import store
 from scheduler.records.networks import Protection
 from scheduler.records.schema import open_database, sqlite_url
@@ -36,8 +32,12 @@ from scheduler.requests import images, servers
 from scheduler.requests.guests import CreateConsoleToken, ShowConsoleLog
 from scheduler.requests.networks import CreateNetwork
 from scheduler.requests.pools import CheckPool, ExercisePool, WatchExercise
-from scheduler.service.consoles import open_console
+from scheduler.service.compute.consoles import open_console
 from scheduler.service.service import CloudService
+from scheduler.sql.database import Database
+from scheduler.tasks import tasks
+from scheduler.tasks.executor import ExecutorSettings
+from scheduler.tasks.tools import Tools
 from tests.ringstead.api.support import served_api
 from tests.scheduler.libvirt.idle import MIB, domains_of, until
 from tests.scheduler.lifecycle.world import Shelf

@@ -16,8 +16,8 @@ from scheduler.drivers.network_plan import Cluster, Group, Network, NetworkPlan,
 from scheduler.drivers.networking import WantedNic
 from scheduler.drivers.notes import MemoryNotes
 from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, NetworkStatus
-from scheduler.libvirt.verbs.fabric import GRACE_S, QUIET_POLL_S
-from scheduler.lifecycle.periodic import PeriodicJobs
+from scheduler.libvirt.controller.verbs.fabric import GRACE_S, QUIET_POLL_S
+from scheduler.tasks.periodic import PeriodicJobs
 from tests.support.model_hosts import model_hosts
 
 EVERY_S = 2.0

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 from scheduler.drivers.checks import Status
 from scheduler.drivers.hypervisor import HostFacts, SrFacts
-from scheduler.libvirt import findings
 from scheduler.libvirt.calls.checks import Inspection, NetworkInspection
 from scheduler.libvirt.calls.networks import SWITCHED, TunnelFaults
+from scheduler.libvirt.controller import findings
 from scheduler.libvirt.model import Report, SrReport
 
 HOST = HostFacts("u", "one", "", 1, 1, 0, 1, True, True, hypervisor="kvm")

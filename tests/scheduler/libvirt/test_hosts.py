@@ -13,9 +13,9 @@ from scheduler.libvirt.calls.host import Describe
 from scheduler.libvirt.calls.moves import EndMove
 from scheduler.libvirt.calls.servers import DestroyVm
 from scheduler.libvirt.calls.takeover import DiscardLeftover, TakeOver
-from scheduler.libvirt.hosts import Hosts, Member
-from scheduler.libvirt.missed import Missed
-from scheduler.libvirt.takeover import TAKE_OVER_AFTER_S, Takeover
+from scheduler.libvirt.controller.hosts import Hosts, Member
+from scheduler.libvirt.controller.missed import Missed
+from scheduler.libvirt.controller.takeover import TAKE_OVER_AFTER_S, Takeover
 from scheduler.libvirt.wire import NO_ANSWER, Access, Agent
 from tests.scheduler.libvirt.test_view import MOVE, ROOT, VM, seen, storage
 
@@ -131,7 +131,7 @@ async def test_a_restored_note_does_not_make_a_running_machine_dead(site, monkey
     async def is_up(address):
         return True
 
-    monkeypatch.setattr("scheduler.libvirt.hosts.machine_answers", is_up)
+    monkeypatch.setattr("scheduler.libvirt.controller.hosts.machine_answers", is_up)
     restored = await site.controller()
     with pytest.raises(WrongState, match="not fenced"):
         await Takeover(restored).take_over("web", "b")

@@ -13,7 +13,7 @@ from ringstead.api.core.rights import may
 from scheduler.drivers.hypervisor import PowerAction, WrongState
 from scheduler.errors import ServiceError
 from scheduler.libvirt.nvram import Nvram
-from scheduler.lifecycle.networking.subnets import NewNetwork
+from scheduler.networks.operations.subnets import NewNetwork
 from scheduler.records import store
 from scheduler.records.networks import Protection
 from scheduler.records.types import ServerRecord, ServerState
@@ -23,7 +23,7 @@ from scheduler.requests.projects import SetQuota
 from scheduler.requests.server_imports import EndImport, PlanImport, UploadImport
 from scheduler.requests.stats import ShowCloudHealth
 from scheduler.server_import.reading import describe
-from scheduler.service.server_imports import NewImport
+from scheduler.service.compute.server_imports import NewImport
 from scheduler.service.service import Caller
 from tests.scheduler.libvirt.idle import MIB
 from tests.scheduler.libvirt.test_cloud import libvirt_cloud

@@ -17,8 +17,8 @@ from tests.support.hosts import TestHost, needs_hosts
 pytest.importorskip("libvirt")
 
 from scheduler.libvirt.agent.files import write_record
-from scheduler.libvirt.agent.moving.source import as_arrived
-from scheduler.libvirt.agent.moving.target import Decision
+from scheduler.libvirt.agent.servers.moving.source import as_arrived
+from scheduler.libvirt.agent.servers.moving.target import Decision
 from scheduler.libvirt.agent.vms import Vms
 
 # ruff: noqa: F811

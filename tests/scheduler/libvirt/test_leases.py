@@ -1,6 +1,6 @@
 """dnsmasq's file of leases."""
 
-from scheduler.libvirt.agent.leases import parse_leases
+from scheduler.libvirt.agent.servers.leases import parse_leases
 
 
 def test_only_whole_ipv4_leases_count() -> None:

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from scheduler.libvirt.calls.ring import ListSilentHosts, SilentHosts
-from scheduler.libvirt.losses import STOPPED_S_MAX, Evidence, judge
+from scheduler.libvirt.controller.losses import STOPPED_S_MAX, Evidence, judge
 from tests.scheduler.libvirt.ring_disks.services import services
 
 

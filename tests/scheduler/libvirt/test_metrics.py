@@ -9,7 +9,7 @@ import pytest
 from scheduler.drivers.hypervisor import Unreachable
 from scheduler.drivers.metrics import Load
 from scheduler.libvirt.calls.metrics import Counters, Reading
-from scheduler.libvirt.verbs.metrics import sample_between
+from scheduler.libvirt.controller.verbs.metrics import sample_between
 from tests.support.hosts import TestHosts, needs_hosts
 from tests.support.waiting import until
 
@@ -45,7 +45,7 @@ def test_no_difference_is_taken_across_runs_or_devices() -> None:
 @needs_hosts
 def test_a_guests_own_report_of_memory_counts_only_while_it_is_recent() -> None:
     """Otherwise its memory is what QEMU holds, and at most its size."""
-    from scheduler.libvirt.agent.metrics import domain_counters
+    from scheduler.libvirt.agent.reports.metrics import domain_counters
 
     stats = {"balloon.current": 100, "balloon.rss": 150, "balloon.usable": 70, "balloon.last-update": 1000}
     assert [domain_counters("1", stats, now_s).memory_bytes for now_s in (1010, 2000)] == [30 << 10, 100 << 10]
@@ -54,7 +54,7 @@ def test_a_guests_own_report_of_memory_counts_only_while_it_is_recent() -> None:
 @needs_hosts
 def test_a_host_counts_only_its_hardware(tmp_path: Path) -> None:
     """Partitions, bridges and guests' NICs repeat traffic, and waiting for a disk is not work."""
-    from scheduler.libvirt.agent.metrics import machine_counters
+    from scheduler.libvirt.agent.reports.metrics import machine_counters
 
     nics = "".join(f"{name}:7 0 0 0 0 0 0 0 9 0\n" for name in ("  ib0", "  br0", "vif1.0"))
     files = {

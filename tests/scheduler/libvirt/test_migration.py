@@ -120,7 +120,7 @@ async def test_uefi_variables_move_with_a_running_server(hosts, pool):
 
 async def arriving(pool, hosts, power):
     """The record that the source would send."""
-    from scheduler.libvirt.agent.moving.source import as_arrived
+    from scheduler.libvirt.agent.servers.moving.source import as_arrived
 
     (here, old), (there, new) = [await place_of(pool, host) for host in hosts.hosts]
     agents = ((host.name, host.agent.address) for host in hosts.hosts)

@@ -11,7 +11,7 @@ import trio
 
 from scheduler.drivers.hypervisor import DiskSpec, NextSr, PowerAction, PowerState, Refused, Unreachable
 from scheduler.libvirt.agent.storage.watch import ANSWER_S_MAX
-from scheduler.libvirt.driver import LibvirtPool
+from scheduler.libvirt.controller.driver import LibvirtPool
 from tests.scheduler.libvirt.idle import MIB, place_of, start_idle, until
 from tests.support.exports import exported
 from tests.support.hosts import TestHost, TestHosts, needs_hosts

@@ -15,8 +15,8 @@ from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.libvirt.calls.nics import SetNics
 from scheduler.libvirt.network.local import port_device
 from scheduler.libvirt.network.sites import namespace_of
-from scheduler.lifecycle.networking.subnets import NewSubnet
 from scheduler.networks import ports
+from scheduler.networks.operations.subnets import NewSubnet
 from scheduler.networks.ports import NewNic
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, ServerState, TaskState

@@ -8,8 +8,8 @@ from scheduler.drivers.hypervisor import PowerState
 from scheduler.drivers.stalls import Ending, Stall, StallReason
 from scheduler.libvirt.agent.runs import STEADY_S, Run
 from scheduler.libvirt.calls.networks import SWITCHED
-from scheduler.libvirt.carriers import stale_macs
-from scheduler.libvirt.missed import Missed, caught_up
+from scheduler.libvirt.controller.carriers import stale_macs
+from scheduler.libvirt.controller.missed import Missed, caught_up
 from scheduler.libvirt.model import Nic
 from scheduler.libvirt.pausing import DiskAccess, GuestAction, decide, worst
 from scheduler.libvirt.view import View

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from scheduler.libvirt import plan_size
+from scheduler.libvirt.controller import plan_size
 from scheduler.libvirt.wire import pack
-from scheduler.lifecycle.networking import keeper
-from scheduler.lifecycle.networking.subnets import NewSubnet
 from scheduler.networks.balancers.wanted import ListenerSettings, NewListener, Vip
+from scheduler.networks.operations import keeper
+from scheduler.networks.operations.subnets import NewSubnet
 from scheduler.requests import balancers, certificates, networks
 from tests.support.balancers import certificate_pem
 from tests.support.model_hosts import model_cloud, model_hosts

@@ -15,7 +15,7 @@ from scheduler.drivers.traits import DiskLimits
 from scheduler.libvirt.calls.disks import MakeDisk
 from scheduler.libvirt.calls.ring import FindRingDisk, GrowRingDisk
 from scheduler.libvirt.calls.takeover import TakeOver
-from scheduler.libvirt.driver import LibvirtPool
+from scheduler.libvirt.controller.driver import LibvirtPool
 from scheduler.libvirt.model import Disk
 from tests.scheduler.libvirt.idle import MIB, domains_of, idle_spec, place_of, until, write_through_qemu
 from tests.scheduler.libvirt.test_backups import History
@@ -257,7 +257,7 @@ async def test_a_host_that_still_runs_a_server_that_was_taken_over_destroys_it(s
 
 DYING_TARGET = """
 import os, runpy
-from scheduler.libvirt.agent.moving import target
+from scheduler.libvirt.agent.servers.moving import target
 target.take_ring_disks = lambda *given: os._exit(9)
 runpy.run_module("ringstead", run_name="__main__")
 """

@@ -10,9 +10,9 @@ from ringstead.node.compute import holdings
 from scheduler.drivers.hypervisor import HostFacts, SrFacts
 from scheduler.drivers.replication import RING_SR, CopyFacts, CopyState, Replication
 from scheduler.drivers.storage import StorageKind, StorageSpec
+from scheduler.libvirt.controller.ring_stores import can_begin, wanted_stores
 from scheduler.libvirt.definitions import Definition
 from scheduler.libvirt.model import Disk, Report, SrReport, local_sr
-from scheduler.libvirt.ring_stores import can_begin, wanted_stores
 from scheduler.libvirt.view import Seen, View
 
 GIB = 1 << 30

@@ -15,11 +15,11 @@ from scheduler.drivers.hypervisor import PowerState
 from scheduler.drivers.replication import RING_SR, Replication, RingSettings
 from scheduler.drivers.storage import StorageChange, StorageKind, StorageSpec
 from scheduler.errors import ServiceError
-from scheduler.libvirt import takeover
 from scheduler.libvirt.agent.files import read_record
 from scheduler.libvirt.calls.ring import RingConfig, Store
-from scheduler.libvirt.driver import LibvirtPool
-from scheduler.libvirt.hosts import Member
+from scheduler.libvirt.controller import takeover
+from scheduler.libvirt.controller.driver import LibvirtPool
+from scheduler.libvirt.controller.hosts import Member
 from scheduler.records.types import TaskState
 from scheduler.requests import hosts, images, servers, storage, volumes
 from scheduler.requests.hosts import ForceHostDown

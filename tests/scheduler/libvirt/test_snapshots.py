@@ -23,11 +23,11 @@ from scheduler.drivers.hypervisor import (
     WrongState,
 )
 from scheduler.libvirt.agent.files import write_record
-from scheduler.libvirt.agent.quiescing import Stillness
+from scheduler.libvirt.agent.servers.quiescing import Stillness
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.agent.storage.layers import Pull
 from scheduler.libvirt.calls.disks import SnapshotVm
-from scheduler.libvirt.driver import LibvirtPool
+from scheduler.libvirt.controller.driver import LibvirtPool
 from scheduler.libvirt.wire import Agent
 from tests.scheduler.libvirt.idle import MIB, idle_spec, place_of, start_idle, until
 from tests.scheduler.xen.simulated import Image

@@ -18,7 +18,7 @@ from scheduler.drivers.storage import StorageChange, StorageKind, StorageSpec
 from scheduler.errors import RequestError
 from scheduler.libvirt.calls.host import Describe
 from scheduler.libvirt.calls.storage import KeepDefinitions
-from scheduler.libvirt.driver import LibvirtPool
+from scheduler.libvirt.controller.driver import LibvirtPool
 from scheduler.libvirt.wire import pack
 from tests.scheduler.xen.simulated import Image
 from tests.support.exports import exported

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from scheduler.drivers.checks import Status
-from scheduler.libvirt import system_findings
-from scheduler.libvirt.agent.system_checks import missing_rules, on_nfs3
+from scheduler.libvirt.agent.checks.system import missing_rules, on_nfs3
 from scheduler.libvirt.calls.checks import Confinement, Firewall
+from scheduler.libvirt.controller import system_findings
 from tests.scheduler.libvirt.test_findings import SEEN, troubles
 
 

@@ -23,8 +23,8 @@ from scheduler.drivers.hypervisor import (
 )
 from scheduler.drivers.notes import MemoryNotes
 from scheduler.drivers.storage import StorageKind, StorageSpec
-from scheduler.libvirt.driver import LibvirtPool
-from scheduler.libvirt.hosts import Member
+from scheduler.libvirt.controller.driver import LibvirtPool
+from scheduler.libvirt.controller.hosts import Member
 from scheduler.libvirt.probe import machine_answers
 from tests.scheduler.libvirt.idle import MIB, booted, domains_of, idle_spec, place_of, start_idle, until
 from tests.support.hosts import TestHosts, needs_hosts

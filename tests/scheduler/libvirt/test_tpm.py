@@ -10,7 +10,7 @@ import trio
 
 from scheduler.drivers.boot_settings import require_whole
 from scheduler.drivers.hypervisor import Hardware, HypervisorError, Migration, NextHost, PowerAction, Refused
-from scheduler.libvirt.agent.snapshots import VM_NVRAM_BYTES_MAX
+from scheduler.libvirt.agent.servers.snapshots import VM_NVRAM_BYTES_MAX
 from scheduler.libvirt.agent.vms import VmFiles
 from scheduler.libvirt.nvram import Nvram
 from scheduler.records.hardware import VirtualHardware

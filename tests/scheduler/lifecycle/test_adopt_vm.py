@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from scheduler.drivers.hypervisor import ServerSpec
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records import tables
 from scheduler.records.networks import AddressRecord, PortRecord
 from scheduler.records.types import ServerRecord, VolumeRecord

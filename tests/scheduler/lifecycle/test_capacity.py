@@ -8,8 +8,8 @@ import pytest
 
 from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, SrFacts
 from scheduler.drivers.replication import RING_SR, CopyFacts, CopyState, Replication
-from scheduler.lifecycle.pools import PoolLink, srs_of
 from scheduler.placement.resources import Sr, steadied
+from scheduler.pools.links import PoolLink, srs_of
 from scheduler.records.types import PoolRecord, SrRecord
 from scheduler.testing.hypervisor_memory import MemoryHypervisor
 from scheduler.testing.pool_memory import MemoryPool

@@ -16,12 +16,12 @@ from scheduler.errors import ServiceError
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.clones import steps
 from scheduler.lifecycle.clones.request import NewClone
-from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.types import Firmware, ServerRecord, ServerState, VolumeRecord
 from scheduler.requests import projects, servers, volumes
 from scheduler.requests.servers import CloneServer
 from scheduler.service.service import Caller
+from scheduler.tasks.tools import Job, Outcome
 from tests.scheduler.site import Site, running_site
 from tests.scheduler.xen.simulated import MIB
 from tests.support.task_actions import ACTION_NAMES, ACTIONS

@@ -21,9 +21,10 @@ from scheduler.drivers.hypervisor import (
     TryAgain,
     Unreachable,
 )
-from scheduler.lifecycle import server_operations, snapshot_operations, volume_operations
-from scheduler.lifecycle.task_data.servers import PowerData
+from scheduler.lifecycle.servers import server_operations, snapshot_operations
+from scheduler.lifecycle.volumes import volume_operations
 from scheduler.records.types import TaskRecord, TaskState
+from scheduler.tasks.task_data.servers import PowerData
 from tests.scheduler.lifecycle.invariants import check_always, check_settled
 from tests.scheduler.lifecycle.world import GIB, World
 

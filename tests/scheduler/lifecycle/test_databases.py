@@ -8,13 +8,15 @@ from sqlalchemy import Engine
 from trio.testing import MockClock
 
 from scheduler.claims.sql import SqlClaims
-from scheduler.lifecycle import group_operations, machine, server_operations, task_fence, tasks, volume_operations
 from scheduler.lifecycle.actions import move, server_build, server_delete, volumes
 from scheduler.lifecycle.controller import Controller
 from scheduler.lifecycle.observed import repair
-from scheduler.lifecycle.task_kinds import Action
-from scheduler.lifecycle.tools import Job, LostLease
+from scheduler.lifecycle.servers import group_operations, server_operations
+from scheduler.lifecycle.volumes import volume_operations
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState
+from scheduler.tasks import machine, task_fence, tasks
+from scheduler.tasks.task_kinds import Action
+from scheduler.tasks.tools import Job, LostLease
 from tests.scheduler.lifecycle.invariants import check_settled
 from tests.scheduler.lifecycle.world import EPOCH_S, GIB, World
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from scheduler.errors import ServiceError
-from scheduler.lifecycle.default_flavors import DEFAULT_FLAVORS, add_to_new_cloud
+from scheduler.lifecycle.servers.default_flavors import DEFAULT_FLAVORS, add_to_new_cloud
 from scheduler.records import store
 from scheduler.records.schema import open_database, sqlite_url
 from scheduler.records.types import FlavorRecord, ServerRecord

@@ -9,15 +9,15 @@ from scheduler.drivers.hypervisor import PowerAction
 from scheduler.drivers.stalls import Ending
 from scheduler.errors import ServiceError
 from scheduler.libvirt.calls.servers import Power
-from scheduler.lifecycle import tasks
 from scheduler.lifecycle.failover.forecast import forecast
-from scheduler.lifecycle.labels import Labels
+from scheduler.lifecycle.servers.labels import Labels
 from scheduler.records.types import LEAVE_ZONE
 from scheduler.requests import hosts, servers
 from scheduler.requests.hosts import BeginMaintenance, EndMaintenance, FenceHost, ShowHostFencing
 from scheduler.requests.ring_upkeep import SetRingUpkeep
 from scheduler.requests.servers import CreateGroup
 from scheduler.requests.stats import ShowCloudHealth
+from scheduler.tasks import tasks
 from tests.sim.areas.failover.cloud import Cloud, model_cloud
 from tests.sim.areas.failover.hosts import Host
 from tests.sim.world import World

@@ -6,7 +6,8 @@ import trio
 from trio.testing import MockClock
 
 from scheduler.drivers.hypervisor import Refused
-from scheduler.lifecycle import snapshot_operations, volume_operations
+from scheduler.lifecycle.servers import snapshot_operations
+from scheduler.lifecycle.volumes import volume_operations
 from scheduler.records.types import TaskState
 from tests.scheduler.lifecycle.world import GIB, World, work_until_closed
 

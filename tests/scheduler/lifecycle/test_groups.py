@@ -10,7 +10,7 @@ from trio.testing import MockClock
 
 from scheduler.drivers.hypervisor import MigrationFailed
 from scheduler.errors import RequestError
-from scheduler.lifecycle import group_operations, server_operations
+from scheduler.lifecycle.servers import group_operations, server_operations
 from scheduler.placement.claim import Batch, Role
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState
 from tests.scheduler.lifecycle.invariants import check_settled

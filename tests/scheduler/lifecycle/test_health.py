@@ -10,12 +10,10 @@ from scheduler.drivers.fabric import FabricStatus
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.drivers.stalls import Stall, StallReason
 from scheduler.errors import ServiceError
-from scheduler.lifecycle import tasks
 from scheduler.lifecycle.health.cloud import cloud_health
 from scheduler.lifecycle.health.facts import FAILOVER_SHOWN_S, SUBJECTS_MAX, read_facts
 from scheduler.lifecycle.health.loss import routers_without
-from scheduler.lifecycle.new_server import NewServer
-from scheduler.lifecycle.task_data.servers import FAILOVER, FailoverData
+from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.placement.settings import PlacementSettings
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord, SourceKind
@@ -27,6 +25,8 @@ from scheduler.requests.server_changes import ResizeServer
 from scheduler.requests.servers import CreateServer, SetServer, SwitchServer
 from scheduler.requests.stats import ShowCloudHealth, ShowCloudLoss
 from scheduler.service.service import Caller
+from scheduler.tasks import tasks
+from scheduler.tasks.task_data.servers import FAILOVER, FailoverData
 from tests.scheduler.ring_copies import ring_cloud, silence
 from tests.scheduler.served import served_cloud
 from tests.scheduler.spanning import GIB, SpanningCloud, ring_world, spanning_cloud

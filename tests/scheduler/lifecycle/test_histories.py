@@ -20,8 +20,9 @@ from trio.testing import MockClock
 
 from scheduler.drivers.hypervisor import MigrationFailed, NextHost, PowerAction, TryAgain, Unreachable
 from scheduler.errors import SchedulerError
-from scheduler.lifecycle import group_operations, server_operations, volume_operations
 from scheduler.lifecycle.observed import repair
+from scheduler.lifecycle.servers import group_operations, server_operations
+from scheduler.lifecycle.volumes import volume_operations
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState
 from tests.scheduler.lifecycle.invariants import check_always, check_settled
 from tests.scheduler.lifecycle.world import GIB, Step, World

@@ -10,25 +10,21 @@ from trio.testing import MockClock
 
 from scheduler.drivers.hypervisor import PowerAction, PowerState, TryAgain, Unreachable
 from scheduler.errors import ServiceError
-from scheduler.lifecycle import (
-    held_operations,
-    holds,
-    operations,
-    server_operations,
-    snapshot_operations,
-    tasks,
-    volume_operations,
-)
-from scheduler.lifecycle.executor import END_MARKS_S
+from scheduler.lifecycle import held_operations
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.observed.reconcile import Remedy
-from scheduler.lifecycle.operations import TransactionContext
-from scheduler.lifecycle.task_guard import NONCES_KEPT, seen_marks
-from scheduler.lifecycle.task_kinds import all_kinds
+from scheduler.lifecycle.servers import server_operations, snapshot_operations
+from scheduler.lifecycle.volumes import volume_operations
 from scheduler.records.types import ServerState, TaskRecord, TaskState, VolumeRecord
 from scheduler.requests import projects, servers, volumes
 from scheduler.requests.tasks import DropTask, RunTask
 from scheduler.service.service import Caller
+from scheduler.tasks import holds, tasks
+from scheduler.tasks.executor import END_MARKS_S
+from scheduler.tasks.task_guard import NONCES_KEPT, seen_marks
+from scheduler.tasks.task_kinds import all_kinds
+from scheduler.transactions import operations
+from scheduler.transactions.operations import TransactionContext
 from tests.scheduler.lifecycle.invariants import check_settled
 from tests.scheduler.lifecycle.world import GIB, Step, World
 

@@ -6,8 +6,8 @@ import trio
 from trio.testing import MockClock
 
 from scheduler.drivers.hypervisor import MigrationFailed
-from scheduler.lifecycle import server_operations, snapshot_operations
 from scheduler.lifecycle.actions import level as level_actions
+from scheduler.lifecycle.servers import server_operations, snapshot_operations
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState
 from tests.scheduler.lifecycle.invariants import check_settled
 from tests.scheduler.lifecycle.world import World, work_until_closed

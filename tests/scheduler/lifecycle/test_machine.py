@@ -7,7 +7,8 @@ import itertools
 
 import pytest
 
-from scheduler.lifecycle.machine import (
+from scheduler.records.types import TaskRecord, TaskState
+from scheduler.tasks.machine import (
     BACKOFF_MAX_S,
     DECIDE,
     DONE,
@@ -16,8 +17,7 @@ from scheduler.lifecycle.machine import (
     Event,
     backoff_s,
 )
-from scheduler.lifecycle.task_kinds import all_kinds, kind_of
-from scheduler.records.types import TaskRecord, TaskState
+from scheduler.tasks.task_kinds import all_kinds, kind_of
 
 TAKES_BACK = {"destroy_server", "release_server", "forget_server", "delete_disk", "release_volume", "forget_volume",
               "settle_move", "abort_move", "thaw_disk"}  # fmt: skip

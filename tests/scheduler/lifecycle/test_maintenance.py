@@ -10,8 +10,8 @@ import trio
 from scheduler.drivers.hypervisor import PowerAction, Refused
 from scheduler.drivers.replication import RingSettings
 from scheduler.errors import ServiceError
-from scheduler.lifecycle import returns
-from scheduler.lifecycle.labels import Labels
+from scheduler.lifecycle.failover import returns
+from scheduler.lifecycle.servers.labels import Labels
 from scheduler.records.types import LEAVE_ZONE, TaskRecord
 from scheduler.requests import hosts, servers, volumes
 from scheduler.requests.hosts import BeginMaintenance, CheckMaintenance, EndMaintenance, ShowMaintenance

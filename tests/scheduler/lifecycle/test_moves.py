@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from scheduler.lifecycle.server_operations import migrate_server
-from scheduler.lifecycle.snapshot_operations import revert_server, snapshot_server
+from scheduler.lifecycle.servers.server_operations import migrate_server
+from scheduler.lifecycle.servers.snapshot_operations import revert_server, snapshot_server
 from scheduler.records.types import SnapshotRecord, TaskState
 from scheduler.testing.hypervisor_memory import MemoryHypervisor
 from tests.scheduler.lifecycle.observed.test_reconcile import in_mock_time

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 import pytest
 
 from scheduler.drivers.hypervisor import NetworkFacts
-from scheduler.lifecycle.server_operations import migrate_server
+from scheduler.lifecycle.servers.server_operations import migrate_server
 from scheduler.records import store
 from scheduler.records.types import PoolRecord, TaskState
 from tests.scheduler.lifecycle.observed.test_reconcile import in_mock_time

@@ -9,10 +9,9 @@ import pytest
 from ringstead.services.controller import answers
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import ErrorKind, ServiceError
-from scheduler.lifecycle.change_operations import unshelve_server
-from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.observed.repair import compare, repair
-from scheduler.lifecycle.operations import Busy
+from scheduler.lifecycle.servers.change_operations import unshelve_server
+from scheduler.lifecycle.servers.labels import Labels
 from scheduler.placement.claim import Quota
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, ServerState
@@ -20,6 +19,7 @@ from scheduler.requests import images, server_changes, servers
 from scheduler.requests.hosts import CreateAggregate, DisableHost, EvacuateHost, SetAggregate
 from scheduler.requests.images import SetFlavor
 from scheduler.requests.servers import OffloadServer, UnshelveServer
+from scheduler.transactions.operations import Busy
 from tests.scheduler.lifecycle.invariants import check_settled
 from tests.scheduler.lifecycle.world import GIB
 from tests.scheduler.spanning import SpanningCloud, spanning_cloud

@@ -14,7 +14,7 @@ from trio.testing import MockClock
 
 from ringstead.health.findings import job_findings
 from scheduler.drivers.hypervisor import Unreachable
-from scheduler.lifecycle.periodic import FAILING_AFTER_S, STUCK_AFTER_S, JobStatus, PeriodicJobs
+from scheduler.tasks.periodic import FAILING_AFTER_S, STUCK_AFTER_S, JobStatus, PeriodicJobs
 
 
 @asynccontextmanager

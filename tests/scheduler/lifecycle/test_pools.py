@@ -7,7 +7,7 @@ import trio
 import trio.testing
 
 from scheduler.drivers.hypervisor import PoolInventory
-from scheduler.lifecycle.pools import PoolLink, Pools
+from scheduler.pools.links import PoolLink, Pools
 from scheduler.records.types import PoolRecord
 
 

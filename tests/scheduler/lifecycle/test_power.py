@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from scheduler.drivers.hypervisor import PowerAction
-from scheduler.lifecycle.operations import TransactionContext
-from scheduler.lifecycle.server_operations import power
+from scheduler.lifecycle.servers.server_operations import power
 from scheduler.records.types import TaskRecord
+from scheduler.transactions.operations import TransactionContext
 from tests.scheduler.site import Site
 
 

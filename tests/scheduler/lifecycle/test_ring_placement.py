@@ -11,9 +11,9 @@ import pytest
 from scheduler.drivers.hypervisor import Refused
 from scheduler.drivers.replication import RING_SR, CopyFacts, CopyState
 from scheduler.errors import ServiceError
-from scheduler.lifecycle.default_flavors import add_to_new_cloud
-from scheduler.lifecycle.new_server import BlockDevice
-from scheduler.lifecycle.storage_choice import read_default
+from scheduler.lifecycle.servers.default_flavors import add_to_new_cloud
+from scheduler.lifecycle.servers.new_server import BlockDevice
+from scheduler.pools.storage_choice import read_default
 from scheduler.records.types import TaskRecord
 from scheduler.requests import servers, volumes
 from scheduler.requests.hosts import EvacuateHost

@@ -11,7 +11,7 @@ from ringstead.api.core.rights import may
 from scheduler.drivers.hypervisor import AttachedDisk, DiskFacts
 from scheduler.drivers.replication import RING_SR, CopyFacts, CopyState
 from scheduler.errors import ServiceError
-from scheduler.lifecycle.safety.disks import Copy, Safety, judge, worst
+from scheduler.pools.safety.disks import Copy, Safety, judge, worst
 from scheduler.requests.hosts import ShowZone
 from scheduler.requests.servers import ShowServer
 from scheduler.requests.storage import ShowRingHealth

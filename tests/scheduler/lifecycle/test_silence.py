@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from scheduler.drivers.fencing import Signs
 from scheduler.drivers.hypervisor import HostFacts
-from scheduler.lifecycle.silence import STEP_S_MAX, PollResult, Silence, after_poll
+from scheduler.lifecycle.failover.silence import STEP_S_MAX, PollResult, Silence, after_poll
 
 
 def hosts(states: str) -> list[HostFacts]:

@@ -10,12 +10,12 @@ import trio
 from trio.testing import MockClock
 
 from scheduler.drivers.hypervisor import PowerAction, PowerState
-from scheduler.lifecycle.task_data import backups, common, hosts, networks, servers, storage
-from scheduler.lifecycle.task_kinds import all_kinds
 from scheduler.records import store
 from scheduler.records.hardware import VirtualHardware
 from scheduler.records.json_fields import JsonFields
 from scheduler.records.types import ServerState, TaskData, TaskRecord, TaskState
+from scheduler.tasks.task_data import backups, common, hosts, networks, servers, storage
+from scheduler.tasks.task_kinds import all_kinds
 from tests.scheduler.lifecycle.world import World
 
 MOVED = {"host": "h2", "pool": "p2", "from": "h1", "from_pool": "p1", "power": "running", "notices": ["a"]}

@@ -9,10 +9,10 @@ from trio.testing import MockClock
 
 from ringstead.commands.cloud.client import stage_text
 from ringstead.services.controller import answers
-from scheduler.lifecycle.machine import WORKING
-from scheduler.lifecycle.task_kinds import MODULES, TaskKind, all_kinds, kind_of
 from scheduler.records.tables import TASKS
 from scheduler.records.types import TaskData, TaskState
+from scheduler.tasks.machine import WORKING
+from scheduler.tasks.task_kinds import MODULES, TaskKind, all_kinds, kind_of
 from tests.scheduler.lifecycle.test_machine import task_at
 from tests.scheduler.lifecycle.world import World
 

@@ -11,7 +11,7 @@ import trio
 from scheduler.drivers.hypervisor import Unreachable
 from scheduler.drivers.traits import NO_LIMITS, DiskLimits
 from scheduler.errors import ServiceError
-from scheduler.lifecycle.new_server import BlockDevice
+from scheduler.lifecycle.servers.new_server import BlockDevice
 from scheduler.records.types import TaskState, VolumeRecord
 from scheduler.requests import servers, volumes
 from scheduler.requests.storage import SetVolumeType

@@ -12,13 +12,13 @@ import trio
 from ring.topology import Device, Topology
 from ringstead.services.controller.topology import with_compute
 from scheduler.errors import ServiceError
-from scheduler.lifecycle.operations import check_zone
-from scheduler.lifecycle.pool_notes import DatabaseNotes
-from scheduler.lifecycle.pools import topology_devices
+from scheduler.pools.links import topology_devices
+from scheduler.pools.pool_notes import DatabaseNotes
 from scheduler.records.types import HostRecord, SrRecord
 from scheduler.records.zones import ReportedZonesRecord
 from scheduler.requests import hosts, images, pools, server_changes, servers, volumes
 from scheduler.requests.storage import ListStorage
+from scheduler.transactions.operations import check_zone
 from tests.scheduler.lifecycle.world import GIB
 from tests.scheduler.spanning import SpanningCloud, spanning_cloud
 

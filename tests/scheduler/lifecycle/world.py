@@ -18,27 +18,27 @@ from sqlalchemy import Engine, create_engine
 from sqlalchemy.pool import StaticPool
 
 from scheduler.claims.claim import Claims
-from scheduler.database import Database
 from scheduler.drivers.hypervisor import ImageFormat, NetworkFacts
-from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
-from scheduler.lifecycle.creation_operations import create_server
-from scheduler.lifecycle.executor import Executor, ExecutorSettings
-from scheduler.lifecycle.new_server import NewServer
 from scheduler.lifecycle.observed.refresh import Refresher
-from scheduler.lifecycle.operations import TransactionContext
-from scheduler.lifecycle.pools import PoolLink, Pools
-from scheduler.lifecycle.tools import Tools
-from scheduler.lifecycle.volume_operations import create_flavor, register_image
-from scheduler.metadata import METADATA
+from scheduler.lifecycle.servers.creation_operations import create_server
+from scheduler.lifecycle.servers.new_server import NewServer
+from scheduler.lifecycle.volumes.volume_operations import create_flavor, register_image
 from scheduler.placement.settings import PlacementSettings
+from scheduler.pools.chooser import RingChooser, TrackedClaims
+from scheduler.pools.links import PoolLink, Pools
 from scheduler.records import store
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import ImageRecord, PoolRecord, ServerRecord, TaskRecord, VolumeRecord
 from scheduler.service.service import CloudService, May
+from scheduler.sql.database import Database
+from scheduler.sql.metadata import METADATA
+from scheduler.tasks.executor import Executor, ExecutorSettings
+from scheduler.tasks.tools import Tools
 from scheduler.testing.claims_memory import MemoryClaims
 from scheduler.testing.hypervisor_memory import MemoryHypervisor, no_fault
 from scheduler.testing.pool_memory import MemoryPool
+from scheduler.transactions.operations import TransactionContext
 
 T = TypeVar("T")
 Step = Callable[[str, str, str], Awaitable[None]]

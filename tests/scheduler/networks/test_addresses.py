@@ -9,15 +9,15 @@ import pytest
 from sqlalchemy import Engine
 
 from scheduler.errors import RequestError, SchedulerError
-from scheduler.lifecycle.networking import subnets
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
-from scheduler.lifecycle.operations import TransactionContext
 from scheduler.networks import ports
 from scheduler.networks.errors import AddressTaken, SubnetExhausted
 from scheduler.networks.layout import read_layout
+from scheduler.networks.operations import subnets
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.ports import NewNic
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, ServerState
+from scheduler.transactions.operations import TransactionContext
 from tests.scheduler.lifecycle.world import memory_engine
 from tests.scheduler.records.conftest import engine as engine
 

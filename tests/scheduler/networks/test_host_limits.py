@@ -6,12 +6,12 @@ import pytest
 
 from scheduler.drivers.network_plan import Port
 from scheduler.errors import ErrorKind, ServiceError
-from scheduler.libvirt import plan_size
+from scheduler.libvirt.controller import plan_size
 from scheduler.libvirt.network.leases.protocol import LEASES_MAX
 from scheduler.libvirt.wire import pack
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.networks import host_limits
 from scheduler.networks.balancers.wanted import ListenerSettings, NewListener, NewMember, NewPool, Vip
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.ports import GROUPS_MAX
 from scheduler.networks.rules import NewRule
 from scheduler.records.quota_table import COUNTED

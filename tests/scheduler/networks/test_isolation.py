@@ -15,10 +15,10 @@ from pathlib import Path
 import pytest
 
 from scheduler.drivers.hypervisor import PowerAction
-from scheduler.lifecycle.networking import keeper
-from scheduler.lifecycle.networking.security_groups import NewRule
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.networks import flows, layout
+from scheduler.networks.operations import keeper
+from scheduler.networks.operations.security_groups import NewRule
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records.networks import Direction
 from scheduler.requests import networks, routers, servers
 from scheduler.requests import security_groups as groups

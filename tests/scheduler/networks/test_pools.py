@@ -11,11 +11,11 @@ import trio
 
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import ErrorKind, ServiceError
-from scheduler.lifecycle.networking import keeper
-from scheduler.lifecycle.networking.security_groups import NewRule
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
-from scheduler.lifecycle.new_server import NewServer
+from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.networks import router_agent, router_config
+from scheduler.networks.operations import keeper
+from scheduler.networks.operations.security_groups import NewRule
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.ports import NewNic
 from scheduler.records.networks import Direction, Protection
 from scheduler.requests import hosts, networks, routers, server_changes, servers

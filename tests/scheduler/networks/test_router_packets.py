@@ -19,8 +19,8 @@ from pathlib import Path
 
 import pytest
 
-from scheduler.lifecycle.networking.routers import FLOATING_MAX
 from scheduler.networks import router_agent, router_config
+from scheduler.networks.operations.routers import FLOATING_MAX
 from scheduler.networks.router_config import Leg, RouterPlan
 from tests.support import namespaces
 

@@ -10,9 +10,9 @@ import pytest
 
 from scheduler.drivers.table import LIBVIRT
 from scheduler.lifecycle.actions import server_build as building
-from scheduler.lifecycle.networking import keeper
-from scheduler.lifecycle.networking.port_security import WantedPair
-from scheduler.lifecycle.new_server import NewServer
+from scheduler.lifecycle.servers.new_server import NewServer
+from scheduler.networks.operations import keeper
+from scheduler.networks.operations.port_security import WantedPair
 from scheduler.networks.ports import NewNic
 from scheduler.networks.rules import NewRule
 from scheduler.records import store

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from scheduler.booking import batch_for
+from scheduler.claims.booking import batch_for
 from scheduler.errors import NoValidHost, RequestError, SchedulerError
 from scheduler.placement.claim import Role
 from scheduler.placement.evacuate import plan_evacuation

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import Phase, given, seed, settings
 from hypothesis import strategies as st
 
-from scheduler.booking import batch_for
+from scheduler.claims.booking import batch_for
 from scheduler.drivers.replication import RING
 from scheduler.errors import ClaimStateError, Conflict, NoValidHost, NoValidSr
 from scheduler.placement import filters, reasons, weighers

@@ -12,12 +12,12 @@ import pytest
 
 from ringstead.api.compute.views import server_texts, server_views
 from scheduler.drivers.traits import Traits
-from scheduler.lifecycle import tasks
-from scheduler.lifecycle.summaries import Summaries
+from scheduler.lifecycle.servers.summaries import Summaries
 from scheduler.records import networks, server_cache, store, types
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.types import ServerOptions, ServerRecord, ServerState
 from scheduler.records.zones import ReportedZonesRecord
+from scheduler.tasks import tasks
 
 ODD = 'a "b", \\ ü\n[😀]'
 CALLS = [SimpleNamespace(version=(2, minor), admin=minor > 1, url="http://cloud") for minor in (1, 79)]

@@ -10,10 +10,10 @@ from alembic.config import Config
 from sqlalchemy import Engine, text
 
 import scheduler.migrations
-from scheduler.database import open_engine
 from scheduler.records import store
 from scheduler.records.schema import migrate, sqlite_url
 from scheduler.records.types import ServerRecord, ServerState, SnapshotRecord, VolumeRecord, VolumeState
+from scheduler.sql.database import open_engine
 
 RELEASED = "0003"
 ROWS = """

@@ -15,9 +15,9 @@ from sqlalchemy import Connection, Engine, inspect, text
 
 import scheduler.claims.tables
 import scheduler.records.store  # noqa: F401 (tables register themselves)
-from scheduler.metadata import METADATA
 from scheduler.records.schema import DatabaseUnusable, open_database, sqlite_url
 from scheduler.records.tables import TABLES
+from scheduler.sql.metadata import METADATA
 
 
 def test_migrations_make_what_the_code_says(engine: Engine) -> None:

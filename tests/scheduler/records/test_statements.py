@@ -6,10 +6,10 @@ import pytest
 from sqlalchemy import bindparam, insert, select, update
 from sqlalchemy.exc import IntegrityError, StatementError
 
-from scheduler import statements
 from scheduler.records import networks, store
 from scheduler.records.tables import FLAVORS
 from scheduler.records.types import FlavorRecord
+from scheduler.sql import statements
 
 FLAVOR = FlavorRecord("a", "ü", 1, 2, 1 << 60, ("x", '"'), private=True)
 

@@ -8,7 +8,6 @@ import threading
 import pytest
 from sqlalchemy import Engine, text
 
-from scheduler.lifecycle import task_fence, tasks
 from scheduler.records import store
 from scheduler.records.secrets import PoolSecrets, SecretUnreadable
 from scheduler.records.types import (
@@ -27,6 +26,7 @@ from scheduler.records.types import (
     VolumeRecord,
     VolumeState,
 )
+from scheduler.tasks import task_fence, tasks
 
 RECORDS = [
     FlavorRecord("f1", "small", 512, 1, 1 << 40, ("gpu",), ("old",), ()),

@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 from sqlalchemy import Engine, event
 
-from scheduler.database import Database
-from scheduler.lifecycle import tasks
-from scheduler.lifecycle.display_names import names_for
-from scheduler.lifecycle.summaries import SINGLE_READS_MAX, Summaries
+from scheduler.lifecycle.servers.summaries import SINGLE_READS_MAX, Summaries
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, ServerState, TaskRecord, TaskState
+from scheduler.sql.database import Database
+from scheduler.tasks import tasks
+from scheduler.transactions.display_names import names_for
 
 
 def test_only_what_changed_is_summarized_again(engine: Engine) -> None:

@@ -12,13 +12,13 @@ import trio
 pytest.importorskip("libvirt")
 
 from bench.exports import Content, vma
-from ringstead.commands.cloud import import_upload
+from ringstead.commands.cloud.compute import import_upload
 from ringstead.node.certificates import issue_all
 from ringstead.settings.cluster_key import load_wire_key, make_cluster_key
 from ringstead.settings.wire_tls import TlsFiles, server_context
 from scheduler.drivers.nbd import NbdClient
-from scheduler.libvirt.agent import imports
 from scheduler.libvirt.agent.channel import answer
+from scheduler.libvirt.agent.disks import imports
 from scheduler.libvirt.agent.storage import qemu
 from scheduler.libvirt.agent.storage.base import QemuImage
 from scheduler.libvirt.calls.imports import ImportDisks

@@ -13,9 +13,6 @@ from sqlalchemy import select
 from ringstead.api.core.rights import may
 from scheduler.drivers import network_plan
 from scheduler.drivers.fabric import BalancerStatus, BuiltPlan
-from scheduler.lifecycle.networking.plan_source import RecordedPlan
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
-from scheduler.metadata import METADATA
 from scheduler.networks.balancers.certificates import BadCertificate
 from scheduler.networks.balancers.wanted import (
     ListenerSettings,
@@ -30,6 +27,8 @@ from scheduler.networks.balancers.wanted import (
     Vip,
 )
 from scheduler.networks.guest_services import store_settings
+from scheduler.networks.operations.plan_source import RecordedPlan
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.ports import NewNic
 from scheduler.records import store
 from scheduler.records.guest_services import GuestServicesRecord
@@ -38,8 +37,9 @@ from scheduler.records.secrets import PoolSecrets
 from scheduler.requests import balancers, networks, ports
 from scheduler.requests.certificates import CreateCertificate, DeleteCertificate, ListCertificates
 from scheduler.requests.projects import ClearProject, SetNetworkQuota
-from scheduler.service import certificates
+from scheduler.service.network import certificates
 from scheduler.service.service import Caller
+from scheduler.sql.metadata import METADATA
 from tests.scheduler.site import Site, running_site
 from tests.support.balancers import allow_balancers, certificate_pem, report
 

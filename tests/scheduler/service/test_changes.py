@@ -14,14 +14,14 @@ from scheduler.drivers.capabilities import backup_verbs
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.first_boot import keys
 from scheduler.first_boot.servers import FirstBoot
-from scheduler.lifecycle import machine
-from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.requests import memory_claim_mib
-from scheduler.lifecycle.tools import Job, Outcome
+from scheduler.lifecycle.servers.labels import Labels
+from scheduler.pools.placement_requests import memory_claim_mib
 from scheduler.records.types import Firmware, ServerState
 from scheduler.requests import images, projects, server_changes, servers, volumes
 from scheduler.requests.base import Request
 from scheduler.requests.hosts import DrainZone
+from scheduler.tasks import machine
+from scheduler.tasks.tools import Job, Outcome
 from scheduler.xensim.model.firmware import BOOT_DISK
 from tests.scheduler.images.samples import ISO
 from tests.scheduler.served import IMAGE, ServedCloud, served_cloud

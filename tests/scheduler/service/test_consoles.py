@@ -16,7 +16,7 @@ from ringstead.services.controller.console_proxy import ConsoleProxy
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.requests import servers
 from scheduler.requests.guests import CreateConsoleToken
-from scheduler.service.consoles import TOKEN_S
+from scheduler.service.compute.consoles import TOKEN_S
 from scheduler.xen.api.errors import CertificateRefused
 from tests.scheduler.site import Site
 from tests.scheduler.xen.simulated import server_spec, simulation

@@ -17,8 +17,7 @@ from scheduler.drivers.fencing import Signs
 from scheduler.drivers.hypervisor import PowerAction, PowerState, Refused, VmFacts
 from scheduler.errors import ServiceError
 from scheduler.lifecycle.controller import Controller
-from scheduler.lifecycle.new_server import NewServer
-from scheduler.metadata import METADATA
+from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, SourceKind
 from scheduler.records.secrets import PoolSecrets
@@ -27,6 +26,7 @@ from scheduler.requests import hosts, servers
 from scheduler.requests.base import Request
 from scheduler.requests.hosts import EvacuateServer, FenceHost, ForceHostDown, SetHostBmc, ShowHostFencing
 from scheduler.service.service import Caller, CloudService
+from scheduler.sql.metadata import METADATA
 from scheduler.testing.hypervisor_memory import MemoryHypervisor
 from tests.scheduler.lifecycle.world import World
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from scheduler.service.guest_text import TerminalFilter, plain_text
+from scheduler.service.compute.guest_text import TerminalFilter, plain_text
 
 PARTS = [
     b"\x1b",

@@ -9,7 +9,7 @@ import pytest
 from scheduler.drivers.hypervisor import HostFacts
 from scheduler.drivers.virtual_hardware import why_unfit
 from scheduler.errors import ServiceError
-from scheduler.lifecycle.hardware_choice import combined, firmware_for
+from scheduler.lifecycle.servers.hardware_choice import combined, firmware_for
 from scheduler.records.hardware import PLAIN, VirtualHardware
 from scheduler.records.types import Firmware
 from scheduler.requests.server_changes import ChangeHardware

@@ -10,9 +10,9 @@ from ringstead.api.core.rights import may
 from scheduler.drivers.hypervisor import HostFacts
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.libvirt.calls.networks import NetworkStatus
-from scheduler.libvirt.carriers import why_not_carried
-from scheduler.lifecycle.networking.subnets import NewSubnet
+from scheduler.libvirt.controller.carriers import why_not_carried
 from scheduler.networks.balancers.wanted import Vip
+from scheduler.networks.operations.subnets import NewSubnet
 from scheduler.records import store
 from scheduler.records.types import TaskRecord, TaskState
 from scheduler.requests import balancers, networks, routers, tasks

@@ -18,13 +18,12 @@ from scheduler.errors import ErrorKind, ServiceError
 from scheduler.first_boot.keys import generate
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
 from scheduler.lifecycle.clones.request import NewClone
-from scheduler.lifecycle.networking.security_groups import NewRule
-from scheduler.lifecycle.networking.subnet_pools import PoolSettings
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
-from scheduler.lifecycle.new_server import DefaultNetwork, NewServer
 from scheduler.lifecycle.self_service import SelfService
-from scheduler.metadata import METADATA
+from scheduler.lifecycle.servers.new_server import DefaultNetwork, NewServer
 from scheduler.networks.balancers.wanted import NewListener, NewMember, NewPool, Vip
+from scheduler.networks.operations.security_groups import NewRule
+from scheduler.networks.operations.subnet_pools import PoolSettings
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.ports import NewNic, WantedAddress
 from scheduler.records import store
 from scheduler.records.balancers import (
@@ -82,8 +81,9 @@ from scheduler.requests.servers import (
     SwitchServer,
 )
 from scheduler.requests.stats import ListServerStats
-from scheduler.service import servers
+from scheduler.service.compute import servers
 from scheduler.service.service import Caller
+from scheduler.sql.metadata import METADATA
 from tests.scheduler.service.fields import build, references_of
 from tests.scheduler.service.test_service import REQUESTS
 from tests.scheduler.site import MIB, Site, running_site

@@ -8,11 +8,11 @@ import trio
 
 from scheduler.drivers.notes import MemoryNotes
 from scheduler.errors import ServiceError
-from scheduler.lifecycle.default_flavors import add_to_new_cloud
 from scheduler.lifecycle.health.cloud import cloud_health
 from scheduler.lifecycle.health.facts import read_facts
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
+from scheduler.lifecycle.servers.default_flavors import add_to_new_cloud
 from scheduler.networks import nodes
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records.networks import Protection
 from scheduler.records.schema import open_database, sqlite_url
 from scheduler.requests.networks import CreateNetwork

@@ -8,13 +8,13 @@ import pytest
 
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import ServiceError
-from scheduler.lifecycle.new_server import NewServer
-from scheduler.lifecycle.task_names import task_text
+from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.records import store
 from scheduler.records.types import TaskRecord
 from scheduler.requests import hosts, images, servers, volumes
 from scheduler.requests.tasks import ListTasks
 from scheduler.service.host_names import IDS
+from scheduler.tasks.task_names import task_text
 from tests.scheduler.served import served_cloud
 
 pytestmark = pytest.mark.slow

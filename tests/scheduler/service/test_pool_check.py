@@ -12,15 +12,15 @@ from scheduler.drivers.checks import Status
 from scheduler.drivers.hypervisor import DiskSpec
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.exercise.cleanup import remove_scratch
-from scheduler.lifecycle import machine
 from scheduler.lifecycle.actions.pool_check import REMOVAL
-from scheduler.lifecycle.requests import memory_claim_mib
-from scheduler.lifecycle.tools import LostLease
 from scheduler.placement.claim import Batch, Claim, HostShare
+from scheduler.pools.placement_requests import memory_claim_mib
 from scheduler.requests import images
 from scheduler.requests.answers.pools import ExerciseProgress
 from scheduler.requests.pools import CheckPool, ExercisePool, WatchExercise
 from scheduler.service.service import Caller
+from scheduler.tasks import machine
+from scheduler.tasks.tools import LostLease
 from scheduler.xen.driver import XenPool
 from tests.scheduler.checked import CheckedCloud, checked_cloud, only_steps, with_status
 from tests.scheduler.xen.simulated import MIB, server_spec, shared_sr

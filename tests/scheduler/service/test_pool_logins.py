@@ -15,13 +15,11 @@ import trio
 from sqlalchemy import Engine, delete, select
 
 from scheduler.claims.sql import SqlClaims
-from scheduler.database import Database
 from scheduler.errors import ServiceError
-from scheduler.lifecycle import known_hosts
-from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
-from scheduler.lifecycle.pools import PoolLink, Pools
-from scheduler.lifecycle.tools import Tools
+from scheduler.pools import known_hosts
+from scheduler.pools.chooser import RingChooser, TrackedClaims
+from scheduler.pools.links import PoolLink, Pools
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.tables import POOL_SECRETS, POOLS
 from scheduler.records.types import PoolRecord
@@ -29,6 +27,8 @@ from scheduler.requests.base import Request
 from scheduler.requests.hosts import ListHosts
 from scheduler.requests.pools import AddPool, CheckPool, RemovePool, SetPool
 from scheduler.service.service import Caller, CloudService
+from scheduler.sql.database import Database
+from scheduler.tasks.tools import Tools
 from scheduler.xen.connect import pool_settings
 from scheduler.xen.driver import XenPool
 from scheduler.xensim.model.pool import Account

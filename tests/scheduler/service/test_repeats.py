@@ -20,17 +20,17 @@ from scheduler import references
 from scheduler.drivers.network_plan import Cluster
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.first_boot.keys import generate
-from scheduler.lifecycle import hardware_choice, import_operations
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
 from scheduler.lifecycle.clones.request import NewClone
-from scheduler.lifecycle.import_operations import NewImport
-from scheduler.lifecycle.networking.plan_source import RecordedPlan
-from scheduler.lifecycle.networking.port_forwarding import Forwarding
-from scheduler.lifecycle.networking.subnet_pools import PoolSettings
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
-from scheduler.lifecycle.new_server import NewServer
+from scheduler.lifecycle.servers import hardware_choice, import_operations
+from scheduler.lifecycle.servers.import_operations import NewImport
+from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.networks.addresses import mac_of_port
 from scheduler.networks.balancers.wanted import ListenerSettings, NewListener, NewMember, NewPool, Vip
+from scheduler.networks.operations.plan_source import RecordedPlan
+from scheduler.networks.operations.port_forwarding import Forwarding
+from scheduler.networks.operations.subnet_pools import PoolSettings
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.ports import NewNic
 from scheduler.networks.rules import NewRule
 from scheduler.records import store
@@ -40,7 +40,7 @@ from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import GroupRecord, HostRecord, ServerRecord
 from scheduler.requests.qos_policies import Limit
 from scheduler.server_import.machine import Disk, Machine
-from scheduler.service import routers
+from scheduler.service.network import routers
 from scheduler.service.service import handlers
 from tests.scheduler.records.conftest import engine as engine
 from tests.scheduler.service.test_service import REQUESTS, sample

@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 
-from scheduler.lifecycle.new_server import NewServer
+from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.requests.servers import CreateServer, DeleteServer
 from scheduler.requests.volumes import CreateVolume
 from scheduler.service.service import handlers

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from ringstead.commands.cloud import client
-from ringstead.commands.cloud.ring_upkeep import ring
+from ringstead.commands.cloud.volume.ring_upkeep import ring
 from ringstead.processes.control import serve_control
 from ringstead.services.controller.control_api import control_operations
 from scheduler.drivers.hypervisor import NextSr, PowerAction, PowerState

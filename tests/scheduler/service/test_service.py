@@ -18,15 +18,15 @@ from trio.testing import MockClock
 import scheduler.requests
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import ErrorKind, ServiceError
-from scheduler.lifecycle.import_operations import NewImport
-from scheduler.lifecycle.new_server import NewServer
-from scheduler.metadata import METADATA
+from scheduler.lifecycle.servers.import_operations import NewImport
+from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.placement.claim import Quota
 from scheduler.records.types import ServerRecord
 from scheduler.requests import pools, servers, tasks, volumes
 from scheduler.requests.answers.pools import NetworkDetails
 from scheduler.requests.base import InProject, Request, Resource
 from scheduler.service.service import Caller, CloudService, handlers, handles
+from scheduler.sql.metadata import METADATA
 from tests.scheduler.lifecycle.world import GIB, World
 
 ADMIN = Caller("root", admin=True)

@@ -14,18 +14,18 @@ from typing import Any
 import trio
 from trio.testing import MockClock
 
-from scheduler.database import Database
-from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
-from scheduler.lifecycle.executor import Executor
 from scheduler.lifecycle.observed.refresh import Refresher
 from scheduler.lifecycle.observed.watch import Watcher
-from scheduler.lifecycle.operations import TransactionContext
-from scheduler.lifecycle.pools import PoolLink, Pools
-from scheduler.lifecycle.tools import Tools
-from scheduler.lifecycle.volume_operations import create_flavor
+from scheduler.lifecycle.volumes.volume_operations import create_flavor
+from scheduler.pools.chooser import RingChooser, TrackedClaims
+from scheduler.pools.links import PoolLink, Pools
 from scheduler.records import store
 from scheduler.records.types import PoolRecord, TaskRecord, TaskState
+from scheduler.sql.database import Database
+from scheduler.tasks.executor import Executor
+from scheduler.tasks.tools import Tools
 from scheduler.testing.claims_memory import MemoryClaims
+from scheduler.transactions.operations import TransactionContext
 from scheduler.xen import driver
 from scheduler.xen.api.errors import failure
 from scheduler.xen.api.session import PoolSession, is_read, on_the_wire

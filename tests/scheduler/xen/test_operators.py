@@ -22,14 +22,10 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import SchedulerError
-from scheduler.lifecycle import (
-    creation_operations,
-    server_operations,
-    snapshot_operations,
-    volume_operations,
-)
-from scheduler.lifecycle.new_server import NewServer
 from scheduler.lifecycle.observed import repair
+from scheduler.lifecycle.servers import creation_operations, server_operations, snapshot_operations
+from scheduler.lifecycle.servers.new_server import NewServer
+from scheduler.lifecycle.volumes import volume_operations
 from scheduler.records.types import ServerRecord, SnapshotRecord, VolumeRecord
 from scheduler.xen.pool import ownership
 from scheduler.xensim.model.database import Row

@@ -37,34 +37,29 @@ from ringstead.control_data.replication import NoCopy, Replaced, Replication
 from ringstead.control_data.sqlite_file import SqliteFile
 from ringstead.control_data.stored_database import StoredDatabase
 from scheduler.claims.sql import SqlClaims
-from scheduler.database import open_engine
 from scheduler.drivers.hypervisor import Gone, PowerState, Refused, Unreachable
 from scheduler.errors import SchedulerError
-from scheduler.lifecycle import (
-    creation_operations,
-    held_operations,
-    holds,
-    operations,
-    server_operations,
-    snapshot_operations,
-    tasks,
-    volume_operations,
-)
+from scheduler.lifecycle import held_operations
 from scheduler.lifecycle.actions import server_snapshots
 from scheduler.lifecycle.backups import planner
 from scheduler.lifecycle.clones.request import NewClone, clone_server
-from scheduler.lifecycle.executor import Executor, ExecutorSettings
 from scheduler.lifecycle.observed import reconcile, repair
 from scheduler.lifecycle.observed.refresh import Refresher
-from scheduler.lifecycle.operations import TransactionContext
-from scheduler.lifecycle.task_guard import TaskGuard, seen_marks
-from scheduler.lifecycle.tools import Job, Outcome, Tools
+from scheduler.lifecycle.servers import creation_operations, server_operations, snapshot_operations
+from scheduler.lifecycle.volumes import volume_operations
 from scheduler.records import store
 from scheduler.records.schema import sqlite_url
 from scheduler.records.types import ServerRecord, ServerState, SnapshotRecord, TaskRecord, VolumeRecord, VolumeState
 from scheduler.requests.volumes import RevertVolume
-from scheduler.service.volumes import submit_revert
+from scheduler.service.volume.volumes import submit_revert
+from scheduler.sql.database import open_engine
+from scheduler.tasks import holds, tasks
+from scheduler.tasks.executor import Executor, ExecutorSettings
+from scheduler.tasks.task_guard import TaskGuard, seen_marks
+from scheduler.tasks.tools import Job, Outcome, Tools
 from scheduler.testing.hypervisor_memory import MemoryHypervisor
+from scheduler.transactions import operations
+from scheduler.transactions.operations import TransactionContext
 from tests.scheduler.lifecycle.world import GIB
 from tests.scheduler.lifecycle.world import World as Cloud
 from tests.sim.area import MILD, Area, Canary, small

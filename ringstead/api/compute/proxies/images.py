@@ -16,8 +16,8 @@ from ringstead.api.core.lists import listing, ordered
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.image.document import READ_ONLY, WRITABLE, document_of, patched
 from ringstead.api.image.images import image_of
-from scheduler.lifecycle.image_catalog import ImageSettings
-from scheduler.lifecycle.labels import Labels
+from scheduler.lifecycle.images.image_catalog import ImageSettings
+from scheduler.lifecycle.servers.labels import Labels
 from scheduler.records.types import ImageRecord
 from scheduler.requests.images import DeleteImage, ListImages, UpdateImage
 

@@ -15,14 +15,14 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.lists import page
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.drivers.network_plan import ANY
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.networking.notes import Notes
+from scheduler.networks.operations.notes import Notes
 from scheduler.networks.ports import DEFAULT_GROUP
 from scheduler.networks.rules import NewRule
 from scheduler.records.networks import Direction
 from scheduler.requests import security_groups as groups
 from scheduler.requests.answers.networks import RuleDetails, SecurityGroupDetails
 from scheduler.requests.ports import ListPorts
+from scheduler.transactions.display_names import displayed
 
 _ALL_PORTS: Final = (1, 65535)
 

@@ -18,7 +18,6 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import words
 from scheduler.drivers.network_plan import ForwardedHeader
 from scheduler.errors import RequestError, ServiceError
-from scheduler.lifecycle.display_names import displayed
 from scheduler.networks.balancers import wanted
 from scheduler.networks.balancers.configuration import Configuration
 from scheduler.networks.balancers.rules import HTTP_CHECKS, HTTP_LISTENERS
@@ -28,6 +27,7 @@ from scheduler.requests.certificates import ListCertificates
 from scheduler.requests.networks import ListSubnets
 from scheduler.requests.routers import CreateFloatingIp, ListFloatingIps, UpdateFloatingIp
 from scheduler.requests.security_groups import ListSecurityGroups
+from scheduler.transactions.display_names import displayed
 
 routes = Routes()
 

@@ -14,7 +14,6 @@ from ringstead.api.console.frame.tables import natural
 from ringstead.api.console.frame.view import Badge, Block, Button, Cell, Code, Facts, Link, Notice, Page, Table
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
-from scheduler.lifecycle.display_names import displayed
 from scheduler.networks.balancers.configuration import Configuration, member_text
 from scheduler.networks.balancers.rules import HTTP_CHECKS
 from scheduler.networks.balancers.status import Operating, Provisioning
@@ -24,6 +23,7 @@ from scheduler.requests.balancers import ListBalancers, ShowBalancer
 from scheduler.requests.certificates import ListCertificates
 from scheduler.requests.ports import ListPorts
 from scheduler.requests.security_groups import ListSecurityGroups
+from scheduler.transactions.display_names import displayed
 
 routes = Routes()
 

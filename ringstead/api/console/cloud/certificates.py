@@ -13,9 +13,9 @@ from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Badge, Cell, Code, Done, Field, Form, Page, Table, Time
 from ringstead.api.console.frame.visit import Visit
-from scheduler.lifecycle.display_names import displayed
 from scheduler.requests.answers.networks import CertificateDetails
 from scheduler.requests.certificates import CreateCertificate, DeleteCertificate, ListCertificates
+from scheduler.transactions.display_names import displayed
 
 routes = Routes()
 

@@ -19,8 +19,7 @@ from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.tables import natural
 from ringstead.api.console.frame.view import Badge, Button, Code, Custom, Link, Page, Table
 from ringstead.api.console.frame.visit import Visit
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.summaries import ServerSummary
+from scheduler.lifecycle.servers.summaries import ServerSummary
 from scheduler.networks.balancers.status import Operating
 from scheduler.requests.answers.networks import BalancerDetails, NetworkDetails, RouterDetails
 from scheduler.requests.balancers import ListBalancers
@@ -29,6 +28,7 @@ from scheduler.requests.ports import ListPorts
 from scheduler.requests.routers import ListFloatingIps, ListRouters
 from scheduler.requests.servers import SummarizeServers
 from scheduler.service.server_details import silence_of, stall_of
+from scheduler.transactions.display_names import displayed
 
 routes = Routes()
 

@@ -25,8 +25,7 @@ from ringstead.api.core.image_transfer import Download, uploaded_pieces
 from scheduler.errors import RequestError, ServiceError
 from scheduler.images.download import Checksum, is_url, public_part
 from scheduler.images.publishers import CATALOGUE, SOURCE_CHECKSUM, cloud_image
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.image_catalog import ImageSettings
+from scheduler.lifecycle.images.image_catalog import ImageSettings
 from scheduler.records.types import Firmware, ImageRecord, ImageState, Visibility
 from scheduler.requests.images import (
     DeleteImage,
@@ -37,6 +36,7 @@ from scheduler.requests.images import (
     UpdateImage,
     UploadImage,
 )
+from scheduler.transactions.display_names import displayed
 
 routes = Routes()
 

@@ -28,12 +28,12 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import words
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.networking.fabric import is_libvirt_only
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet, SubnetChange
+from scheduler.networks.operations.fabric import is_libvirt_only
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet, SubnetChange
 from scheduler.records.networks import NetworkRecord, Protection
 from scheduler.requests import networks, ports
 from scheduler.requests.answers.networks import NetworkDetails, NetworkUser, PortDetails, SubnetDetails
+from scheduler.transactions.display_names import displayed
 
 routes = Routes()
 

@@ -14,8 +14,8 @@ from ringstead.api.console.frame.view import Block, Done, Field, Form, Refused, 
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import words
 from scheduler.first_boot.servers import FirstBoot
-from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.new_server import NewServer
+from scheduler.lifecycle.servers.labels import Labels
+from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.networks.ports import NewNic
 from scheduler.records.types import LEAVE_ZONE, Firmware
 from scheduler.requests.guests import ListKeyPairs

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ringstead.api.console.frame.view import Button, Code, Notice, Time
-from scheduler.lifecycle.recovery import Recovery
+from scheduler.lifecycle.servers.recovery import Recovery
 
 
 def recovery_notice(title: str, project: str, recovery: Recovery) -> Notice:

@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 from ringstead.api.console.frame.view import Badge, Cell, Meter, Notice, Table, Tone
-from scheduler.lifecycle.safety.disks import AWAY, BEHIND, CURRENT, FAILED, Copy, DiskSafety, Safety
-from scheduler.lifecycle.safety.ring import percent
-from scheduler.lifecycle.safety.words import ANSWERS
+from scheduler.pools.safety.disks import AWAY, BEHIND, CURRENT, FAILED, Copy, DiskSafety, Safety
+from scheduler.pools.safety.ring import percent
+from scheduler.pools.safety.words import ANSWERS
 from scheduler.public_names import zone_label
 
 HEADING: Final = "Survives its host"

@@ -1,7 +1,7 @@
 """A server's screen and console log in the browser: noVNC, and a WebSocket on the service's own port.
 
-A console token alone opens the WebSocket (`scheduler.service.consoles`). No cookie does, so other sites gain nothing by
-connecting. For the same reason /console/vnc, where OpenStack's console URLs lead, shows nothing of a session and may be
+A console token alone opens the WebSocket (`scheduler.service.compute.consoles`). No cookie does, so other sites gain nothing
+by connecting. For the same reason /console/vnc, where OpenStack's console URLs lead, shows nothing of a session and may be
 framed, as Horizon does.
 
 Browsers hide why a handshake failed. So it is accepted, and a failure is the reason of the close frame.
@@ -34,7 +34,7 @@ from ringstead.api.core.backend import Backend
 from scheduler.errors import ServiceError
 from scheduler.requests.guests import CreateConsoleToken, ShowConsoleLog
 from scheduler.requests.servers import ShowServer
-from scheduler.service.consoles import open_console
+from scheduler.service.compute.consoles import open_console
 from scheduler.service.errors import explain
 from scheduler.service.service import CloudService
 

@@ -23,9 +23,8 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import pairs, pairs_field, words
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.lifecycle.clones.request import NewClone
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.server_operations import POWER_STATES
+from scheduler.lifecycle.servers.labels import Labels
+from scheduler.lifecycle.servers.server_operations import POWER_STATES
 from scheduler.networks.ports import NewNic
 from scheduler.public_names import zone_label
 from scheduler.records.types import LEAVE_ZONE, ServerRecord, ServerState
@@ -36,7 +35,8 @@ from scheduler.requests.hosts import ListHosts
 from scheduler.requests.images import CaptureImage
 from scheduler.requests.server_changes import ChangeCd, ChangeHardware
 from scheduler.requests.servers import CloneServer
-from scheduler.service.hardware import LATEST
+from scheduler.service.compute.hardware import LATEST
+from scheduler.transactions.display_names import displayed
 
 routes = Routes()
 

@@ -7,12 +7,12 @@ from typing import Final
 
 from proxy.monitoring.health.verdict import Level
 from ringstead.processes.findings import Finding
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.pools import PoolLink
-from scheduler.lifecycle.safety.disks import Safety
-from scheduler.lifecycle.safety.words import named
+from scheduler.pools.links import PoolLink
+from scheduler.pools.safety.disks import Safety
+from scheduler.pools.safety.words import named
 from scheduler.records.types import ServerRecord
 from scheduler.service.server_details import silence_of, stall_of
+from scheduler.transactions.display_names import displayed
 
 _STATES: Final = {
     "servers-down": "down",

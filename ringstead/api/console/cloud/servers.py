@@ -38,12 +38,10 @@ from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
 from scheduler.drivers.metrics import Load
 from scheduler.drivers.stalls import Stall
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.networking.status import NicStatus, ServerStatus
-from scheduler.lifecycle.safety.disks import worst
-from scheduler.lifecycle.summaries import ServerSummary
-from scheduler.lifecycle.task_names import work_text
+from scheduler.lifecycle.servers.summaries import ServerSummary
+from scheduler.networks.operations.status import NicStatus, ServerStatus
 from scheduler.networks.protection import policy_of
+from scheduler.pools.safety.disks import worst
 from scheduler.public_names import zone_label
 from scheduler.records.networks import Direction, Protection
 from scheduler.records.types import LEAVE_ZONE, ServerRecord, ServerState
@@ -54,6 +52,8 @@ from scheduler.requests.qos_policies import ListQosPolicies
 from scheduler.requests.servers import CreateGroup, DeleteGroup, ListGroups, ShowServer, SummarizeServers
 from scheduler.requests.stats import ListServerStats
 from scheduler.service.server_details import silence_of, stall_of
+from scheduler.tasks.task_names import work_text
+from scheduler.transactions.display_names import displayed
 
 routes = Routes()
 

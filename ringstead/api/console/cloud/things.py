@@ -14,12 +14,8 @@ from old_imports import renamed_in
 from ringstead.api.console.frame.view import Badge, Block, Button, Cell, Field, Link, Meter, Refused, Table, Time, Tone
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.holds import is_held
-from scheduler.lifecycle.machine import WORKING
-from scheduler.lifecycle.networking.fabric import cluster_fabric
-from scheduler.lifecycle.pools import Pools
-from scheduler.lifecycle.task_names import stage_text, task_text
+from scheduler.networks.operations.fabric import cluster_fabric
+from scheduler.pools.links import Pools
 from scheduler.public_names import zone_label
 from scheduler.records.types import Firmware, ImageState, TaskRecord, TaskState, VolumeState
 from scheduler.requests.base import Request
@@ -29,6 +25,10 @@ from scheduler.requests.networks import ListNetworks
 from scheduler.requests.servers import SummarizeServers
 from scheduler.requests.tasks import ListHistory
 from scheduler.requests.volumes import ListVolumes
+from scheduler.tasks.holds import is_held
+from scheduler.tasks.machine import WORKING
+from scheduler.tasks.task_names import stage_text, task_text
+from scheduler.transactions.display_names import displayed
 
 __getattr__ = renamed_in(__name__)
 

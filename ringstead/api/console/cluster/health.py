@@ -22,7 +22,7 @@ from ringstead.api.console.frame.view import Badge, Cell, Facts, Link
 from ringstead.api.core.backend import Backend
 from ringstead.health.survey import Health, survey_cluster
 from ringstead.processes.findings import Finding
-from scheduler.lifecycle.safety.disks import Safety
+from scheduler.pools.safety.disks import Safety
 
 WAIT_S_MAX: Final = 3.0
 SHOWN_S_MAX: Final = 60.0

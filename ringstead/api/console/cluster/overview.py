@@ -55,9 +55,7 @@ from ringstead.processes.ring_disks import of_objects_only, ring_findings
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
 from scheduler.errors import ErrorKind, ServiceError
-from scheduler.lifecycle.holds import is_held
-from scheduler.lifecycle.safety.ring import RingHealth
-from scheduler.lifecycle.task_names import stage_text, task_text
+from scheduler.pools.safety.ring import RingHealth
 from scheduler.records.types import ServerRecord, TaskRecord
 from scheduler.requests.answers.projects import QuotaDetails
 from scheduler.requests.backups import ShowProtection
@@ -65,6 +63,8 @@ from scheduler.requests.projects import ShowQuota
 from scheduler.requests.servers import SummarizeServers
 from scheduler.requests.stats import ListHostStats, ListStorageUsage
 from scheduler.requests.tasks import ListFailed, ListTasks, WaitForTask
+from scheduler.tasks.holds import is_held
+from scheduler.tasks.task_names import stage_text, task_text
 
 routes = Routes()
 

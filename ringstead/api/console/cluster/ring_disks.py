@@ -20,8 +20,8 @@ from ringstead.node.record import Member
 from ringstead.node.registry import Registry
 from ringstead.one_machine.layout import DataDirectory
 from ringstead.processes.ring_disks import health_of, host_news, hosts_of_up
-from scheduler.lifecycle.safety.disks import Safety
-from scheduler.lifecycle.safety.ring import RingHealth, percent
+from scheduler.pools.safety.disks import Safety
+from scheduler.pools.safety.ring import RingHealth, percent
 from scheduler.requests.storage import ShowRingHealth
 from scheduler.service.service import Caller
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from ringstead.services.controller.old_messages.reading import Message, Reader, project, text, words
-from scheduler.lifecycle.networking.security_groups import NewRule
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
+from scheduler.networks.operations.security_groups import NewRule
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.ports import NewNic
 from scheduler.records.networks import Direction, Protection
 from scheduler.requests import networks, routers, security_groups

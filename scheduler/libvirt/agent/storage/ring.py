@@ -2,8 +2,9 @@
 
 Problem: QEMU reaches a disk by NBD. Its connection breaks when the service restarts, and NBD cannot resize.
 
-Idea: a failed request pauses the guest instead of reaching it, and `scheduler.libvirt.agent.stalls` resumes the guest. Where
-libvirt can tell QEMU to wait for the service, a short restart pauses nothing. QEMU learns a new size by connecting again.
+Idea: a failed request pauses the guest instead of reaching it, and `scheduler.libvirt.agent.servers.stalls` resumes the
+guest. Where libvirt can tell QEMU to wait for the service, a short restart pauses nothing. QEMU learns a new size by
+connecting again.
 
 Rejected: an export larger than the disk, of which the guest sees a slice. QEMU does not resize a slice.
 

@@ -5,15 +5,15 @@ from unittest.mock import patch
 import trio
 
 from ringstead.api.compute.api import API
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.self_service import SelfService
-from scheduler.lifecycle.tools import LostLease
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records import store
 from scheduler.records.networks import Protection
 from scheduler.records.types import TaskRecord
 from scheduler.requests.images import CreateFlavor
 from scheduler.requests.networks import CreateNetwork
 from scheduler.requests.volumes import CreateVolume
+from scheduler.tasks.tools import LostLease
 from tests.ringstead.api.answers.compute_answers import ANSWERS, CLOUD, MIGRATIONS, PARTS, PROXIES, SERVER_PATH, SERVERS
 from tests.ringstead.api.answers.tour import Reference, Tour
 from tests.ringstead.api.test_network import Neutron

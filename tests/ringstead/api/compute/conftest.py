@@ -10,7 +10,7 @@ from typing import Any
 import httpx
 import pytest
 
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records.networks import Protection
 from scheduler.requests.networks import CreateNetwork
 from tests.ringstead.api.support import PASSWORD, ServedApi, served_api

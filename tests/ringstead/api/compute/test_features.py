@@ -16,8 +16,8 @@ from ringstead.api.core.call import Call
 from ringstead.api.core.fields import Fields
 from scheduler.first_boot.documents import nocloud_files, openstack_files
 from scheduler.first_boot.guest import Guest
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.self_service import SelfService
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.requests.networks import CreateNetwork

@@ -16,9 +16,9 @@ import trio
 
 from scheduler.drivers.fabric import BalancerStatus
 from scheduler.drivers.hypervisor import PowerState
-from scheduler.lifecycle.networking import keeper
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.networks.balancers.wanted import MonitorSettings, NewListener, NewMember, NewMonitor, NewPool, Vip
+from scheduler.networks.operations import keeper
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records import store
 from scheduler.records.networks import PortRecord
 from scheduler.records.types import ServerRecord, ServerState

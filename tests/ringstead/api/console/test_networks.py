@@ -11,8 +11,8 @@ import pytest
 from proxy.identity.profiles import ProjectRole
 from ringstead.api.console.cloud import pages
 from scheduler.drivers.network_plan import Route
-from scheduler.lifecycle.networking.port_security import WantedPair
 from scheduler.networks.balancers import wanted
+from scheduler.networks.operations.port_security import WantedPair
 from scheduler.records.networks import Direction
 from scheduler.requests import balancers, certificates, networks, ports, qos_policies, routers, security_groups
 from tests.ringstead.api.console.browser import ODD_NAME

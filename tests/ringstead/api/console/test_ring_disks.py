@@ -12,8 +12,8 @@ import pytest
 import trio
 
 from proxy.monitoring.health.verdict import HealthVerdict, Level
-from ringstead.commands.cloud.servers import server
-from ringstead.commands.cloud.volumes import volume
+from ringstead.commands.cloud.compute.servers import server
+from ringstead.commands.cloud.volume.volumes import volume
 from ringstead.node.maintenance import Permission, with_ring_disks
 from ringstead.processes.control import control_path, serve_control
 from ringstead.processes.findings import with_findings
@@ -30,7 +30,7 @@ from ringstead.services.controller.control_api import control_operations
 from ringstead.services.controller.figures import ring_families
 from scheduler.drivers.replication import CopyState
 from scheduler.libvirt.calls.ring import CONFIG_FILE, FOLDER
-from scheduler.lifecycle.safety.ring import RingHealth
+from scheduler.pools.safety.ring import RingHealth
 from tests.ringstead.api.console.visitor import new_visitor
 from tests.ringstead.api.support import served_api
 from tests.scheduler.ring_copies import change_disk, ring_cloud, set_copies, silence

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from ringstead.commands.cloud.first_boot import _user_data
+from ringstead.commands.cloud.compute.first_boot import _user_data
 
 
 @pytest.mark.parametrize(

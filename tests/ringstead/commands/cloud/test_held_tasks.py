@@ -11,7 +11,7 @@ import trio
 from click.testing import CliRunner
 
 from ringstead.commands.cloud.client import Controller
-from ringstead.commands.cloud.servers import server
+from ringstead.commands.cloud.compute.servers import server
 from ringstead.commands.cloud.tasks import task
 from ringstead.control_data.held_tasks import RESTORED, with_tasks_held
 from ringstead.processes.control import serve_control

@@ -4,9 +4,9 @@ import subprocess
 from dataclasses import replace
 from pathlib import Path
 
-from ringstead.commands.cloud.ssh import Way, options_of_up, ways_to
+from ringstead.commands.cloud.compute.ssh import Way, options_of_up, ways_to
 from ringstead.one_machine.hosts.folder import HostsFolder
-from scheduler.lifecycle.networking.status import NicStatus, ServerStatus
+from scheduler.networks.operations.status import NicStatus, ServerStatus
 from scheduler.records.types import ServerRecord, ServerState
 from scheduler.requests.answers.servers import ServerDetails
 

@@ -11,7 +11,7 @@ from ringstead.services.controller.backup_store import CONTAINER, StoreBackups
 from scheduler.backups.repository import Repository
 from scheduler.backups.vhd import BLOCK_BYTES, Blocks
 from scheduler.drivers.hypervisor import TryAgain
-from scheduler.lifecycle.tools import LostLease
+from scheduler.tasks.tools import LostLease
 from scheduler.zstd import zstd
 from tests.proxy.store.records.site import C, site_of
 from tests.support.bodies import CODED, layouts_of, some_bytes

@@ -12,11 +12,11 @@ from trio.testing import MockClock
 
 from ringstead.processes.control import Answer
 from ringstead.services.controller.control_api import Message, control_operations, explained
-from scheduler.database import open_engine
 from scheduler.drivers.hypervisor import AttachedDisk, DiskFacts, PowerState, VmFacts
-from scheduler.lifecycle import volume_operations
+from scheduler.lifecycle.volumes import volume_operations
 from scheduler.placement.claim import Quota
 from scheduler.records.types import ServerRecord, SnapshotRecord, VolumeRecord, VolumeState
+from scheduler.sql.database import open_engine
 from tests.scheduler.lifecycle.observed.test_adoption import clone, forget_identities, vm_of_record
 from tests.scheduler.lifecycle.world import GIB, World
 

@@ -10,7 +10,7 @@ from ringstead.node.record import Place, Record
 from ringstead.services.controller.own_hosts import HostList
 from ringstead.settings.hosts_file import write_hosts
 from scheduler.drivers.hypervisor import Unreachable
-from scheduler.libvirt.hosts import Member
+from scheduler.libvirt.controller.hosts import Member
 from scheduler.networks.nodes import Nodes
 
 DAMAGED = ["", "[hosts", "hosts = 1", "[hosts]\na = 1", '[hosts]\na = ""', '[hosts]\na = "no port"']

@@ -23,9 +23,9 @@ from sqlalchemy import Engine
 from sqlalchemy import select as sql_select
 
 from ringstead.cli import cli
-from scheduler.database import open_engine
 from scheduler.records.schema import sqlite_url
 from scheduler.records.tables import TASKS
+from scheduler.sql.database import open_engine
 from tests.support.postgresql import find_binaries, run_postgresql
 from tests.support.waiting import until
 from tests.support.xensim import Xensim, running_xensim

@@ -15,7 +15,7 @@ import pytest
 
 from ringstead.services.controller import wire
 from scheduler.errors import ServiceError
-from scheduler.lifecycle.new_server import NewServer
+from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.requests.base import Request
 from scheduler.requests.servers import CreateServer
 
@@ -126,7 +126,10 @@ def test_a_malformed_message_gets_one_line(message: dict[str, Any], said: str) -
 @pytest.mark.parametrize(
     ("message", "said"),
     [
-        ({"type": "scheduler.service.servers.ListServers"}, "has no request 'scheduler.service.servers.ListServers'"),
+        (
+            {"type": "scheduler.service.compute.servers.ListServers"},
+            "has no request 'scheduler.service.compute.servers.ListServers'",
+        ),
         ({"type": "InProject"}, "has no request 'InProject'"),
         (server(colour="red"), "has no field 'colour' in CreateServer.wanted"),
     ],

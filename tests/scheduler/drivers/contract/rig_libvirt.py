@@ -21,7 +21,7 @@ from scheduler.drivers.storage import StorageKind, StorageSpec
 from scheduler.libvirt.agent.files import read_record, write_record
 from scheduler.libvirt.agent.storage.layers import DiskEntry
 from scheduler.libvirt.calls.ring import ChangeRingDisk, ExportRingDisk
-from scheduler.libvirt.driver import LibvirtPool
+from scheduler.libvirt.controller.driver import LibvirtPool
 from scheduler.libvirt.model import Disk, Vm
 from tests.scheduler.drivers.contract.rig import MEMORY_BYTES, Rig, Stranger, padded
 from tests.support.hosts import TestHosts

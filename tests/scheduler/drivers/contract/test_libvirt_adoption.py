@@ -9,7 +9,7 @@ import pytest
 
 from scheduler.drivers.hypervisor import Adoption, Hardware, PowerAction, PowerState, Refused, WrongState
 from scheduler.drivers.networking import WantedNic
-from scheduler.libvirt.agent.adopted_xml import attribute
+from scheduler.libvirt.agent.reports.adopted_xml import attribute
 from scheduler.records.types import Firmware
 from tests.scheduler.drivers.contract.rig_libvirt import STRANGER, LibvirtRig, qcow2
 from tests.support.hosts import BRIDGE

@@ -29,9 +29,10 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from bench.exports import Content, vma
 from scheduler.disk_ids import cached_image
 from scheduler.drivers.imports import ImportState
-from scheduler.libvirt.agent import copying, imports, merging, snapshots, volumes
 from scheduler.libvirt.agent.channel import answer
+from scheduler.libvirt.agent.disks import copying, imports, merging, volumes
 from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.servers import snapshots
 from scheduler.libvirt.agent.settings import AgentSettings
 from scheduler.libvirt.agent.sockets import listen_at
 from scheduler.libvirt.agent.storage.directory import Directory

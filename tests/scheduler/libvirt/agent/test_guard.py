@@ -11,10 +11,10 @@ import libvirt
 import pytest
 
 from scheduler.drivers.hypervisor import NextSr, SrFacts
-from scheduler.libvirt.agent import takeover
 from scheduler.libvirt.agent.connection_pool import ConnectionPool
 from scheduler.libvirt.agent.host import Host
-from scheduler.libvirt.agent.report import read_domains
+from scheduler.libvirt.agent.reports.report import read_domains
+from scheduler.libvirt.agent.servers import takeover
 from scheduler.libvirt.agent.settings import AgentSettings
 from scheduler.libvirt.model import Disk, Slot, SrReport, Vm
 from scheduler.libvirt.wire import Access

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from scheduler.drivers.capabilities import LOG_BYTES_MAX
-from scheduler.libvirt.agent import consoles, guests
+from scheduler.libvirt.agent.servers import consoles, guests
 from scheduler.libvirt.model import Nic, Vm
 
 MAC = "02:00:00:00:00:0a"

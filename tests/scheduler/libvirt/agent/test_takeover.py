@@ -8,9 +8,10 @@ from dataclasses import replace
 import pytest
 
 from scheduler.drivers.hypervisor import TryAgain
-from scheduler.libvirt.agent import ring, stalls, takeover
-from scheduler.libvirt.agent.copying import discard_leftover
+from scheduler.libvirt.agent import ring
+from scheduler.libvirt.agent.disks.copying import discard_leftover
 from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.servers import stalls, takeover
 from scheduler.libvirt.agent.settings import AgentSettings
 from scheduler.libvirt.calls.ring import RING_SR, RingConfig
 from scheduler.libvirt.calls.takeover import DiscardLeftover, TakeDisks, TakeOver

@@ -7,9 +7,9 @@ from functools import partial
 import pytest
 import trio
 
-from scheduler.lifecycle.networking import keeper
-from scheduler.lifecycle.networking.security_groups import NewRule
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
+from scheduler.networks.operations import keeper
+from scheduler.networks.operations.security_groups import NewRule
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records import store
 from scheduler.records.networks import PortRecord, Protection
 from scheduler.requests.networks import CreateNetwork

@@ -22,7 +22,7 @@ from scheduler.drivers.network_plan import (
     Translation,
 )
 from scheduler.libvirt.calls.checks import CheckFirewall, DroppedTraffic, Firewall
-from scheduler.libvirt.system_findings import of_system
+from scheduler.libvirt.controller.system_findings import of_system
 from scheduler.networks.trace.values import Outcome, Packet, Scene
 from scheduler.networks.trace.walk import trace
 from tests.scheduler.libvirt.test_findings import SEEN

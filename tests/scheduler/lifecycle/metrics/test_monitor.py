@@ -11,8 +11,8 @@ from scheduler.drivers.hypervisor import HostFacts, PoolInventory, PowerState, R
 from scheduler.drivers.metrics import Load, Sample
 from scheduler.lifecycle.metrics.history import RETENTION_S
 from scheduler.lifecycle.metrics.monitor import FRESH_S, INTERVAL_S, Monitor
-from scheduler.lifecycle.periodic import PeriodicJobs
-from scheduler.lifecycle.pools import PoolLink, Pools
+from scheduler.pools.links import PoolLink, Pools
+from scheduler.tasks.periodic import PeriodicJobs
 
 
 class Hosts:

@@ -7,16 +7,19 @@ from dataclasses import replace
 import pytest
 
 from scheduler.drivers.hypervisor import AttachedDisk, DiskFacts, PowerState, VmFacts
-from scheduler.lifecycle import operations, server_operations, takeover_operations, volume_operations
+from scheduler.lifecycle.adoption import takeover_operations
+from scheduler.lifecycle.adoption.takeover_operations import Found
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.observed.reconcile import Kind, foreign
 from scheduler.lifecycle.observed.refresh import Refresher
 from scheduler.lifecycle.observed.watch import Watcher
-from scheduler.lifecycle.takeover_operations import Found
-from scheduler.lifecycle.tools import Tools
+from scheduler.lifecycle.servers import server_operations
+from scheduler.lifecycle.volumes import volume_operations
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, ServerState, TaskState, VolumeRecord
+from scheduler.tasks.tools import Tools
 from scheduler.testing.pool_memory import MemoryPool
+from scheduler.transactions import operations
 from tests.scheduler.lifecycle.invariants import check_settled
 from tests.scheduler.lifecycle.observed.test_reconcile import a_world, in_mock_time, vm_of
 from tests.scheduler.lifecycle.world import GIB, World, work_until_closed

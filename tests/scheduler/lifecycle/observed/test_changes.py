@@ -8,14 +8,14 @@ import pytest
 import trio
 
 from scheduler.drivers.hypervisor import PowerAction, PowerState
-from scheduler.lifecycle.executor import Executor, ExecutorSettings
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.observed.refresh import Refresher
 from scheduler.lifecycle.observed.watch import REBOOT_S, Watcher
-from scheduler.lifecycle.server_operations import power, set_server
-from scheduler.lifecycle.snapshot_operations import revert_server, snapshot_server
-from scheduler.lifecycle.volume_operations import attach_volume, create_volume, detach_volume
+from scheduler.lifecycle.servers.server_operations import power, set_server
+from scheduler.lifecycle.servers.snapshot_operations import revert_server, snapshot_server
+from scheduler.lifecycle.volumes.volume_operations import attach_volume, create_volume, detach_volume
 from scheduler.records.types import HostRecord, ServerState, TaskRecord, TaskState
+from scheduler.tasks.executor import Executor, ExecutorSettings
 from tests.scheduler.lifecycle.invariants import check_settled
 from tests.scheduler.lifecycle.observed.test_reconcile import in_mock_time, vm_of
 from tests.scheduler.lifecycle.world import GIB, World

@@ -10,9 +10,9 @@ import trio
 from trio.testing import MockClock
 
 from scheduler.drivers.hypervisor import PowerState
-from scheduler.lifecycle import volume_operations
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.observed.reconcile import Difference, Kind
+from scheduler.lifecycle.volumes import volume_operations
 from scheduler.placement.claim import Batch, Claim, DiskShare, HostShare
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, ServerState, VolumeRecord

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.xen.driver import XenPool
+from scheduler.xen.pool.cache import CLASSES
 from scheduler.xen.pool.facts import InventoryCache, inventory
 from scheduler.xen.pool.ownership import owned
-from scheduler.xen.pool.picture import CLASSES
 from tests.scheduler.xen.simulated import CLUSTER, server_spec
 
 

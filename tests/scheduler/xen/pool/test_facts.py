@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from scheduler.xen.pool import facts, tags
-from scheduler.xen.pool.picture import CLASSES, PoolCache
+from scheduler.xen.pool.cache import CLASSES, PoolCache
 
 REFS = ["OpaqueRef:1", "OpaqueRef:2", "OpaqueRef:NULL", ""]
 FIELD_NAMES = """

@@ -8,8 +8,8 @@ from unittest.mock import patch
 
 import trio
 
-from scheduler.libvirt import losses, takeover
-from scheduler.libvirt.agent import takeover as agent
+from scheduler.libvirt.agent.servers import takeover as agent
+from scheduler.libvirt.controller import losses, takeover
 from scheduler.libvirt.ring_disks.witness import Witness
 from scheduler.lifecycle.actions import failover as actions
 from scheduler.lifecycle.failover import plan

@@ -13,23 +13,24 @@ from unittest.mock import patch
 import trio
 
 from scheduler.claims.sql import SqlClaims
-from scheduler.database import Database
-from scheduler.libvirt.agent import building, takeover
-from scheduler.libvirt.driver import LibvirtPool
-from scheduler.libvirt.hosts import Member
+from scheduler.libvirt.agent.servers import building, takeover
+from scheduler.libvirt.controller.driver import LibvirtPool
+from scheduler.libvirt.controller.hosts import Member
 from scheduler.libvirt.wire import Access, Agent
-from scheduler.lifecycle import controller, executor, periodic
-from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
+from scheduler.lifecycle import controller
 from scheduler.lifecycle.failover import keeper
-from scheduler.lifecycle.new_server import NewServer
-from scheduler.lifecycle.pool_notes import DatabaseNotes
-from scheduler.lifecycle.pools import Pools
-from scheduler.lifecycle.tools import Tools
+from scheduler.lifecycle.servers.new_server import NewServer
+from scheduler.pools.chooser import RingChooser, TrackedClaims
+from scheduler.pools.links import Pools
+from scheduler.pools.pool_notes import DatabaseNotes
 from scheduler.records import store
 from scheduler.records.types import PoolRecord, TaskRecord, TaskState
 from scheduler.requests.base import Request
 from scheduler.requests.servers import CreateServer, SetServer
 from scheduler.service.service import Caller
+from scheduler.sql.database import Database
+from scheduler.tasks import executor, periodic
+from scheduler.tasks.tools import Tools
 from tests.scheduler.lifecycle import world as records
 from tests.sim.areas.failover.hosts import GIB, SERVER_MIB, Host, Site
 from tests.sim.world import Violation, World

@@ -30,8 +30,8 @@ from scheduler.drivers.hypervisor import (
 from scheduler.drivers.replication import RING_SR, CopyFacts, CopyState, Replication
 from scheduler.drivers.stalls import Ending
 from scheduler.libvirt import pausing
-from scheduler.libvirt.agent import building, takeover
-from scheduler.libvirt.agent.report import missing_storage
+from scheduler.libvirt.agent.reports.report import missing_storage
+from scheduler.libvirt.agent.servers import building, takeover
 from scheduler.libvirt.agent.storage.ring import RingStorage
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.calls.disks import MakeDisk

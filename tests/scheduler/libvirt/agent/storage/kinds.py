@@ -15,7 +15,8 @@ import trio
 from scheduler.drivers.nbd import NbdClient
 from scheduler.drivers.replication import RING, RING_SR
 from scheduler.drivers.storage import StorageKind, StorageSpec
-from scheduler.libvirt.agent.added_storage import KINDS
+from scheduler.libvirt.agent.disks.added_storage import KINDS
+from scheduler.libvirt.agent.disks.volumes import open_local_storage
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.ring import _open, _tell
 from scheduler.libvirt.agent.settings import AgentSettings
@@ -23,7 +24,6 @@ from scheduler.libvirt.agent.storage import qemu
 from scheduler.libvirt.agent.storage.base import Storage, opened
 from scheduler.libvirt.agent.storage.network import NetworkStorage
 from scheduler.libvirt.agent.storage.ring import RingStorage
-from scheduler.libvirt.agent.volumes import open_local_storage
 from scheduler.libvirt.calls.ring import RingConfig, Store
 from scheduler.libvirt.calls.storage import ProbeStorage
 from scheduler.libvirt.definitions import Definition

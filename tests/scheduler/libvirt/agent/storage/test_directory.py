@@ -15,7 +15,7 @@ from structlog.testing import capture_logs
 
 from scheduler.drivers.capabilities import BACKUP_DISK
 from scheduler.drivers.hypervisor import NextSr, Refused, TryAgain
-from scheduler.libvirt.agent import merging
+from scheduler.libvirt.agent.disks import merging
 from scheduler.libvirt.agent.files import Unreadable
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.settings import AgentSettings

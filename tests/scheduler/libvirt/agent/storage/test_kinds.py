@@ -15,7 +15,8 @@ import trio
 
 from scheduler.drivers.hypervisor import Gone, TryAgain, WrongState
 from scheduler.drivers.storage import StorageKind, StorageSpec
-from scheduler.libvirt.agent import backups, snapshots, volumes
+from scheduler.libvirt.agent.disks import volumes
+from scheduler.libvirt.agent.servers import backups, snapshots
 from scheduler.libvirt.agent.storage.content import Content
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.agent.storage.network import NetworkStorage

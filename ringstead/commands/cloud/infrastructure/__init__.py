@@ -1,0 +1,1 @@
+"""The commands for pools, hosts, zones and controllers."""

@@ -1,0 +1,127 @@
+"""`ringstead port`."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import click
+
+from ring import messages
+from ringstead.commands.cloud.client import Controller
+from ringstead.commands.cloud.options import filled, given, project_option
+from ringstead.commands.cloud.printing import short, show_list, show_pairs
+from ringstead.commands.cloud.session import Session, owner_command, pass_session
+from ringstead.commands.groups import Group
+from ringstead.errors import UsageError
+from scheduler.requests.ports import ListPorts, UpdatePort
+
+
+def _ports(controller: Controller, project: str | None) -> list[dict[str, Any]]:
+
+    return [
+        {
+            **each["record"],
+            "network": each["network"]["name"],
+            "owner": each["owner"],
+            "addresses": [address["address"] for address in each["addresses"]],
+            "protection": each["protection"],
+        }
+        for each in controller.send(ListPorts(**filled(project=project)))["answer"]
+    ]
+
+
+@click.group(cls=Group)
+def port() -> None:
+    """Network ports, their filters and allowed addresses."""
+
+
+@port.command(name="list")
+@click.option("--server", metavar="NAME", help="Only this server's.")
+@project_option
+@pass_session
+def list_(session: Session, server: str | None, project: str | None) -> None:
+    """List ports."""
+    found = _ports(session, project)
+    show_list(
+        [each for each in found if server in (None, each["owner"], each["server_id"])],
+        {
+            "ID": lambda each: short(each["id"]),
+            "PROJECT": "project",
+            "SERVER": "owner",
+            "NETWORK": "network",
+            "ADDRESSES": lambda each: ", ".join(each["addresses"]),
+            "PROTECTION": "protection",
+        },
+        as_json=session.as_json,
+    )
+
+
+@port.command()
+@click.argument("name", metavar="PORT")
+@project_option
+@pass_session
+def show(session: Session, name: str, project: str | None) -> None:
+    """Show a port, by its name or the id that `list` prints."""
+    known = _ports(session, project)
+    found = [each for each in known if name and name in (each["name"], each["id"], short(each["id"]))]
+    if len(found) != 1:
+        raise UsageError(
+            f"{len(found) or 'no'} ports are called {messages.short(name)!r}; `ringstead port list` shows their ids"
+        )
+    [one] = found
+    if session.as_json:
+        click.echo(json.dumps(one))
+        return
+    show_pairs(
+        [
+            *((key, one[key]) for key in ("id", "name", "project", "network", "mac", "protection")),
+            ("server", one["owner"]),
+            ("addresses", ", ".join(one["addresses"])),
+            *(
+                ("may also use", block if mac == one["mac"] else f"{block}={mac}")
+                for mac, block in one["address_pairs"]
+            ),
+            ("security groups", ", ".join(map(short, one["group_ids"]))),
+            ("QoS policy", short(one["qos_policy_id"])),
+        ]
+    )
+
+
+def _replacement(values: tuple[str, ...], none: bool, option: str) -> tuple[str, ...] | None:
+    if values and none:
+        raise UsageError(f"give --{option} or --no-{option}, not both")
+    return values if values or none else None
+
+
+@port.command(name="set")
+@click.argument("name", metavar="PORT")
+@click.option(
+    "--allowed-address",
+    multiple=True,
+    metavar="CIDR[=MAC]",
+    help="It may also send from these addresses. Replaces the list; may be repeated.",
+)
+@click.option("--no-allowed-address", is_flag=True, help="It sends only from its own addresses.")
+@click.option("--security-group", multiple=True, metavar="NAME", help="Replaces its groups; may be repeated.")
+@click.option("--no-security-group", is_flag=True, help="Take it out of all groups.")
+@click.option(
+    "--port-security/--no-port-security",
+    default=None,
+    help="Without port security, the port has no filter and no groups.",
+)
+@owner_command
+def set_(session: Session, name: str, project: str, **wanted: Any) -> None:
+    """Change a port's protection. PORT is its name or the id that `list` prints."""
+    from scheduler.networks.operations.port_security import WantedPair
+
+    addresses = _replacement(wanted["allowed_address"], wanted["no_allowed_address"], "allowed-address")
+    changes = given(
+        address_pairs=addresses and tuple(WantedPair(*each.partition("=")[::2]) for each in addresses),
+        security_groups=_replacement(wanted["security_group"], wanted["no_security_group"], "security-group"),
+        protected=wanted["port_security"],
+    )
+    if not changes:
+        raise UsageError("name what to change; `ringstead port set --help` lists the options")
+    changed = session.send(UpdatePort(name, project, **changes))["answer"]
+    session.say({"port": changed}, f"port {name} is changed")

@@ -1,0 +1,183 @@
+"""`ringstead backup recover`: takes backups out of a replica bucket, after the loss of a site or for a drill.
+
+The command reads the manifests and chooses. The controller copies, one task for each backup
+(`scheduler.lifecycle.backups.recovery`). Sources take turns, so every server's newest backup comes before the older ones.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from ring.messages import short
+from ringstead.commands.cloud.client import CONTROLLER, Controller
+from ringstead.commands.cloud.following import Progress
+from ringstead.commands.cloud.options import cloud_command
+from ringstead.commands.cloud.volume.backup_replicate import fields_of, print_backups, surveyed, with_replicas
+from ringstead.commands.cluster.bucket_replicate import printable
+from ringstead.errors import ClusterDown, RingsteadError, UsageError
+from scheduler.requests.backups import RecoverBackup
+from scheduler.requests.tasks import WaitForTask
+
+if TYPE_CHECKING:
+    from proxy.sites.service import Sites
+    from scheduler.backups.replica import Found
+
+TASKS_MAX: Final = 4
+POLL_S: Final = 0.5
+
+
+@click.command()
+@click.option("--from", "place", required=True, metavar="[REMOTE/]BUCKET", help="The bucket that has the backups.")
+@click.option("--into-project", metavar="NAME", help="Put all backups into this project.")
+@click.option("--same-projects", is_flag=True, help="Put each backup into the project of its original name.")
+@click.option(
+    "--of", "sources", multiple=True, metavar="NAME", help="Only backups of this server or volume; can be repeated."
+)
+@click.option("--of-project", metavar="NAME", help="Only backups from this project.")
+@click.option("--backup", "names", multiple=True, metavar="NAME", help="Only this backup; can be repeated.")
+@click.option("--newest", is_flag=True, help="Only the newest good backup of each server or volume.")
+@click.option("--dry-run", is_flag=True, help="Only list them, and whether they are complete.")
+@cloud_command
+def recover(
+    place: str,
+    into_project: str | None,
+    same_projects: bool,
+    sources: tuple[str, ...],
+    of_project: str | None,
+    names: tuple[str, ...],
+    newest: bool,
+    dry_run: bool,
+    data: Path,
+    config: Path | None,
+    as_json: bool,
+) -> int:
+    """Copy replicated backups into this cluster.
+
+    Every block is checked, and the bucket is only read. Repeat the command to resume after an interruption. Exits with 1 if
+    a backup was skipped.
+    """
+    from ringstead.services.controller.replica_buckets import open_bucket, open_for_recovery
+
+    if "" in (into_project, of_project):
+        raise UsageError("a project's name is empty; `ringstead project list` shows the names")
+    if bool(into_project) == same_projects and (same_projects or not dry_run):
+        raise UsageError("say who gets the backups: either --into-project NAME or --same-projects")
+    place = place.strip().rstrip("/")
+
+    async def fetch(sites: Sites) -> list[Found]:
+        async with (open_bucket if dry_run else open_for_recovery)(sites, place) as bucket:
+            await _check_projects(sites, {into_project} if into_project else set())
+            chosen = _chosen(await surveyed(bucket, place), place, sources, names, of_project or "")
+        if same_projects:
+            await _check_projects(sites, {each.record.project for each in chosen if each.record})
+        return [_owned_by(each, into_project) for each in chosen]
+
+    found = with_replicas(data, config, fetch)
+    beside = config.with_name(f"{CONTROLLER}.toml") if config else None
+    controller = Controller(data, beside if beside and beside.exists() else config)
+    rows = _Recovery(controller, place, found, newest=newest, dry_run=dry_run).run()
+    print_backups(rows, as_json)
+    if not (as_json or dry_run) and not all(row["problem"] for row in rows):
+        click.echo("next: ringstead backup restore NAME --new-server SERVER --project PROJECT")
+    return int(any(row["problem"] for row in rows))
+
+
+def _chosen(found: list[Found], place: str, sources: Sequence[str], names: Sequence[str], project: str) -> list[Found]:
+    from scheduler.backups.replica import choose
+
+    if not found:
+        raise UsageError(f"{place} has no backups; name the bucket that `ringstead backup replicate` has filled")
+    chosen = choose(found, sources, names, project)
+    unknown = [f"of {short(one)!r}" for one in sources if not choose(found, [one], names, project)]
+    unknown += [repr(short(one)) for one in names if not choose(found, sources, [one], project)]
+    if unknown or not chosen:
+        which = " ".join(unknown[:1] + [f"in project {short(project)!r}"] * bool(project))
+        raise UsageError(f"{place} has no backup {which}; --dry-run without filters lists all")
+    return chosen
+
+
+async def _check_projects(sites: Sites, projects: set[str]) -> None:
+    """Whoever created a missing project later would get its backups."""
+    from proxy.identity.user_store import UserStore
+
+    users = UserStore(sites.store)
+    if missing := [repr(short(one)) for one in sorted(projects) if not await users.has_project(one)]:
+        raise UsageError(f"this cluster has no project {', '.join(missing)}; `ringstead project add` creates one")
+
+
+def _owned_by(found: Found, project: str | None) -> Found:
+    return replace(found, record=replace(found.record, project=project)) if found.record and project else found
+
+
+class _Recovery:
+    """One run of the command. `found` has the oldest first."""
+
+    def __init__(self, controller: Controller, place: str, found: list[Found], *, newest: bool, dry_run: bool) -> None:
+        self._controller = controller
+        self._place = place
+        self._newest = newest
+        self._dry_run = dry_run
+        self._left: dict[str, list[Found]] = defaultdict(list)
+        for each in found:
+            self._left[each.source_id].append(each)
+        self._turns = deque(self._left)
+        self._running: deque[tuple[int, Found]] = deque()
+        self._rows: list[dict[str, Any]] = []
+        self._progress = Progress()
+
+    def run(self) -> list[dict[str, Any]]:
+        try:
+            while self._turns or self._running:
+                if self._turns and len(self._running) < TASKS_MAX:
+                    self._begin(self._left[self._turns.popleft()].pop())
+                else:
+                    self._poll()
+        finally:
+            self._progress.clear()
+        return self._rows
+
+    def _begin(self, found: Found) -> None:
+        if found.record is None or found.problem or self._dry_run:
+            self._end(found, found.state, found.problem)
+            return
+        try:
+            work = self._controller.send(RecoverBackup(found.record, self._place), typed=True)
+        except ClusterDown:
+            raise
+        except RingsteadError as error:
+            self._end(found, "refused", str(error))
+            return
+        found = replace(found, record=work.backup)
+        if work.task_id:
+            self._running.append((work.task_id, found))
+        else:
+            self._end(found, "already here", "")
+
+    def _poll(self) -> None:
+        """Ask for each task, and show the oldest."""
+        for position, (task_id, found) in enumerate(list(self._running)):
+            task = self._controller.send(WaitForTask(task_id=task_id, within_s=0 if position else POLL_S))["task"]
+            if task["state"] != "open":
+                self._running.remove((task_id, found))
+                problem = (task["error"] or "its task has failed") if task["state"] == "failed" else ""
+                self._end(found, "failed" if problem else "recovered", problem)
+            elif not position:
+                waiting = len(self._turns) if self._newest else sum(map(len, self._left.values()))
+                line = f"{waiting + len(self._running):,} to go; {fields_of(found)['name']}: {task['progress']:.0%}"
+                line += f" (again: {task['error']})" if task["error"] else ""
+                self._progress.show(printable(line.encode()))
+
+    def _end(self, found: Found, state: str, problem: str) -> None:
+        self._rows.append(fields_of(found) | {"state": state, "problem": problem})
+        if not self._left[found.source_id]:
+            return
+        if problem:
+            self._turns.appendleft(found.source_id)
+        elif not self._newest:
+            self._turns.append(found.source_id)

@@ -1,0 +1,177 @@
+"""`ringstead volume`."""
+
+from __future__ import annotations
+
+import uuid
+from typing import Any
+
+import click
+
+from old_imports import renamed_in
+from ringstead.commands.cloud.options import disk_size, filled, given, project_option, storage_option
+from ringstead.commands.cloud.printing import short, show_list, state_text
+from ringstead.commands.cloud.resources import Fields, Pairs, show_command
+from ringstead.commands.cloud.safety import COLUMN, safety_cell, safety_pairs
+from ringstead.commands.cloud.session import Session, pass_session, task_command
+from ringstead.commands.cloud.volume import storage
+from ringstead.commands.cloud.when import when_text
+from ringstead.commands.groups import Group
+from ringstead.commands.output import zone_text
+from ringstead.commands.sizes import SIZE
+from ringstead.errors import UsageError
+from ringstead.settings.sizes import short_size_text
+from scheduler.requests.volumes import (
+    AdoptVolume,
+    AttachVolume,
+    CreateVolume,
+    DeleteVolume,
+    DeleteVolumeSnapshot,
+    DetachVolume,
+    ExtendVolume,
+    ListVolumes,
+    ShowVolume,
+    SnapshotVolume,
+)
+
+__getattr__ = renamed_in(__name__)
+
+
+@click.group(
+    cls=Group,
+    commands=storage.COMMANDS,
+    sections={
+        "Create and inspect": "create list show delete adopt",
+        "Use and change": "attach detach extend snapshot move",
+        "Storage": "type storage ring",
+    },
+)
+def volume() -> None:
+    """Disks that outlive servers."""
+
+
+@volume.command(name="create")
+@click.argument("name")
+@click.option("--size", "size_bytes", type=SIZE, metavar="SIZE", help="Such as 20G.  [the image's or source's]")
+@click.option("--zone", metavar="ZONE", help="Availability zone.  [any]")
+@click.option("--near", metavar="SERVER", help="Put it where this server's host can reach it.")
+@click.option("--type", "volume_type", metavar="TYPE", help="A volume type, or a tag that its SR must have.")
+@storage_option
+@click.option("--image", metavar="NAME", help="Fill it from this image.")
+@click.option("--source", metavar="VOLUME", help="A copy of this volume, in its pool.")
+@task_command
+def volume_create(session: Session, name: str, volume_type: str | None, **wanted: Any) -> None:
+    """Create a volume."""
+    if wanted["size_bytes"] is None and not wanted["image"] and not wanted["source"]:
+        raise UsageError("a volume needs a --size, or an --image or --source whose size it takes")
+    wanted["size_bytes"] = disk_size(wanted["size_bytes"])
+    session.run(CreateVolume(name, id=str(uuid.uuid4()), **given(type=volume_type, **wanted)), "volume")
+
+
+@volume.command(name="list")
+@project_option
+@click.option("--zone", metavar="ZONE", help="Only those in this zone, such as z2.")
+@pass_session
+def volume_list(session: Session, **where: Any) -> None:
+    """List volumes."""
+    show_list(
+        session.send(ListVolumes(**filled(**where)))["volumes"],
+        {
+            "ID": lambda each: short(each["id"]),
+            "NAME": "name",
+            "PROJECT": "project",
+            "STATE": state_text,
+            "SIZE": lambda each: short_size_text(each["size_bytes"]),
+            "ZONE": lambda each: zone_text(each["zone"]),
+            "SERVER": lambda each: f"{each['server']} {each['device']}".strip(),
+            "SNAPSHOTS": lambda each: ", ".join(snapshot["name"] for snapshot in each["snapshots"]),
+            COLUMN: safety_cell,
+        },
+        right=["SIZE"],
+        as_json=session.as_json,
+        everywhere=lambda: session.send(ListVolumes(**filled(**where | {"project": ""})))["volumes"],
+    )
+
+
+@show_command(volume, ShowVolume)
+def volume_show(found: Fields) -> Pairs:
+    """Show a volume."""
+    return [
+        ("id", found["id"]),
+        ("name", found["name"]),
+        ("project", found["project"]),
+        ("state", found["state"]),
+        ("fault", found["fault"]),
+        ("size", short_size_text(found["size_bytes"])),
+        ("type", found["type"]),
+        ("zone", zone_text(found["zone"])),
+        ("pool", found["pool"]),
+        ("SR", found["sr_id"]),
+        *safety_pairs(found),
+        ("server", f"{found['server']} {found['device']}".strip()),
+        ("snapshots", ", ".join(each["name"] for each in found["snapshots"])),
+        ("created", when_text(found["created_s"])),
+    ]
+
+
+@volume.command()
+@click.argument("name")
+@click.argument("server")
+@click.option("--read-only", is_flag=True, help="The server may not write to it.")
+@task_command
+def attach(session: Session, **wanted: Any) -> None:
+    """Attach a volume to SERVER, running or not."""
+    session.run(AttachVolume(**wanted), "volume")
+
+
+@volume.command()
+@click.argument("name")
+@task_command
+def detach(session: Session, **wanted: Any) -> None:
+    """Detach a volume from the server that has it."""
+    session.run(DetachVolume(**wanted), "volume")
+
+
+@volume.command()
+@click.argument("name")
+@click.argument("size_bytes", type=SIZE, metavar="SIZE")
+@task_command
+def extend(session: Session, **wanted: Any) -> None:
+    """Grow a volume to SIZE. In a XenAPI pool it must be detached."""
+    session.run(ExtendVolume(**wanted), "volume")
+
+
+@volume.command(name="snapshot")
+@click.argument("name")
+@click.argument("snapshot")
+@click.option("--delete", "remove", is_flag=True, help="Delete that snapshot instead.")
+@task_command
+def volume_snapshot(session: Session, remove: bool, **wanted: Any) -> None:
+    """Create or delete a snapshot of a volume."""
+    request = DeleteVolumeSnapshot if remove else SnapshotVolume
+    session.run(request(**wanted), "volume")
+
+
+@volume.command(name="adopt")
+@click.argument("name")
+@click.argument("disk", metavar="DISK")
+@task_command
+def volume_adopt(session: Session, **wanted: Any) -> None:
+    """Manage an existing DISK as the volume NAME.
+
+    DISK is a UUID or name in a pool. The volume is new, or has lost its own disk.
+    """
+    session.run(AdoptVolume(**wanted), "volume")
+
+
+@volume.command(name="delete")
+@click.argument("name")
+@task_command
+def volume_delete(session: Session, **wanted: Any) -> None:
+    """Delete a detached volume with its snapshots."""
+    answer = session.send(DeleteVolume(**wanted))
+    if session.wait:
+        answer = {
+            "volume": {**answer["volume"], "state": "deleted"},
+            "done": session.wait_for(answer["task"]),
+        }
+    session.finish(answer, "volume")

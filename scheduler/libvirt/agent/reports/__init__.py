@@ -1,0 +1,1 @@
+"""What the host tells the controller about itself and its domains."""

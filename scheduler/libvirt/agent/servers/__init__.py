@@ -1,0 +1,1 @@
+"""What the agent does with its VMs and their running guests."""

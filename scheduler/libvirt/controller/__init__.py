@@ -1,0 +1,1 @@
+"""The part of the libvirt driver that runs in the controller."""

@@ -1,0 +1,529 @@
+"""The agents of a pool, and the last report of each.
+
+Problem: only the hosts know what exists, and any of them can be silent, also when the controller starts.
+
+Idea: each host is followed by a call that returns when something has changed. Its report is then read again, and stored in
+the notes. A verb confirms what it finds with a new report, and reads another after its call.
+
+Invariants:
+- A report replaces only one that was asked for earlier, and only one of the same host. Links go by name and hosts by uuid,
+  so what is known of a renamed or reinstalled host moves to another link.
+- A host is forgotten only when it has no VM and holds no disk.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+import zlib
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any, Final, TypeVar
+
+import structlog
+import trio
+
+from scheduler.drivers.hypervisor import Gone, HypervisorError, NextHost, NextSr, PowerState, Progress, Unreachable
+from scheduler.drivers.notes import Notes
+from scheduler.drivers.replication import RING_SR
+from scheduler.libvirt.calls.host import AwaitChange, Describe
+from scheduler.libvirt.controller.missed import Missed, caught_up
+from scheduler.libvirt.model import Disk, Report, SrReport, Vm, VmReport
+from scheduler.libvirt.probe import machine_answers
+from scheduler.libvirt.ring_report import with_last_disks
+from scheduler.libvirt.view import Placed, Seen, View
+from scheduler.libvirt.wire import NO_ANSWER, UNIX, Access, Agent, Call, pack, unpack
+
+A = TypeVar("A")
+
+REREAD_S: Final = 30.0
+"""How often a report is read while nothing changes: disks fill up without an event."""
+RETRY_S: Final = 1.0
+SETTLE_S: Final = 0.2
+"""Changes come in bursts, and a verb reads the report by itself."""
+REPORT_S_MAX: Final = 60.0
+MEMBERS_EVERY_S: Final = 1.0
+_NOTE: Final = "host/"
+_MISSED: Final = "missed/"
+_LEFT: Final = f"{UNIX}/nonexistent/it-has-left-the-cluster"
+"""The address of a host that has left with servers on it. Its old one may be another machine's by now."""
+
+log = structlog.get_logger("scheduler.libvirt")
+
+
+@dataclass(frozen=True)
+class Member:
+    """A host as the cluster lists it. `address` is `HOST:PORT` or `unix:PATH`."""
+
+    name: str
+    address: str
+
+
+@dataclass(frozen=True)
+class Note:
+    report: Report
+    dead: bool = False
+    fenced_boot: str = ""
+
+
+@dataclass
+class Link:
+    """The link to one host."""
+
+    agent: Agent
+    report: Report | None = None
+    order: int = 0
+    problem: str = "not reached yet"
+    answers: bool = False
+    """Whether its agent answered the last call, even if only with an error."""
+    silent_since_s: float = math.inf
+    """By trio's clock: when this process found that it does not answer."""
+    dead: bool = False
+    """It was declared dead, and has not answered since."""
+    fenced_boot: str = ""
+    """The boot in which it was last declared dead."""
+    was_away: bool = False
+    """It has been silent or has rebooted, and another controller may have fenced it meanwhile."""
+    is_death_checked: bool = False
+    """This process has declared it dead, or has found its machine silent after reading the note."""
+    missed: Mapping[str, Missed] = field(default_factory=dict)
+    """By the uuid of the VM."""
+    expected: dict[str, tuple[VmReport, float]] = field(default_factory=dict)
+    """By uuid: VMs that are being begun, each with the order after which reports would show it."""
+    noted: Any = None
+    noting: trio.Lock = field(default_factory=trio.Lock)
+    following: trio.CancelScope | None = None
+    is_misdirected: bool = False
+    """Another host of the pool answers at its address."""
+    is_lost: bool = False
+    """Neither the controller nor the other hosts hear it: see `scheduler.libvirt.controller.losses`. Only its follower calls
+    it."""
+    calls: list[trio.CancelScope] = field(default_factory=list)
+
+    @contextmanager
+    def until_lost(self) -> Iterator[None]:
+        """Around a call. Raises Unreachable as soon as the host is lost."""
+        if not self.is_lost:
+            with trio.CancelScope() as scope:
+                self.calls.append(scope)
+                try:
+                    yield
+                finally:
+                    self.calls.remove(scope)
+                return
+        raise Unreachable(f"host {self.agent.name} does not answer", NO_ANSWER)
+
+    @property
+    def has_left(self) -> bool:
+        """Whether it is no member any more, or its machine was reinstalled."""
+        return self.agent.address == _LEFT
+
+
+class Hosts:
+    def __init__(self, owner: str, access: Access, members: Callable[[], Sequence[Member]], notes: Notes) -> None:
+        """`members` is called every second, and must be quick."""
+        self.owner = owner
+        self.access = access
+        self.members = members
+        self.notes = notes
+        self.links: dict[str, Link] = {}
+        """By name."""
+        self._orders = itertools.count(1)
+        self._view: View | None = None
+        self._updating = trio.Lock()
+        self._members: dict[str, Agent] | None = None
+        self._noting_failure = trio.Lock()
+
+    @property
+    def view(self) -> View:
+        """The view of the last reports."""
+        if self._view is None:
+            links = self.links.values()
+            self._view = View(
+                self.owner,
+                (Seen(caught_up(k.report, k.missed), k.order, k.problem, k.dead, k.is_lost) for k in links if k.report),
+            )
+        return self._view
+
+    @property
+    def is_followed(self) -> bool:
+        """Whether `run` keeps the reports current."""
+        return any(link.following is not None for link in self.links.values())
+
+    def changed(self) -> None:
+        """Call this after changing a link."""
+        self._view = None
+
+    def set_lost(self, link: Link, *, is_lost: bool) -> None:
+        """Record the verdict on a silent host. Nothing waits for a lost one any longer."""
+        if link.is_lost != is_lost:
+            link.is_lost = is_lost
+            self.changed()
+            for scope in link.calls if is_lost else ():
+                scope.cancel()
+
+    # ------------------------------------------------------------------------------------------------------- following
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Follow all hosts until cancelled."""
+        with suppress(HypervisorError):
+            await self.refresh()
+        task_status.started()
+        async with trio.open_nursery() as nursery:
+            while True:
+                with suppress(HypervisorError):
+                    await self._update_members()
+                for link in self.links.values():
+                    if link.following is None:
+                        link.following = trio.CancelScope()
+                        nursery.start_soon(self._follow, link, link.following)
+                await trio.sleep(MEMBERS_EVERY_S)
+
+    async def _update_members(self) -> None:
+        async with self._updating:
+            wanted = {member.name: Agent(member.name, member.address, self.access) for member in self.members()}
+            gone = any(link.has_left and not self._is_needed(link) for link in self.links.values())
+            if wanted == self._members and not gone:
+                return
+            notes = await self.notes.read()
+            self._members = dict(wanted)
+            # A host that has left stays until its servers have been restarted elsewhere or deleted.
+            noted = (key.removeprefix(_NOTE) for key in notes if key.startswith(_NOTE))
+            former = {name: Agent(name, _LEFT, self.access) for name in (*noted, *self.links) if name not in wanted}
+            for name, agent in {**wanted, **former}.items():
+                link = self.links.setdefault(name, Link(agent))
+                link.agent = agent
+                if link.report is None:
+                    _restored(link, notes)
+            self.changed()
+            for name in [name for name in former if not self._is_needed(self.links[name])]:
+                if scope := self.links.pop(name).following:
+                    scope.cancel()
+            self.changed()
+
+    def _is_needed(self, link: Link) -> bool:
+        if link.report is None:
+            return False
+        view, held = self.view, (self.owner, link.report.host.uuid)
+        return any(each.vm.owner == self.owner for each in caught_up(link.report, link.missed).vms) or any(
+            (disk.owner, disk.holder) == held and view.srs[disk.sr].facts.shared for disk in view.copies
+        )
+
+    async def _identify(self, link: Link, report: Report) -> None:
+        """Before a report is taken for the link's. Raises Unreachable if it is another member's, and TryAgain."""
+        name = link.agent.name
+
+        def others() -> list[Link]:
+            known = (each for each in self.links.values() if each.report and each.report.host.uuid == report.host.uuid)
+            return [each for each in known if each is not link]
+
+        def is_other_host() -> bool:
+            return link.report is not None and link.report.host.uuid != report.host.uuid
+
+        if others() or is_other_host():
+            async with self._updating:
+                member = next((each for each in others() if not each.has_left), None)
+                if member is not None and (link.report is None or is_other_host()):
+                    link.is_misdirected = True
+                    raise Unreachable(
+                        f"the agent at the address of host {name} has the identity of host {member.agent.name}; "
+                        "correct the address, or empty its data folder if that was copied",
+                        NO_ANSWER,
+                    )
+                if link.report is not None and is_other_host():
+                    log.warning("a host was reinstalled; what it had stays with its earlier self", host=name)
+                    earlier = Agent(f"{name}~{link.report.host.uuid[:8]}", _LEFT, self.access)
+                    await self._hand_over(link, self.links.setdefault(earlier.name, Link(earlier)))
+                for each in [each for each in others() if each.has_left]:
+                    await self._hand_over(each, link)
+        link.is_misdirected = False
+
+    async def _hand_over(self, old: Link, new: Link) -> None:
+        """Move what is known of a host to another link. A crash leaves it in both, and the next report repeats this."""
+        new.report, new.dead, new.fenced_boot = new.report or old.report, old.dead, old.fenced_boot
+        await self.note(new)
+        for vm_uuid, missed in old.missed.items():
+            await self.note_missed(new, vm_uuid, missed)
+        for vm_uuid in old.missed:
+            await self.note_missed(old, vm_uuid, None)
+        async with old.noting:
+            await self.notes.write(_NOTE + old.agent.name, None)
+            old.report, old.dead, old.fenced_boot, old.noted = None, False, "", None
+        self.changed()
+
+    async def _follow(self, link: Link, scope: trio.CancelScope) -> None:
+        try:
+            with scope:
+                while True:
+                    if link.problem or link.report is None:
+                        await trio.sleep(RETRY_S)
+                    elif not await self._await_change(link, link.report.generation):
+                        continue
+                    await self._read(link, even_if_lost=True)
+        finally:
+            link.following = None
+
+    async def _await_change(self, link: Link, generation: str) -> bool:
+        """False if a verb has read the changed report meanwhile."""
+        with suppress(HypervisorError):
+            if await link.agent.call(AwaitChange(generation, REREAD_S)):
+                await trio.sleep(SETTLE_S)
+                return link.report is None or link.report.generation == generation
+        return True
+
+    async def _read(self, link: Link, *, even_if_lost: bool = False) -> None:
+        order, name = next(self._orders), link.agent.name
+        report, problem, answers = None, f"host {name} did not finish its report in {REPORT_S_MAX:.0f} s", True
+        try:
+            with trio.move_on_after(REPORT_S_MAX):
+                with nullcontext() if even_if_lost else link.until_lost():
+                    found = await link.agent.call(Describe())
+                if order > link.order:
+                    await self._identify(link, found)
+                report, problem = found, ""
+        except HypervisorError as error:
+            problem, answers = str(error), error.code != NO_ANSWER
+        if order < link.order:
+            return
+        if problem and not link.problem:
+            log.warning("a host cannot be used", host=name, reason=problem)
+        link.was_away |= report is None or (link.report is not None and link.report.boot != report.boot)
+        if report is not None:
+            link.expected = {key: each for key, each in link.expected.items() if each[1] > order}
+            link.report, link.order = _with_expected(_with_last_known(report, link.report), link), order
+        link.problem, link.answers, link.dead = problem, answers, link.dead and not answers
+        link.silent_since_s = math.inf if answers else min(link.silent_since_s, trio.current_time())
+        link.is_death_checked &= link.dead
+        link.is_lost &= not answers
+        self.changed()
+        try:
+            await self.note(link)
+        except HypervisorError as error:  # the next report tries again
+            log.warning("a host's report was not stored", host=name, reason=str(error))
+
+    async def note(self, link: Link) -> None:
+        """Store what is known of a host, unless only its figures have changed. Raises TryAgain."""
+        async with link.noting:
+            if link.was_away and not link.problem:
+                # Controllers that differ in this would undo each other's network plans for good.
+                stored = _restored(Link(link.agent), await self.notes.read())
+                link.was_away, link.fenced_boot = False, stored.fenced_boot or link.fenced_boot
+                self.changed()
+            if (report := link.report) is not None:
+                lasting = (link.dead, report.host.uuid, report.boot, report.vms, [sr.disks for sr in report.srs])
+                settings = (report.definitions, report.bridges, report.host.address, report.ring_address)
+                if (lasting, settings) != link.noted:
+                    note = Note(report, link.dead, report.boot if link.dead else link.fenced_boot)
+                    await self.notes.write(_NOTE + link.agent.name, zlib.compress(pack(note), 1))
+                    link.noted, link.fenced_boot = (lasting, settings), note.fenced_boot
+
+    async def note_dead(self, link: Link) -> None:
+        """Take a silent host for dead, durably. Raises TryAgain."""
+        async with self._noting_failure:
+            was_dead, link.dead, link.is_death_checked = link.dead, True, True
+            try:
+                await self.note(link)
+            except BaseException:
+                link.dead = link.dead and was_dead
+                raise
+            finally:
+                self.changed()
+
+    async def check_deaths(self) -> None:
+        """A restored database can call a host dead that has run guests since. It must be fenced again. Raises TryAgain."""
+        async with self._noting_failure:
+            for link in [each for each in self.links.values() if each.dead and not each.is_death_checked]:
+                if await machine_answers(link.agent.address):
+                    log.warning("a host that was fenced is up again, but its agent is not", host=link.agent.name)
+                    link.dead = False
+                    self.changed()
+                    await self.note(link)
+                link.is_death_checked = link.dead
+
+    async def note_missed(self, link: Link, vm_uuid: str, missed: Missed | None) -> None:
+        """Store what a host has missed of a VM, or that it has caught up. Raises TryAgain."""
+        async with self._noting_failure:
+            await self.notes.write(f"{_MISSED}{link.agent.name}/{vm_uuid}", pack(missed) if missed else None)
+            others = {key: each for key, each in link.missed.items() if key != vm_uuid}
+            link.missed = {**others, vm_uuid: missed} if missed else others
+            self.changed()
+
+    async def read_failures(self) -> None:
+        """Learn what other controllers have noted of the hosts that are silent. Raises TryAgain."""
+        if all(link.answers for link in self.links.values()):
+            return
+        async with self._noting_failure:
+            notes = await self.notes.read()
+            for link in self.links.values():
+                if not link.answers and link.report is not None:
+                    stored = _restored(Link(link.agent), notes)
+                    is_dead = stored.dead and stored.report is not None and stored.report.boot == link.report.boot
+                    if (is_dead, stored.missed) != (link.dead, link.missed):
+                        link.dead, link.missed, link.fenced_boot = is_dead, stored.missed, stored.fenced_boot
+                        self.changed()
+
+    @asynccontextmanager
+    async def expecting(self, host: str, vm: Vm) -> AsyncIterator[None]:
+        """Around the call that begins a VM. The host may make it and fall silent, so it counts as there from now on.
+
+        Only a report that is asked for after the call can say otherwise. Raises TryAgain.
+        """
+        link, expected = self.link(host), VmReport(replace(vm, unfinished=True), PowerState.HALTED)
+        assert link.report is not None
+        link.expected[vm.uuid] = expected, math.inf
+        try:
+            link.report = _with_expected(link.report, link)
+            self.changed()
+            await self.note(link)
+            yield
+        finally:
+            link.expected[vm.uuid] = expected, next(self._orders)
+
+    async def refresh(self, hosts: Iterable[str] | None = None, *, even_if_lost: bool = False) -> View:
+        """With new reports of these hosts, or of all. Hosts that are known to be silent are left to their followers."""
+        await self._update_members()
+        if hosts is None:
+            links = [link for link in self.links.values() if link.answers or link.following is None]
+            links = links or list(self.links.values())
+        else:
+            wanted = set(hosts)
+            links = [link for link in self.links.values() if link.report and link.report.host.uuid in wanted]
+        async with trio.open_nursery() as nursery:
+            for link in links:
+                nursery.start_soon(partial(self._read, link, even_if_lost=even_if_lost))
+        return self.view
+
+    # --------------------------------------------------------------------------------------------------------- calling
+
+    def link(self, host: str) -> Link:
+        """`host` is a uuid. Raises Gone."""
+        for link in self.links.values():
+            if link.report is not None and link.report.host.uuid == host:
+                return link
+        raise Gone(f"the pool has no host {host}")
+
+    def agent(self, host: str) -> Agent:
+        """`host` is a uuid. Raises Gone."""
+        return self.link(host).agent
+
+    async def call(
+        self,
+        host: str,
+        call: Call[A],
+        progress: Progress = lambda done: None,
+        upload: AsyncIterable[bytes] | None = None,
+    ) -> A:
+        """Call a host's agent. Afterwards, the view shows what the call has changed."""
+        link = self.link(host)
+        if link.is_misdirected:
+            raise Unreachable(link.problem, NO_ANSWER)
+        try:
+            with link.until_lost():
+                answer = await link.agent.call(call, progress, upload)
+        except HypervisorError as error:
+            if call.changes and error.code != NO_ANSWER:
+                await self._read(link)
+            raise
+        if call.changes:
+            await self._read(link)
+        return answer
+
+    # --------------------------------------------------------------------------------------------------------- finding
+
+    async def require_live(self, host: str) -> None:
+        """For a host that is to get new work. Raises NextHost, Gone."""
+        if not self.view.is_live(host) and not (await self.refresh([host] if self.view.hosts else None)).is_live(host):
+            raise NextHost(self.link(host).problem)
+
+    async def find_vm(self, server_id: str) -> Placed | None:
+        """A server's VM as its host has it now, or had it last if that is silent. Raises Unreachable if all hosts are."""
+        if (known := self.view.vms.get(server_id)) is not None and self.view.is_live(known.host):
+            found = (await self.refresh([known.host])).vms.get(server_id)
+            if found is not None and found.host == known.host and found.vm.move is None:
+                return found
+        return (await self.refresh_all()).vms.get(server_id)
+
+    async def vm(self, server_id: str) -> Placed:
+        """Raises Gone."""
+        if (found := await self.find_vm(server_id)) is None:
+            raise Gone(f"the pool has no server {server_id}")
+        return found
+
+    async def find_disk(self, disk_id: str) -> Disk | None:
+        """A disk as its storage has it now, or had it last if that is away."""
+        if (known := self.view.disks.get(disk_id)) is not None:
+            live = [host for host in self.view.reach[known.sr] if self.view.is_live(host)]
+            found = (await self.refresh(live[:1])).disks.get(disk_id)
+            if live and found is not None and found.sr == known.sr:
+                return found
+        return (await self.refresh_all()).disks.get(disk_id)
+
+    async def disk(self, disk_id: str) -> Disk:
+        """Raises Gone."""
+        if (found := await self.find_disk(disk_id)) is None:
+            raise Gone(f"the pool has no disk {disk_id}")
+        return found
+
+    async def refresh_all(self) -> View:
+        """With new reports of all hosts that answer. Raises Unreachable if none does."""
+        await self.refresh()
+        self.require_any()
+        return self.view
+
+    def require_any(self) -> None:
+        """Raises Unreachable if the pool has hosts, and none can be used."""
+        if self.links and all(link.problem for link in self.links.values()):
+            raise Unreachable(next(iter(self.links.values())).problem)
+
+    def host_of_sr(self, sr: str) -> str:
+        """A host that can work on a storage; the same one while it lives. Raises Gone, NextSr."""
+        view = self.view
+        if sr not in view.srs:
+            raise Gone(f"the pool has no storage {sr}")
+        if live := [host for host in view.reach[sr] if view.is_live(host)]:
+            return min(live)
+        reason = view.srs[sr].problem or view.hosts[view.reach[sr][0]].problem
+        raise NextSr(f"no host reaches storage {view.srs[sr].facts.name}: {reason}")
+
+    def host_of_disk(self, disk: Disk) -> str:
+        """The host that may work on a disk: its holder, or for a snapshot the holder of its disk. Raises Unreachable."""
+        original = self.view.disks.get(disk.snapshot_of)
+        if holder := disk.holder or (original.holder if original is not None and original.sr == disk.sr else ""):
+            return holder
+        try:
+            return self.host_of_sr(disk.sr)
+        except NextSr as error:
+            raise Unreachable(str(error)) from error
+
+
+def _restored(link: Link, notes: Mapping[str, bytes]) -> Link:
+    """The link, given what the notes say of its host."""
+    if stored := notes.get(_NOTE + link.agent.name):
+        note = unpack(zlib.decompress(stored), Note)
+        link.report, link.dead, link.fenced_boot = note.report, note.dead, note.fenced_boot
+    prefix = f"{_MISSED}{link.agent.name}/"
+    link.missed = {key[len(prefix) :]: unpack(each, Missed) for key, each in notes.items() if key.startswith(prefix)}
+    return link
+
+
+def _with_expected(report: Report, link: Link) -> Report:
+    present = {each.vm.server_id for each in report.vms}
+    more = [each for each, _ in link.expected.values() if each.vm.server_id not in present]
+    return replace(report, vms=(*report.vms, *more)) if more else report
+
+
+def _with_last_known(report: Report, last: Report | None) -> Report:
+    """A storage that is away keeps the disks that it had, and a VM whose NVRAM is unreadable keeps that."""
+    nvram = {each.vm.uuid: each.nvram for each in (last.vms if last else ())}
+    vms = (
+        replace(each, nvram=nvram.get(each.vm.uuid, each.nvram)) if each.nvram_problem else each for each in report.vms
+    )
+    before = {sr.facts.uuid: sr for sr in (last.srs if last else ())}
+
+    def kept(sr: SrReport) -> SrReport:
+        old = before.get(sr.facts.uuid, sr)
+        return with_last_disks(sr, old) if sr.facts.uuid == RING_SR else replace(old, problem=sr.problem)
+
+    return replace(report, vms=tuple(vms), srs=tuple(kept(sr) if sr.problem else sr for sr in report.srs))

@@ -1,0 +1,377 @@
+"""Sends the network plan to every host.
+
+Problem: several controllers send, any of them can stall between reading the records and sending, and hosts go silent,
+reboot and lose their disks. A change of one rule must still be quick in a large cloud.
+
+Idea: `WantedPlan` holds the latest plan. A task for each host remembers what that host has accepted, and sends the
+difference. A host accepts a change only from a caller that knows its serial. If the serial is not the remembered one,
+someone else has sent: the task reads the records again, and sends the whole plan unless the host has it already.
+
+Invariants:
+- What is sent on top of a serial was read after that serial was learnt, or after all changes since were this process's own.
+  So old records never overwrite newer ones.
+- A request sends to each host even if nothing differs. The new serial voids what a stalled caller still holds.
+- No host's task waits for another host, or for a router or load balancer. Only the requests that name those do.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+import structlog
+import trio
+
+from scheduler.drivers.fabric import BalancerStatus, Fabric, FabricStatus, PlanSource, Repeat
+from scheduler.drivers.hypervisor import HypervisorError, NetworkFacts, PowerState, TryAgain, Unreachable
+from scheduler.drivers.network_plan import NetworkPlan, Peer, difference
+from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, NetworkStatus
+from scheduler.libvirt.controller.carriers import is_switched, largest_mtu, peer_of, stale_macs, why_not_carried
+from scheduler.libvirt.controller.hosts import Hosts
+from scheduler.libvirt.controller.wanted_plan import WantedPlan
+from scheduler.libvirt.model import Vm
+from scheduler.libvirt.view import View, network_uuid
+
+GRACE_S: Final = 2.0
+"""How long a call to a host may hold up a request that does not concern that host."""
+STATUS_S_MAX: Final = 10.0
+"""The same for placement, which otherwise takes the host for unfit."""
+CALL_S_MAX: Final = 120.0
+QUIET_POLL_S: Final = 20.0
+"""Between two reads of a host's status while there is no router, load balancer or problem to follow."""
+PENDING_POLL_S: Final = 0.05
+PENDING_POLL_S_MAX: Final = 0.5
+"""The first and the longest pause between two reads of a host's status, for a request whose change is pending there."""
+BUSY_SHARE_MAX: Final = 0.05
+"""Of the time, for the periodic comparison. A large cloud is compared less often, and leaves the database to requests."""
+MISMATCHES_MAX: Final = 5
+
+log = structlog.get_logger("scheduler.networks")
+
+
+@dataclass
+class _Recipient:
+    """One host. Moments are those of `WantedPlan.moment`."""
+
+    uuid: str
+    status: NetworkStatus | None = None
+    plan: NetworkPlan | None = None
+    """What it has under `status.serial`, if that is known."""
+    learnt_at: int = 0
+    """When a serial was last seen that this process did not send."""
+    boot: str = ""
+    """The host's boot in which it last accepted a change."""
+    tried_at: int = 0
+    """When the last attempt began that has ended."""
+    done_at: int = 0
+    """The same for one that succeeded."""
+    problem: str = ""
+    """Why the last attempt failed."""
+    answered_s: float = -math.inf
+    calling_since_s: float = math.inf
+    wake: trio.Event = field(default_factory=trio.Event)
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+
+    def is_pending(self, owner_ids: Collection[str]) -> bool:
+        """Whether it last said that one of these routers or load balancers is not finished."""
+        return self.status is not None and any(key in owner_ids for key in self.status.pending)
+
+
+class HostFabric(Fabric):
+    """See `Fabric` for each verb."""
+
+    def __init__(self, hosts: Hosts) -> None:
+        self._hosts = hosts
+        self._wanted = WantedPlan()
+        self._recipients: dict[str, _Recipient] = {}
+        self._running: tuple[PlanSource, trio.Nursery, float] | None = None
+        self._peers: tuple[View | None, tuple[Peer, ...]] = None, ()
+        self._demanded_at = 0
+        self._attempt_ended = trio.Event()
+
+    @property
+    def network(self) -> NetworkFacts:
+        return NetworkFacts(network_uuid(SWITCHED), SWITCHED, SWITCHED, frozenset(each.id for each in self._members()))
+
+    def _members(self) -> tuple[Peer, ...]:
+        view = self._hosts.view
+        if self._peers[0] is not view:
+            peers = {
+                peer.id: replace(
+                    peer, fenced=link.dead, fenced_boot=link.fenced_boot, stale_macs=stale_macs(link.report, view)
+                )
+                for link in self._hosts.links.values()
+                if link.report and not link.has_left and (peer := peer_of(link.report))
+            }
+            self._peers = view, tuple(peers[key] for key in sorted(peers))
+        return self._peers[1]
+
+    # -------------------------------------------------------------------------------------------------------- requests
+
+    async def apply(self, owner_ids: Collection[str] = (), *, group_id: str = "") -> None:
+        if not self._follow_members():
+            return
+        if group_id:
+            owner_ids = {*owner_ids, *self._wanted.owners_in(group_id)}
+        needed = self._hosts_of(owner_ids)
+        demanded_at = await self._demand(group_id)
+        for each in list(self._recipients.values()):
+            await self._await_attempt(each, demanded_at, math.inf if each.uuid in needed else GRACE_S)
+        for each in list(self._recipients.values()):
+            with trio.move_on_after(math.inf if each.uuid in needed else GRACE_S):
+                await self._await_pending(each, demanded_at, owner_ids)
+        for each in self._recipients.values():
+            if each.uuid in needed and not self._hosts.view.is_dead(each.uuid):
+                self._require_done(each, demanded_at)
+                self._require_finished(each, owner_ids)
+                self._require_no_problem(each, owner_ids)
+
+    def _hosts_of(self, owner_ids: Collection[str]) -> set[str]:
+        """A halted server on a live host counts, since it may be starting. So does the target of a migration."""
+        view, active = self._hosts.view, self.status().active
+        found = {active[each] for each in owner_ids if each in active}
+        for guest in (view.vms[each] for each in owner_ids if each in view.vms and is_switched(view.vms[each].vm)):
+            if guest.report.power is not PowerState.HALTED or view.is_live(guest.host):
+                found |= {guest.host, guest.vm.move.target} if guest.vm.move else {guest.host}
+        return found
+
+    async def confirm(self, host: str) -> None:
+        """Return when this host has the current plan, so that it can plug ports in. Raises Unreachable, TryAgain."""
+        if self._follow_members() and (recipient := self._recipients.get(host)):
+            demanded_at = await self._demand()
+            await self._await_attempt(recipient, demanded_at, math.inf)
+            self._require_done(recipient, demanded_at)
+
+    async def confirm_for(self, vm: Vm, host: str) -> None:
+        """`confirm`, if a NIC of this VM is on a network of the plan."""
+        if is_switched(vm):
+            await self.confirm(host)
+
+    async def _demand(self, group_id: str = "") -> int:
+        """Read the records and have every host called. Returns the moment after which attempts count."""
+        if group_id and self._running and self._wanted.read_at:
+            await self._wanted.read_group(self._running[0], group_id)
+        else:
+            await self._read(self._wanted.moment())
+        self._renumber()
+        self._demanded_at = self._wanted.moment()
+        return self._demanded_at
+
+    async def _await_attempt(self, recipient: _Recipient, since: int, patience_s: float) -> None:
+        began_s = trio.current_time()
+        while recipient.tried_at < since and not recipient.scope.cancel_called:
+            with trio.move_on_at(min(began_s, recipient.calling_since_s) + patience_s) as waiting:
+                await self._attempt_ended.wait()
+            if waiting.cancelled_caught:
+                return
+
+    async def _await_pending(self, recipient: _Recipient, since: int, owner_ids: Collection[str]) -> None:
+        """Wait until a host that has got the plan has finished these routers and load balancers, or stops answering."""
+        pause_s = PENDING_POLL_S
+        while recipient.done_at >= since and recipient.is_pending(owner_ids) and not recipient.problem:
+            await trio.sleep(pause_s)
+            if recipient.scope.cancel_called:
+                return
+            asked_at, pause_s = self._wanted.moment(), min(2 * pause_s, PENDING_POLL_S_MAX)
+            recipient.wake.set()
+            await self._await_attempt(recipient, asked_at, math.inf)
+
+    def _require_finished(self, recipient: _Recipient, owner_ids: Collection[str]) -> None:
+        if recipient.problem and recipient.is_pending(owner_ids):
+            raise Unreachable(recipient.problem)
+
+    def _require_done(self, recipient: _Recipient, since: int) -> None:
+        if recipient.done_at < since:
+            raise Unreachable(recipient.problem or f"host {self._name(recipient.uuid)} has left the cluster")
+
+    def _require_no_problem(self, recipient: _Recipient, owner_ids: Collection[str]) -> None:
+        networks = self._wanted.plan.networks
+        for key, problem in recipient.status.problems.items() if recipient.status else ():
+            if key in owner_ids or (
+                key in networks and any(port.owner_id in owner_ids for port in networks[key].ports)
+            ):
+                raise Unreachable(f"host {self._name(recipient.uuid)}: {problem}")
+
+    # --------------------------------------------------------------------------------------------------------- sending
+
+    async def run(self, source: PlanSource, every_s: float, repeat: Repeat) -> None:
+        try:
+            async with trio.open_nursery() as nursery:
+                self._running = source, nursery, every_s
+                await repeat(lambda: self._compare(every_s), every_s)
+        finally:
+            self._running = None
+            for each in self._recipients.values():
+                each.scope.cancel()
+            self._recipients = {}
+            self._attempt_ended.set()
+
+    async def _compare(self, every_s: float) -> float:
+        began_s = trio.current_time()
+        if self._follow_members():
+            await self._read(self._wanted.moment())
+        return max(every_s, min(trio.current_time() - began_s, 1.0) / BUSY_SHARE_MAX)
+
+    def _follow_members(self) -> bool:
+        """Have a task for each host with a network agent. False if there is none, or nobody gives this driver a plan."""
+        if self._running is None:
+            return False
+        _, nursery, every_s = self._running
+        members = {each.id for each in self._members()}
+        for uuid in self._recipients.keys() - members:
+            self._recipients.pop(uuid).scope.cancel()
+        for uuid in sorted(members - self._recipients.keys()):
+            self._recipients[uuid] = _Recipient(uuid)
+            nursery.start_soon(self._serve, self._recipients[uuid], every_s)
+        return bool(members)
+
+    async def _read(self, since: int) -> None:
+        if self._running is None:
+            raise TryAgain("the connection to the libvirt hosts is being replaced")
+        if any(link.dead and not link.is_death_checked for link in self._hosts.links.values()):
+            await self._hosts.check_deaths()  # a running host that loses its vote could keep its routers
+        if await self._wanted.read_whole(self._running[0], self._members, since):
+            self._renumber()
+
+    def _renumber(self) -> None:
+        """All hosts get the new serial: their leases compare serials to tell which of them has the newer plan."""
+        known = (each.status.serial for each in self._recipients.values() if each.status)
+        self._wanted.serial = max((self._wanted.serial, *known)) + 1
+        for each in self._recipients.values():
+            each.wake.set()
+
+    async def _serve(self, recipient: _Recipient, every_s: float) -> None:
+        with recipient.scope:
+            while True:
+                recipient.wake, began_at, problem = trio.Event(), self._wanted.moment(), ""
+                try:
+                    await self._bring_up_to_date(recipient)
+                    recipient.done_at = began_at
+                except HypervisorError as error:
+                    problem = str(error)
+                except Exception as error:  # a defect that one host's answer brings out must not end the controller
+                    log.exception("sending the network plan failed unforeseen")
+                    problem = f"host {self._name(recipient.uuid)}: {error!r}"
+                if problem and not recipient.problem:
+                    log.warning("a host lacks the current network plan", reason=problem)
+                recipient.tried_at, recipient.problem = began_at, problem
+                self._announce_attempt()
+                with trio.move_on_after(every_s):
+                    await recipient.wake.wait()
+        self._announce_attempt()
+
+    def _announce_attempt(self) -> None:
+        self._attempt_ended.set()
+        self._attempt_ended = trio.Event()
+
+    async def _bring_up_to_date(self, recipient: _Recipient) -> None:
+        wanted, link = self._wanted, self._hosts.link(recipient.uuid)
+        if link.problem or link.report is None:
+            raise Unreachable(link.problem)
+        boot = link.report.boot
+        must_send = recipient.done_at < self._demanded_at or recipient.boot != boot
+        if recipient.status is None or recipient.problem or (not must_send and self._is_poll_due(recipient)):
+            self._learn(recipient, await self._call(recipient, ApplyPlan()))
+        for _ in range(MISMATCHES_MAX):
+            assert recipient.status is not None
+            if wanted.read_at < recipient.learnt_at:
+                await self._read(recipient.learnt_at)
+            if recipient.plan is None and recipient.status.digest == wanted.digest:
+                recipient.plan = wanted.plan
+            # A host that has stored the plan before its upgrade has the right digest, but lacks this field.
+            must_send |= recipient.status.has_node_filter is False and wanted.plan.cluster.node_filter is not None
+            if recipient.plan is wanted.plan and recipient.status.serial >= wanted.serial and not must_send:
+                return
+            if wanted.serial <= recipient.status.serial:
+                self._renumber()
+            plan, is_whole = wanted.plan, recipient.plan is None
+            change = difference(recipient.plan or NetworkPlan(), plan)
+            call = ApplyPlan(change, recipient.status.serial, wanted.serial, is_whole, digest=wanted.digest)
+            if (status := await self._call(recipient, call)).accepted:
+                recipient.status, recipient.plan, recipient.boot = status, plan, boot
+                return
+            recipient.status = None
+            self._learn(recipient, status)
+        raise TryAgain(f"other controllers keep changing the network plan of host {link.agent.name}")
+
+    def _is_poll_due(self, recipient: _Recipient) -> bool:
+        plan, status = self._wanted.plan, recipient.status
+        if recipient.plan is not plan:
+            return False  # the change is answered with the status
+        is_lively = plan.routers or plan.balancers or (status and status.problems)
+        return bool(is_lively) or trio.current_time() >= recipient.answered_s + QUIET_POLL_S
+
+    def _learn(self, recipient: _Recipient, status: NetworkStatus) -> None:
+        known = recipient.status
+        if known is None or (known.serial, known.digest) != (status.serial, status.digest):
+            recipient.plan, recipient.learnt_at = None, self._wanted.moment()
+        recipient.status = status
+
+    async def _call(self, recipient: _Recipient, call: ApplyPlan) -> NetworkStatus:
+        recipient.calling_since_s = trio.current_time()
+        try:
+            with trio.move_on_after(CALL_S_MAX):
+                status = await self._hosts.call(recipient.uuid, call)
+                recipient.answered_s = trio.current_time()
+                return status
+        finally:
+            recipient.calling_since_s = math.inf
+        raise Unreachable(f"host {self._name(recipient.uuid)} needs more than {CALL_S_MAX:.0f} s for its networks")
+
+    # ----------------------------------------------------------------------------------------------------- what is known
+
+    def _name(self, host: str) -> str:
+        seen = self._hosts.view.hosts.get(host)
+        return host if seen is None else seen.report.host.name
+
+    def status(self) -> FabricStatus:
+        problems, view = dict(self._wanted.problems), self._hosts.view
+        active: dict[str, str] = {}
+        balancers: dict[str, BalancerStatus] = {}
+        # Just after a lease has moved, two statuses can claim it. The later one counts.
+        for each in sorted(self._recipients.values(), key=lambda each: each.answered_s):
+            if each.problem and not view.is_dead(each.uuid):
+                problems[""] = (*problems.get("", ()), each.problem)
+            elif each.status is not None and view.is_live(each.uuid):
+                for key, problem in each.status.problems.items():
+                    problems[key] = (*problems.get(key, ()), f"host {self._name(each.uuid)}: {problem}")
+                active |= dict.fromkeys(each.status.active, each.uuid)
+                balancers |= each.status.balancers
+        known = {uuid: each.status for uuid, each in self._recipients.items() if each.status}
+        return FabricStatus(
+            {key: tuple(sorted(each)) for key, each in problems.items()},
+            active,
+            balancers,
+            {uuid: each.addresses for uuid, each in known.items()},
+            tuple(sorted(self._name(uuid) for uuid, each in known.items() if each.has_node_filter is None)),
+        )
+
+    async def _statuses(self) -> dict[str, NetworkStatus]:
+        """The last of each host. A live host that has given none, or failed last time, is asked first."""
+        self._follow_members()
+        view, asked_at = self._hosts.view, self._wanted.moment()
+        unsure = [r for r in self._recipients.values() if view.is_live(r.uuid) and (r.problem or not r.tried_at)]
+        for each in unsure:
+            each.wake.set()
+        for each in unsure:
+            await self._await_attempt(each, asked_at, STATUS_S_MAX)
+        return {uuid: each.status for uuid, each in self._recipients.items() if each.status}
+
+    async def largest_mtus(self, device: str = "") -> Mapping[str, int]:
+        statuses = await self._statuses()
+        found = {
+            each.id: largest_mtu(each, statuses[each.id], device) for each in self._members() if each.id in statuses
+        }
+        return {uuid: mtu for uuid, mtu in found.items() if mtu > 0}
+
+    async def cannot_carry(self, *, mtu: int, device: str = "", vlan: bool = False) -> Mapping[str, str]:
+        statuses = await self._statuses()
+        found = {}
+        for uuid, seen in self._hosts.view.hosts.items():
+            if (recipient := self._recipients.get(uuid)) and recipient.problem:
+                found[uuid] = recipient.problem
+            elif reason := why_not_carried(seen.report, statuses.get(uuid), mtu, device, vlan=vlan):
+                found[uuid] = f"host {seen.report.host.name} {reason}"
+        return found

@@ -1,0 +1,98 @@
+"""The controller's calls about the ring: its configuration, and moving, scrubbing and recovering the copies of a disk."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Final
+
+import trio
+
+from scheduler.drivers.hypervisor import HypervisorError, Unreachable
+from scheduler.drivers.replication import RingSettings
+from scheduler.libvirt.calls.ring import (
+    RING_SR,
+    ConfigureRing,
+    ReadRingConfig,
+    RecoverRingDisk,
+    ReplaceCopy,
+    RingConfig,
+    ScrubRingDisk,
+)
+from scheduler.libvirt.controller.hosts import Hosts
+from scheduler.libvirt.controller.ring_stores import can_begin, wanted_stores, watched_hosts
+from scheduler.libvirt.wire import Call, pack, unpack
+
+CALL_S_MAX: Final = 60.0
+_NOTE: Final = "ring/settings"
+
+
+class Ring:
+    """The `RingVerbs` of one pool."""
+
+    def __init__(self, hosts: Hosts) -> None:
+        self._hosts = hosts
+        self._configs: dict[str, RingConfig] = {}
+        """By digest: those that hosts have."""
+
+    async def settings(self) -> RingSettings:
+        stored = await self._hosts.notes.read_one(_NOTE)
+        return RingSettings() if stored is None else unpack(stored, RingSettings)
+
+    async def store_settings(self, settings: RingSettings) -> None:
+        await self._hosts.notes.write(_NOTE, pack(settings))
+
+    async def configure(self, settings: RingSettings, closed: Collection[str] = ()) -> list[str]:
+        hosts, problems = self._hosts, list[str]()
+        if not any(seen.report.ring_config for seen in hosts.view.hosts.values()) and not can_begin(hosts.view):
+            return []
+        for host, digest in self._digests().items():
+            if digest and digest not in self._configs and (config := await hosts.call(host, ReadRingConfig())):
+                self._configs[digest] = config
+        digests = self._digests()
+        self._configs = {digest: each for digest, each in self._configs.items() if digest in digests.values()}
+        if set(digests.values()) - {"", *self._configs}:
+            return []  # another controller has just changed one, and it may list a store that no other does
+        told = {store for config in self._configs.values() for store in config.stores}
+        members = {member.name for member in hosts.members()}
+        stores = wanted_stores(hosts.view, told, members, closed)
+        watched = watched_hosts(hosts.view, stores, members)
+        wanted = RingConfig(stores, settings.repair_bytes_per_s, settings.scrub_every_s, watched)
+
+        async def tell(host: str) -> None:
+            try:
+                await self._call(host, ConfigureRing(wanted))
+            except HypervisorError as error:
+                problems.append(f"host {hosts.agent(host).name} lacks the ring's configuration: {error}")
+
+        async with trio.open_nursery() as nursery:
+            for host in (host for host, digest in digests.items() if digest != wanted.digest):
+                nursery.start_soon(tell, host)
+        return sorted(problems)
+
+    def _digests(self) -> dict[str, str]:
+        """The digests by host, for those with a disk service that answer."""
+        view = self._hosts.view
+        live = ((host, seen.report) for host, seen in view.hosts.items() if view.is_live(host))
+        return {host: report.ring_config for host, report in live if report.ring_address}
+
+    async def replace_copy(self, disk_id: str, old: str, new: str) -> None:
+        await self._call(self._host_of(disk_id), ReplaceCopy(disk_id, old, new))
+
+    async def scrub(self, disk_id: str) -> None:
+        await self._call(self._host_of(disk_id), ScrubRingDisk(disk_id))
+
+    async def recover(self, disk_id: str, stores: Sequence[str]) -> None:
+        await self._call(self._hosts.host_of_sr(stores[0]), RecoverRingDisk(disk_id, tuple(stores)))
+
+    def _host_of(self, disk_id: str) -> str:
+        """One with a current copy. It can work on the disk even while no host has a complete list. Raises NextSr."""
+        view = self._hosts.view
+        disk = view.disks.get(disk_id)
+        current = disk.replication.current if disk and disk.replication else ()
+        live = (host for copy in current for host in view.reach.get(copy.sr, ()) if view.is_live(host))
+        return next(live, "") or self._hosts.host_of_sr(RING_SR)
+
+    async def _call(self, host: str, call: Call[None]) -> None:
+        with trio.move_on_after(CALL_S_MAX):
+            return await self._hosts.call(host, call)
+        raise Unreachable(f"host {self._hosts.agent(host).name} has not answered in {CALL_S_MAX:.0f} s")

@@ -1,0 +1,140 @@
+"""Disks: made, grown, exported and deleted, through a host that reaches their storage."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import aclosing, asynccontextmanager
+from dataclasses import replace
+from functools import partial
+from typing import TypeAlias
+
+from scheduler.backups.vhd import BLOCK_BYTES, ZEROS, VhdImage
+from scheduler.drivers.hypervisor import DiskFacts, DiskSpec, ImageFormat, ImageSource, Progress, Refused, TryAgain
+from scheduler.drivers.nbd import NbdClient
+from scheduler.libvirt.blocks import allocated_blocks, data_blocks, opened_disk, read_block, read_blocks
+from scheduler.libvirt.calls.disks import DeleteDisk, GrowDisk, MakeDisk, Source, Upload
+from scheduler.libvirt.controller.hosts import Hosts
+from scheduler.libvirt.locks import Locks
+from scheduler.libvirt.model import Disk
+
+_Send: TypeAlias = Callable[..., Awaitable[Disk | None]]
+
+
+class Volumes:
+    def __init__(self, hosts: Hosts) -> None:
+        self._hosts = hosts
+        self._uploads = Locks()
+
+    async def make(
+        self,
+        spec: DiskSpec,
+        host: str,
+        server_id: str = "",
+        progress: Progress = lambda done: None,
+        *,
+        report: bool = True,
+    ) -> Disk:
+        """A finished disk on `spec.sr`, made through that host. With `server_id` it is that server's own, and held by the
+        host from its first moment. Without `report` the caller reads the host's report afterwards.
+
+        Raises NextSr, Gone (`copy_of`), Refused."""
+        disk = Disk(spec.disk_id, self._hosts.owner, str(uuid.uuid4()), spec.sr, spec.name, spec.size_bytes)
+        disk = replace(disk, copies=spec.copies)
+        if server_id:
+            disk = replace(disk, server_id=server_id, attached_to=server_id, holder=host)
+        send: _Send = partial(self._hosts.call, host) if report else self._hosts.agent(host).call
+        if spec.image is not None:
+            made = await self._from_image(MakeDisk(disk, spec.image_id), spec.image, send, progress)
+        else:
+            source = self.source(await self._hosts.disk(spec.copy_of)) if spec.copy_of else None
+            made = await send(MakeDisk(disk, copy_of=source), progress)
+        assert made is not None
+        progress(1.0)
+        return made
+
+    async def _from_image(self, call: MakeDisk, image: ImageSource, send: _Send, progress: Progress) -> Disk | None:
+        """Of several first uses of an image on one storage, one uploads it."""
+
+        async def upload() -> Disk | None:
+            async with image.open() as pieces:
+                sent = replace(call, upload=Upload(image.format, image.size_bytes))
+                return await send(sent, progress, pieces)
+
+        if not call.image_id:
+            return await upload()
+        if made := await send(call):
+            return made
+        async with self._uploads[f"{call.disk.sr} {call.image_id}"]:
+            if self._hosts.view.srs[call.disk.sr].caches_images:
+                return await send(call) or await upload()
+        return await upload()
+
+    def source(self, disk: Disk) -> Source:
+        """Where another agent reads a disk. Raises Unreachable."""
+        agent = self._hosts.agent(self._hosts.host_of_disk(disk))
+        return Source(agent.name, agent.address, disk.sr, disk.disk_id)
+
+    def facts(self, disk: Disk) -> DiskFacts:
+        """The facts of a disk that a call has just answered with."""
+        view = self._hosts.view
+        seen = view.disks.get(disk.disk_id)
+        if seen is None or seen != disk:
+            raise TryAgain(f"the report of its host does not show disk {disk.name} yet")
+        return view.disk_facts(seen)
+
+    async def create(self, spec: DiskSpec, progress: Progress) -> DiskFacts:
+        found = await self._hosts.find_disk(spec.disk_id)
+        if found is not None and not found.unfinished:
+            return self.facts(found)
+        if found is not None and found.sr != spec.sr:
+            await self._delete(found)
+        return self.facts(await self.make(spec, self._hosts.host_of_sr(spec.sr), progress=progress))
+
+    async def resize(self, disk_id: str, size_bytes: int) -> DiskFacts:
+        disk = await self._hosts.disk(disk_id)
+        return self.facts(
+            await self._hosts.call(self._hosts.host_of_disk(disk), GrowDisk(disk.sr, disk_id, size_bytes))
+        )
+
+    async def delete(self, disk_id: str) -> None:
+        if (disk := await self._hosts.find_disk(disk_id)) is not None:
+            await self._delete(disk)
+
+    async def remove(self, disk_uuid: str) -> None:
+        """See `Hypervisor.remove_disk`."""
+        view = await self._hosts.refresh_all()
+        found = [disk for disk in view.copies if disk.uuid == disk_uuid]
+        foreign = [each.name for sr in view.srs.values() for each in sr.foreign if each.uuid == disk_uuid]
+        if foreign := foreign + [disk.name for disk in found if disk.owner != self._hosts.owner]:
+            raise Refused(f"disk {foreign[0]!r} is not this cluster's")
+        # A move keeps a disk's uuid, so only the copies that are not the disk are left over.
+        for disk in [each for each in found if view.disks[each.disk_id] is not each] or found:
+            await self._delete(disk)
+
+    async def _delete(self, disk: Disk) -> None:
+        await self._hosts.call(self._hosts.host_of_disk(disk), DeleteDisk(disk.sr, disk.disk_id, disk.uuid))
+
+    @asynccontextmanager
+    async def open(self, disk_id: str) -> AsyncIterator[NbdClient]:
+        """Random access to a snapshot, or to a disk that no running server writes to. Raises Gone, WrongState."""
+        disk = await self._hosts.disk(disk_id)
+        async with opened_disk(self._hosts.agent(self._hosts.host_of_disk(disk)), disk.sr, disk_id) as client:
+            yield client
+
+    @asynccontextmanager
+    async def export(self, disk_id: str, image_format: ImageFormat) -> AsyncIterator[AsyncIterator[bytes]]:
+        async with self.open(disk_id) as client:
+            if image_format == "raw":
+                async with aclosing(_raw(client)) as pieces:
+                    yield pieces
+            else:
+                indexes = await data_blocks(client)
+                async with VhdImage(client.size_bytes, indexes, lambda: read_blocks(client, indexes)).open() as file:
+                    yield file
+
+
+async def _raw(client: NbdClient) -> AsyncGenerator[bytes, None]:
+    allocated = set(await allocated_blocks(client))
+    for index, offset in enumerate(range(0, client.size_bytes, BLOCK_BYTES)):
+        yield await read_block(client, index) if index in allocated else ZEROS[: client.size_bytes - offset]

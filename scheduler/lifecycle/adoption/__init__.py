@@ -1,0 +1,1 @@
+"""Requests to take over VMs and disks that have no record."""

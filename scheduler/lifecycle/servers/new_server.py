@@ -1,0 +1,98 @@
+"""What a new server is asked with. Commands and APIs build these values, and `creation_operations` checks them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+from scheduler.first_boot.servers import FirstBoot
+from scheduler.lifecycle.servers.labels import Labels
+from scheduler.lifecycle.servers.server_notes import ServerNotes
+from scheduler.networks import ports
+from scheduler.records.hardware import PLAIN, VirtualHardware
+from scheduler.records.types import Firmware
+
+
+@dataclass(frozen=True, slots=True)
+class BlockDevice:
+    """A volume of a new server: the existing `volume`, or a new one from an `image`, from a volume's `snapshot` (an id), or
+    empty. `size_bytes` 0 is the size of the source. With `boot` it is the first disk."""
+
+    volume: str = ""
+    image: str = ""
+    snapshot: str = ""
+    size_bytes: int = 0
+    type: str = ""
+    boot: bool = False
+    delete_with_server: bool = False
+    tag: str = field(default="", kw_only=True)
+    """See `scheduler.first_boot.devices`."""
+
+
+class DefaultNetwork(StrEnum):
+    """Where a server that names no network gets its NIC. A member's server never gets one on a pool's own network."""
+
+    POOL = "pool"
+    """The pool's first network; for a member, as `PROJECT`."""
+    PROJECT = "project"
+    """The project's only network, else the only shared one, else the pool's first."""
+
+
+@dataclass(frozen=True)
+class NewServer:
+    """What a server is asked with; names or ids where something is referred to."""
+
+    name: str
+    project: str
+    flavor: str
+    image: str = ""
+    template: str = ""
+    zone: str = ""
+    group: str = ""
+    network: str = ""
+    volumes: Sequence[str] = ()
+    disk_bytes: int = 0
+    """0: the flavor's, or the image's if that is larger."""
+    same_host_as: Sequence[str] = ()
+    different_host_from: Sequence[str] = ()
+    required_traits: Sequence[str] = ()
+    forbidden_traits: Sequence[str] = ()
+    stopped: bool = False
+    storage: str = ""
+    """`local`, `shared` or `ring`: its disks and new volumes lie on that kind only. Empty: the cluster's default."""
+    id: str = ""
+    """The id that it is to have, by which a request that is repeated is known again; empty for a new one."""
+    first_boot: FirstBoot = field(default_factory=FirstBoot)
+    firmware: Firmware = Firmware.DEFAULT
+    labels: Labels = field(default_factory=Labels)
+    cards: Sequence[ports.NewNic] = ()
+    """NICs on managed networks, after the one on `network`. Alone, `network` may also name a pool's own network."""
+    security_groups: Sequence[str] = ()
+    boot_volume: str = ""
+    """A volume that is its first disk, instead of an image or a template."""
+    block_devices: Sequence[BlockDevice] = ()
+    """Further volumes, attached in this order."""
+    description: str = ""
+    any_name: bool = False
+    """A name that is taken or not valid becomes its display name."""
+    host: str = ""
+    """The only host that it may be built on."""
+    no_network: bool = False
+    """It gets no NIC but those that it names."""
+    default_network: DefaultNetwork = DefaultNetwork.POOL
+    no_security_group: bool = False
+    """Its new NICs are not even in the project's default group."""
+    config_drive: bool = False
+    """It gets a config drive, with a host name after `name`, also if there is nothing else to tell it."""
+    root_tag: str = field(default="", kw_only=True)
+    """The device tag of its own root disk."""
+    notes: ServerNotes = field(default_factory=ServerNotes)
+    hardware: VirtualHardware = field(default=PLAIN, kw_only=True)
+    """It outranks the image's properties."""
+    drivers_iso: str = field(default="", kw_only=True)
+    """An image for its second CD drive."""
+
+    @property
+    def all_volumes(self) -> Sequence[str]:
+        return (self.boot_volume, *self.volumes) if self.boot_volume else self.volumes

@@ -1,0 +1,43 @@
+"""The networks that a new server asks for, and whether XCP-ng could protect it there."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from sqlalchemy import Connection
+
+from scheduler import references
+from scheduler.lifecycle.servers.new_server import NewServer
+from scheduler.networks import ports, xcp_limits
+from scheduler.networks.operations.hosts import check_unmanaged
+from scheduler.pools.links import Pools
+from scheduler.records import store
+from scheduler.records.networks import NetworkRecord, PortRecord, Protection, SecurityGroupRecord, SubnetRecord
+
+
+def networks_wanted(connection: Connection, pools: Pools, wanted: NewServer) -> list[NetworkRecord]:
+    """The managed networks of a new server. RequestError, as `check_unmanaged`."""
+    nics = ports.wanted_nics(connection, wanted.project, wanted.network, wanted.cards)
+    if wanted.network and not nics:
+        check_unmanaged(connection, pools, wanted.network, wanted.project)
+    return [ports.network_of(connection, nic, wanted.project) for nic in nics]
+
+
+def wanted_obstacle(connection: Connection, wanted: NewServer) -> str:
+    """In a cluster with both kinds of pool: why XCP-ng could not run a new server; empty if it could."""
+    if not xcp_limits.pool_kinds(connection).is_mixed:
+        return ""
+    return next(filter(None, (_nic_obstacle(connection, wanted, nic) for nic in wanted.cards)), "")
+
+
+def _nic_obstacle(connection: Connection, wanted: NewServer, nic: ports.NewNic) -> str:
+    if nic.port:
+        return xcp_limits.port_obstacle(connection, references.owned(connection, PortRecord, nic.port, wanted.project))
+    network, group_ids = ports.network_of(connection, nic, wanted.project), set()
+    if network.protection is Protection.SECURITY_GROUPS:
+        for name in wanted.security_groups or (ports.default_groups(network) if nic.default_group else ()):
+            with suppress(store.NoSuchRecord):  # the default group is made with the server
+                group_ids.add(references.owned(connection, SecurityGroupRecord, name, wanted.project).id)
+    subnets = [each.cidr for each in store.all_of(connection, SubnetRecord, network_id=network.id)]
+    draft = PortRecord("", wanted.project, network.id, "", 0, "")
+    return xcp_limits.settings_obstacle(draft, network, subnets) or xcp_limits.groups_obstacle(connection, group_ids)

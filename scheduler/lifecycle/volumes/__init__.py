@@ -1,0 +1,1 @@
+"""Requests about volumes, and the limits of their disks."""

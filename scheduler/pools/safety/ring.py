@@ -1,0 +1,253 @@
+"""All disks on the ring in a few lines: what is wrong, what to do, and what a host's loss would mean. Pure.
+
+`RingHealth` travels from the controller to other nodes. So it grows with the hosts, and not with the disks.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from scheduler.drivers.hypervisor import PowerState
+from scheduler.drivers.replication import COPIES
+from scheduler.pools.safety.disks import (
+    AWAY,
+    BEHIND,
+    CURRENT,
+    FAILED,
+    UNKNOWN,
+    Copy,
+    DiskSafety,
+    Safety,
+    current_without,
+    majority,
+    members,
+)
+from scheduler.pools.safety.pool import PoolDisks
+from scheduler.pools.safety.words import listed
+
+RECOVER: Final = "ringstead volume ring recover"
+RING_STATES: Final = (Safety.SAFE, Safety.DEGRADED, Safety.STALLED, Safety.DAMAGED, Safety.UNKNOWN)
+
+
+@dataclass(frozen=True, slots=True)
+class RingDisk:
+    """`title` is `server web` or `volume data`. `guest` names the server that runs with it, on the host `guest_host`."""
+
+    title: str
+    safety: DiskSafety
+    guest: str = ""
+    guest_host: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Trouble:
+    """What an operator should act on. `state` is SAFE if no disk lacks a copy because of it."""
+
+    state: Safety
+    text: str
+    remedy: str
+    subject: str = ""
+    """Tells it from other troubles in the same state."""
+
+
+@dataclass(frozen=True, slots=True)
+class Loss:
+    """What the ring's disks would do without some hosts. It is not `harmless` if one would stall, or may."""
+
+    harmless: bool
+    lines: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class RingHealth:
+    known: bool
+    """False if no host that answers can list them all."""
+    disks: Mapping[str, int] = field(default_factory=dict)
+    """How many are in each state of `Safety`."""
+    troubles: tuple[Trouble, ...] = ()
+    failed: Mapping[str, int] = field(default_factory=dict)
+    """The number of failed copies, by host."""
+    repairs: int = 0
+    """Copies that are behind, or are being filled."""
+    progress: float = 1.0
+    """Their average, 0..1."""
+    stops: Mapping[str, Loss] = field(default_factory=dict)
+    """By a machine's address: what follows if its disk service stops. The empty one stands for unknown machines."""
+
+    @property
+    def text(self) -> str:
+        """Such as `9 safe, 3 degraded; repairing 3 copies, 40% done`."""
+        counts = ", ".join(f"{count:,} {state}" for state, count in self.disks.items() if count)
+        copies = "1 copy" if self.repairs == 1 else f"{self.repairs:,} copies"
+        repair = f"; repairing {copies}, {percent(self.progress)} done" if self.repairs else ""
+        return (counts or ("none" if self.known else "unknown")) + repair
+
+
+@dataclass(frozen=True, slots=True)
+class JudgedRing:
+    """The results of `ring_disks` and `ring_health` for this pool and these names."""
+
+    pool: PoolDisks
+    names: Mapping[str, str]
+    disks: Sequence[RingDisk]
+    health: RingHealth
+
+
+def ring_disks(pool: PoolDisks, names: Mapping[str, str]) -> list[RingDisk]:
+    """`names` has those of servers and volumes by id; a pool keeps the name that a disk was made with."""
+    found = []
+    for disk, vm in pool.on_ring():
+        kind = "server" if disk.server_id else "snapshot" if disk.snapshot_of else "volume"
+        title = f"{kind} {names.get(disk.server_id or disk.disk_id, disk.name)}"
+        guest = ("", "")
+        if vm and vm.power is PowerState.RUNNING and vm.host in pool.hosts:
+            guest = (names.get(vm.server_id, vm.name), pool.hosts[vm.host].name)
+        found.append(RingDisk(title, pool.of_disk(disk.disk_id), *guest))
+    return found
+
+
+def ring_health(pool: PoolDisks, disks: Sequence[RingDisk]) -> RingHealth:
+    """The health of a pool that has the ring."""
+    assert pool.ring is not None
+    counts = Counter(disk.safety.state for disk in disks)
+    by_state = {state.value: counts[state] for state in RING_STATES}
+    if pool.is_stale:
+        troubles = [each for each in _troubles(disks) if each.state is not Safety.UNKNOWN]
+        if counts[Safety.UNKNOWN] or not disks:
+            text = f"the state of the ring disks is unknown ({next(iter(pool.ring.problems), 'no host reports them')})"
+            troubles.append(Trouble(Safety.UNKNOWN, text, "see `ringstead host list`"))
+        return RingHealth(False, by_state, tuple(troubles))
+    copies = [copy for disk in disks for copy in disk.safety.copies]
+    repairs = [copy.progress or 0.0 for copy in copies if copy.state == BEHIND]
+    remedy = "its guests on the ring may be paused, so run `ringstead status` there"
+    unusable = [
+        Trouble(Safety.SAFE, f"the ring cannot be used by {each}", remedy, each.partition(":")[0])
+        for each in pool.ring.problems
+    ]
+    return RingHealth(
+        True,
+        by_state,
+        (*_troubles(disks), *_failures(disks), *unusable),
+        {host.name: 0 for host in pool.hosts.values()} | Counter(copy.host for copy in copies if copy.state == FAILED),
+        len(repairs),
+        sum(repairs) / len(repairs) if repairs else 1.0,
+        _stops(pool, disks),
+    )
+
+
+def loss_of(pool: PoolDisks, disks: Iterable[RingDisk], hosts: Collection[str]) -> Loss:
+    """Without the hosts of these names. Copies that are missing already count too."""
+    if pool.is_stale:
+        return Loss(False, ("the state of the ring disks is unknown",))
+    gone: list[RingDisk] = []
+    stalled: list[RingDisk] = []
+    kept = []
+    for disk in disks:
+        copies = disk.safety.copies
+        left = current_without(copies, hosts)
+        if left < majority(copies):
+            (stalled if left else gone).append(disk)
+        elif any(copy.host in hosts for copy in members(copies)):
+            kept.append(left)
+    lines = [
+        f"{_disks(len(group))} would have {what}: {_titles(group)}"
+        for group, what in ((gone, "no current copy"), (stalled, "no majority of current copies, so guests would wait"))
+        if group
+    ]
+    if kept:
+        lines.append(f"{_disks(len(kept), 'keeps', 'keep')} {min(kept)} of {COPIES} copies")
+    return Loss(not gone and not stalled, tuple(lines))
+
+
+def percent(share: float) -> str:
+    """Rounded down, so that only what is done shows as 100%."""
+    return f"{int(share * 100)}%"
+
+
+def _stops(pool: PoolDisks, disks: Sequence[RingDisk]) -> dict[str, Loss]:
+    """A copy that is behind is needed too, because its repair may be what restores a majority."""
+    addresses = {host.name: host.address for host in pool.hosts.values()}
+    held: dict[str, list[RingDisk]] = defaultdict(list)
+    guests: dict[str, set[str]] = defaultdict(set)
+    for disk in disks:
+        working = (copy.host for copy in members(disk.safety.copies) if copy.state in (CURRENT, BEHIND, UNKNOWN))
+        for address in {addresses.get(host, "") for host in working}:
+            held[address].append(disk)
+        if disk.guest:
+            guests[addresses[disk.guest_host]].add(disk.guest)
+    stops = {}
+    for address in {*addresses.values(), *held}:
+        loss = loss_of(pool, held[address], {name for name in addresses if addresses[name] == address})
+        if loss.harmless and (names := sorted(guests[address])):
+            who = f"server {names[0]} pauses" if len(names) == 1 else f"servers {listed(names)} pause"
+            loss = Loss(True, (*loss.lines, f"{who} until this node's disk service is back"))
+        stops[address] = loss
+    return stops
+
+
+def _troubles(disks: Sequence[RingDisk]) -> Iterator[Trouble]:
+    def those(state: Safety) -> list[RingDisk]:
+        return [disk for disk in disks if disk.safety.state is state]
+
+    if found := those(Safety.STALLED):
+        text = f"{_disks(len(found), 'has', 'have')} no majority of current copies, so guests wait ({_titles(found)})"
+        yield Trouble(
+            Safety.STALLED, text, f"{_remedy(found)}; if two copies are lost for good, see `{RECOVER} --help`"
+        )
+    if found := [disk for disk in disks if disk.safety.damage]:
+        text = f"a scrub could not repair the disk of {_titles(found)} ({found[0].safety.damage})"
+        yield Trouble(Safety.DAMAGED, text, "check the data in the guest, or restore a backup")
+    if found := those(Safety.UNKNOWN):
+        text = f"the state of {_disks(len(found))} is unknown, because too few hosts answer ({_titles(found)})"
+        yield Trouble(Safety.UNKNOWN, text, _remedy(found))
+    if found := those(Safety.DEGRADED):
+        fewest = min(current_without(disk.safety.copies, ()) for disk in found)
+        needed = listed(_hosts(_members(found), CURRENT), "or")
+        text = (
+            f"{_disks(len(found), 'has', 'have')} {fewest} of {COPIES} copies ({_titles(found)}): do not stop {needed}"
+        )
+        yield Trouble(Safety.DEGRADED, text, _remedy(found))
+
+
+def _failures(disks: Sequence[RingDisk]) -> Iterator[Trouble]:
+    """One for each directory. The disks that lack a copy there have their own line."""
+    failed: dict[str, list[Copy]] = defaultdict(list)
+    for copy in (copy for disk in disks for copy in disk.safety.copies if copy.state == FAILED):
+        failed[copy.storage or "a storage directory"].append(copy)
+    for storage, copies in sorted(failed.items()):
+        count = "1 copy has" if len(copies) == 1 else f"{len(copies):,} copies have"
+        why = f" ({copies[0].problem})" if copies[0].problem else ""
+        yield Trouble(Safety.SAFE, f"{count} failed in {storage}{why}", "make room there, or check its drive", storage)
+
+
+def _remedy(disks: Sequence[RingDisk]) -> str:
+    """The remedy for disks in one state. An unknown copy of a stalled disk may be the one that still works."""
+    copies, steps = _members(disks), []
+    absent = (AWAY,) if disks[0].safety.state is Safety.STALLED else (AWAY, UNKNOWN)
+    if any(copy.state in absent for copy in copies):
+        steps.append(f"bring back {listed(_hosts(copies, *absent)) or 'the hosts that are down'}")
+    if failed := _hosts(copies, FAILED):
+        steps.append(f"repair the storage of {listed(failed)}")
+    if behind := [copy.progress or 0.0 for disk in disks for copy in disk.safety.copies if copy.state == BEHIND]:
+        steps.append(f"wait for the repair ({percent(sum(behind) / len(behind))} done)")
+    return ", or ".join(steps) or "add a host in a further zone"
+
+
+def _members(disks: Iterable[RingDisk]) -> list[Copy]:
+    return members(copy for disk in disks for copy in disk.safety.copies)
+
+
+def _hosts(copies: Iterable[Copy], *states: str) -> list[str]:
+    """A directory that no host can use stands for its host."""
+    return sorted({copy.host or copy.storage for copy in copies if copy.state in states} - {""})
+
+
+def _disks(count: int, singular: str = "", plural: str = "") -> str:
+    return (f"1 ring disk {singular}" if count == 1 else f"{count:,} ring disks {plural}").rstrip()
+
+
+def _titles(disks: Iterable[RingDisk]) -> str:
+    return listed(list(dict.fromkeys(disk.title for disk in disks)))

@@ -1,0 +1,70 @@
+"""Changes of flavors. Sizes never change, and existing servers keep what their flavor required when they got it."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sqlalchemy import Connection
+
+from scheduler.errors import ErrorKind, RequestError, ServiceError
+from scheduler.lifecycle.servers.labels import KEYS_MAX, check_description
+from scheduler.records import store
+from scheduler.records.types import FlavorRecord
+from scheduler.requests.images import SetFlavor, SetFlavorAccess
+from scheduler.service.service import Context, handles
+from scheduler.transactions.operations import TransactionContext, check_name
+
+PROJECTS_MAX: Final = 1000
+
+
+@handles(SetFlavor)
+async def set_flavor(request: SetFlavor, context: Context) -> FlavorRecord:
+    def change(transaction: TransactionContext) -> FlavorRecord:
+        flavor = store.named(transaction.connection, FlavorRecord, request.name, lock=True)
+        before = dict.fromkeys(flavor.required_traits, True) | dict.fromkeys(flavor.forbidden_traits, False)
+        traits = before | {check_name("trait", name): wanted for name, wanted in request.traits.items()}
+        tags = [tag for tag in flavor.required_tags if tag.partition("=")[0] not in request.aggregate_metadata]
+        tags += [check_name("tag", f"{k}={v}") for k, v in request.aggregate_metadata.items() if v is not None]
+        if len(traits) + len(tags) > KEYS_MAX:
+            raise RequestError(f"a flavor has at most {KEYS_MAX} requirements")
+        store.change(
+            transaction.connection,
+            FlavorRecord,
+            flavor.id,
+            description=flavor.description if request.description is None else check_description(request.description),
+            required_traits=sorted(name for name, wanted in traits.items() if wanted),
+            forbidden_traits=sorted(name for name, wanted in traits.items() if wanted is False),
+            required_tags=sorted(tags),
+        )
+        return store.named(transaction.connection, FlavorRecord, flavor.id)
+
+    return await context.controller.request(change)
+
+
+@handles(SetFlavorAccess)
+async def set_flavor_access(request: SetFlavorAccess, context: Context) -> FlavorRecord:
+    project = check_name("project", request.for_project)
+
+    def change(transaction: TransactionContext) -> FlavorRecord:
+        flavor = store.named(transaction.connection, FlavorRecord, request.name, lock=True)
+        if not flavor.private:
+            raise ServiceError(ErrorKind.CONFLICT, f"flavor {flavor.name} is public: every project can use it")
+        if request.offered and project in flavor.projects:
+            raise store.NameTaken(f"project {project} has access to flavor {flavor.name} already")
+        if not request.offered and project not in flavor.projects:
+            raise store.NoSuchRecord(f"project {project} has no access to flavor {flavor.name}")
+        projects = sorted({*flavor.projects} ^ {project})
+        if len(projects) > PROJECTS_MAX:
+            raise RequestError(f"a private flavor is offered to at most {PROJECTS_MAX} projects")
+        store.change(transaction.connection, FlavorRecord, flavor.id, projects=projects)
+        return store.get(transaction.connection, FlavorRecord, flavor.id)
+
+    return await context.controller.request(change)
+
+
+def withdraw_flavors(connection: Connection, project: str) -> None:
+    """For a project that ends: a later one of its name gets no private flavor."""
+    for listed in store.all_of(connection, FlavorRecord, private=True):
+        flavor = store.find(connection, FlavorRecord, listed.id, lock=True)
+        if flavor is not None and project in flavor.projects:
+            store.change(connection, FlavorRecord, flavor.id, projects=sorted({*flavor.projects} - {project}))

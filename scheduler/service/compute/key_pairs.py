@@ -1,0 +1,60 @@
+"""Key pairs: a project's SSH public keys, by name."""
+
+from __future__ import annotations
+
+from scheduler import references
+from scheduler.errors import RequestError
+from scheduler.first_boot import certificates, keys
+from scheduler.records import store
+from scheduler.records.first_boot import KeyPairRecord
+from scheduler.requests.guests import CreateKeyPair, DeleteKeyPair, ListKeyPairs, ShowKeyPair
+from scheduler.service.repeats import repeatable
+from scheduler.service.service import Context, handles
+from scheduler.transactions.new_records import add_record
+from scheduler.transactions.operations import TransactionContext, check_name
+
+
+@handles(CreateKeyPair)
+@repeatable(KeyPairRecord)
+async def create_key_pair(request: CreateKeyPair, context: Context) -> KeyPairRecord:
+    check_name("key pair", request.name)
+    check_name("project", request.project)
+    key, *more = keys.public_keys(certificates.ssh_key_of(request.public_key) if request.x509 else request.public_key)
+    if more:
+        raise RequestError(f"a key pair has one public key, but {len(more) + 1} were given; create one for each")
+
+    def work(transaction: TransactionContext) -> KeyPairRecord:
+        text = request.public_key if request.verbatim and request.public_key.split() == key.line.split() else key.line
+        pair = KeyPairRecord(
+            request.id,
+            request.name,
+            request.project,
+            text,
+            key.fingerprint,
+            transaction.now_s,
+            certificate=request.public_key if request.x509 else "",
+            creator=context.caller.user,
+        )
+        return add_record(transaction, pair)
+
+    return await context.request(work)
+
+
+@handles(ListKeyPairs)
+async def list_key_pairs(request: ListKeyPairs, context: Context) -> tuple[KeyPairRecord, ...]:
+    return context.visible("keypair", await context.controller.records(KeyPairRecord, request.project))
+
+
+@handles(ShowKeyPair)
+async def show_key_pair(request: ShowKeyPair, context: Context) -> KeyPairRecord:
+    return await context.read(lambda c: references.owned(c, KeyPairRecord, request.name, request.project))
+
+
+@handles(DeleteKeyPair)
+async def delete_key_pair(request: DeleteKeyPair, context: Context) -> KeyPairRecord:
+    def work(transaction: TransactionContext) -> KeyPairRecord:
+        pair = references.owned(transaction.connection, KeyPairRecord, request.name, request.project)
+        store.remove(transaction.connection, KeyPairRecord, pair.id)
+        return pair
+
+    return await context.controller.request(work)

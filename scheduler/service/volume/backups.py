@@ -1,0 +1,343 @@
+"""Backups, restores and schedules: what can be asked for.
+
+A request that names an `id` can be repeated, and is answered with the same backup, server or volume.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+from sqlalchemy import Connection
+
+from scheduler import references
+from scheduler.backups import policy
+from scheduler.backups.repository import Repository, stored_backups
+from scheduler.errors import RequestError, SchedulerError
+from scheduler.lifecycle.backups import operations, planner, recovery, restores, schedules
+from scheduler.lifecycle.backups.description import RestoredServer
+from scheduler.lifecycle.backups.operations import Source
+from scheduler.networks.operations.hosts import check_unmanaged
+from scheduler.records import store
+from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord, SourceKind
+from scheduler.records.types import ServerRecord, TaskRecord, VolumeRecord, VolumeState
+from scheduler.requests.answers.servers import ServerWork
+from scheduler.requests.answers.storage import BackupWork, Protection, Scan, ScheduleDetails, VolumeWork
+from scheduler.requests.backups import (
+    CreateBackup,
+    CreateSchedule,
+    DeleteBackup,
+    DeleteSchedule,
+    ListBackups,
+    ListSchedules,
+    RecoverBackup,
+    RestoreIntoServer,
+    RestoreIntoVolume,
+    RestoreNewServer,
+    RestoreNewVolume,
+    ScanBackups,
+    SetSchedule,
+    ShowBackup,
+    ShowProtection,
+    VerifyBackup,
+)
+from scheduler.service.repeats import placed, repeatable, task_id_of
+from scheduler.service.server_details import server_details
+from scheduler.service.service import Context, handles
+from scheduler.service.tasks import await_claim
+from scheduler.service.volume.volumes import created_volume, volume_details
+from scheduler.transactions.operations import TransactionContext, check_zone
+
+
+async def _begin(context: Context, work: Callable[[TransactionContext], tuple[BackupRecord, TaskRecord]]) -> BackupWork:
+    backup, task = await context.controller.request(work)
+    return BackupWork(backup, task.id)
+
+
+def _of(project: str) -> dict[str, str]:
+    return {"project": project} if project else {}
+
+
+def _backup_work(transaction: TransactionContext, backup: BackupRecord) -> BackupWork:
+    return BackupWork(
+        backup, task_id_of(transaction, operations.queue_of(backup.source_id), "backup", backup=backup.id)
+    )
+
+
+@handles(CreateBackup)
+@repeatable(BackupRecord, _backup_work)
+async def create_backup(request: CreateBackup, context: Context) -> BackupWork:
+    if bool(request.server) == bool(request.volume):
+        raise RequestError("a backup is of a server or of a volume: name one of the two")
+    context.require("server" if request.server else "volume", request.server or request.volume, request.project)
+
+    def create(transaction: TransactionContext) -> tuple[BackupRecord, TaskRecord]:
+        connection = transaction.connection
+        source: Source
+        if request.server:
+            source = references.owned(connection, ServerRecord, request.server, request.project, lock=True)
+        else:
+            source = references.owned(connection, VolumeRecord, request.volume, request.project, lock=True)
+        return operations.create_backup(
+            transaction, source, name=request.name, lock_s=request.lock_s, full=request.full, id_=request.id
+        )
+
+    return await _begin(context, context.with_free_ids(create))
+
+
+@handles(ListBackups)
+async def list_backups(request: ListBackups, context: Context) -> tuple[BackupRecord, ...]:
+    def read(connection: Connection) -> list[BackupRecord]:
+        servers = store.all_of(connection, ServerRecord, name=request.source) if request.source else ()
+        ids = {request.source, *(each.id for each in servers)}
+        return [
+            each
+            for each in store.filtered(connection, BackupRecord, project=request.project, source_id=request.source_id)
+            if each.state is not BackupState.DELETED
+            and (request.source in ("", each.source_name) or each.source_id in ids)
+        ]
+
+    return context.visible("backup", sorted(await context.read(read), key=lambda each: each.created_s))
+
+
+@handles(ShowBackup)
+async def show_backup(request: ShowBackup, context: Context) -> BackupRecord:
+    project = context.searched(request.project)
+    backup = await context.read(lambda c: operations.named_backup(c, request.name, project))
+    context.require("backup", backup.name, backup.project)
+    return backup
+
+
+@handles(VerifyBackup)
+async def verify_backup(request: VerifyBackup, context: Context) -> BackupWork:
+    return await _begin(
+        context, lambda d: operations.verify_backup(d, request.name, request.project, restore=request.restore)
+    )
+
+
+@handles(DeleteBackup)
+async def delete_backup(request: DeleteBackup, context: Context) -> BackupWork:
+    return await _begin(context, lambda d: operations.delete_backup(d, request.name, request.project))
+
+
+@handles(ScanBackups)
+async def scan_backups(request: ScanBackups, context: Context) -> Scan:
+    objects = operations.backup_store(context.tools)
+    known = {each.id for each in await context.read(lambda c: store.all_of(c, BackupRecord))}
+    found, problems = [], []
+
+    async def record(backup: BackupRecord) -> BackupRecord:
+        backup = await context.read(lambda c: operations.with_free_name(c, backup))
+        await context.controller.request(lambda transaction: store.add(transaction.connection, backup))
+        return backup
+
+    blocks: dict[str, set[bytes]] = {}
+    for source_id, backup_id in await stored_backups(objects):
+        if backup_id in known:
+            continue
+        repository = Repository(objects, source_id)
+        if source_id not in blocks:
+            blocks = {source_id: await repository.stored_digests()}
+        try:
+            manifest = await repository.read_manifest(backup_id)
+            backup = manifest.record
+            if missing := manifest.digests() - blocks[source_id]:
+                fault = f"{len(missing)} of its blocks are not in the object store"
+                backup = replace(backup, state=BackupState.DAMAGED, fault=fault, verified_s=0.0)
+            found.append(await record(backup))
+        except SchedulerError as error:
+            problems.append(str(error))
+    return Scan(tuple(found), tuple(problems))
+
+
+@handles(RecoverBackup)
+async def recover_backup(request: RecoverBackup, context: Context) -> BackupWork:
+    wanted, repository = request.backup, operations.repository_of(context.tools, request.backup)
+    stored = await repository.read_manifest(wanted.id) if await repository.has_manifest(wanted.id) else None
+    backup, task = await context.request(
+        lambda transaction: recovery.begin_recovery(transaction, wanted, request.bucket, stored)
+    )
+    return BackupWork(backup, task.id if task else 0)
+
+
+@handles(ShowProtection)
+async def show_protection(request: ShowProtection, context: Context) -> tuple[Protection, ...]:
+    def read(connection: Connection) -> tuple[Protection, ...]:
+        where, now_s = _of(request.project), context.tools.now_s()
+        backups = planner.by_source(store.all_of(connection, BackupRecord, **where))
+        covering: dict[str, list[ScheduleRecord]] = {}
+        for schedule in store.all_of(connection, ScheduleRecord, paused=False, **where):
+            for source in schedules.sources_of(connection, schedule):
+                covering.setdefault(source.id, []).append(schedule)
+        volumes = context.visible("volume", store.all_of(connection, VolumeRecord, **where))
+        sources: list[Source] = [*context.visible("server", store.all_of(connection, ServerRecord, **where))]
+        sources += [
+            each
+            for each in volumes
+            if each.id in backups
+            or each.id in covering
+            or not _shares_protection(each, backups.get(each.server_id or "", []), now_s)
+        ]
+        return tuple(_protection(s, covering.get(s.id, []), backups.get(s.id, []), now_s) for s in sources)
+
+    return await context.read(read)
+
+
+def _shares_protection(volume: VolumeRecord, of_server: list[BackupRecord], now_s: float) -> bool:
+    """Whether its server's row speaks for the volume too. It doesn't if the volume was attached after the last backup."""
+    newest = next(iter(policy.good(of_server, now_s)), None)
+    return bool(volume.server_id) and (newest is None or any(disk.disk_id == volume.id for disk in newest.disks))
+
+
+def _protection(
+    source: Source, covering: list[ScheduleRecord], backups: list[BackupRecord], now_s: float
+) -> Protection:
+    newest = next(iter(policy.good(backups, now_s)), None)
+    return Protection(
+        SourceKind.SERVER if isinstance(source, ServerRecord) else SourceKind.VOLUME,
+        source.id,
+        source.name,
+        source.project,
+        schedules=tuple(each.name for each in covering),
+        backup=newest.name if newest else "",
+        age_s=max(0.0, now_s - newest.created_s) if newest else None,
+        tested_s=max((each.tested_s for each in backups if not each.test_fault), default=0.0),
+        problem=policy.problem(covering, backups, now_s),
+    )
+
+
+# -------------------------------------------------------------------------------------------------------------- restoring
+
+
+def _restored_server(transaction: TransactionContext, server: ServerRecord) -> ServerWork | None:
+    build, restore = (task_id_of(transaction, server.id, kind) for kind in ("build", "restore-new"))
+    return None if build and not restore else ServerWork(server_details(transaction.connection, server), restore)
+
+
+@handles(RestoreNewServer)
+@repeatable(ServerRecord, _restored_server, wait=placed)
+async def restore_new_server(request: RestoreNewServer, context: Context) -> ServerWork:
+    context.require("server", request.server, request.project)
+    controller = context.controller
+    wanted = RestoredServer(
+        request.server, request.zone, request.network, request.disks, request.stopped, request.id, context.is_operator
+    )
+    backup = await controller.read(lambda c: operations.complete_backup(c, request.name, request.project))
+    manifest = await operations.repository_of(controller.tools, backup).read_manifest(backup.id, certain=False)
+    await controller.refresher.poll()
+    macs = {mac for inventory in context.inventories() for vm in inventory.vms for mac, _ in vm.cards}
+
+    def create(transaction: TransactionContext) -> tuple[int, ServerWork]:
+        connection = transaction.connection
+        if request.network and not references.named_network(
+            connection, request.network, request.project, pools_too=wanted.pool_networks
+        ):
+            check_unmanaged(connection, controller.tools.pools, request.network, request.project)
+        if not request.network and wanted.pool_networks:
+            restores.check_networks(controller.tools.pools, manifest, request.zone)
+        server, build, last = restores.to_new_server(transaction, manifest, wanted, macs)
+        return build.id, ServerWork(server_details(connection, server), last.id)
+
+    build_id, answer = await context.request(create)
+    await await_claim(controller, build_id, f"server {request.server} is not created")
+    return answer
+
+
+@handles(RestoreIntoServer)
+async def restore_into_server(request: RestoreIntoServer, context: Context) -> ServerWork:
+    context.require("server", request.server, request.project)
+
+    def begin(transaction: TransactionContext) -> ServerWork:
+        backup = operations.complete_backup(transaction.connection, request.name, request.project)
+        server, task = restores.into_server(transaction, backup, request.server, request.disks)
+        return ServerWork(server_details(transaction.connection, server), task.id)
+
+    return await context.request(begin)
+
+
+@handles(RestoreNewVolume)
+@repeatable(VolumeRecord, created_volume, wait=placed)
+async def restore_new_volume(request: RestoreNewVolume, context: Context) -> VolumeWork:
+    context.require("volume", request.volume, request.project)
+
+    def create(transaction: TransactionContext) -> VolumeWork:
+        connection, volume_id = transaction.connection, request.id or transaction.new_id()
+        backup = operations.complete_backup(connection, request.name, request.project)
+        index = restores.one_disk(backup, request.disk)
+        host = references.owned(connection, ServerRecord, request.near, request.project).host_id if request.near else ""
+        size_bytes, zone = backup.disks[index].size_bytes, check_zone(transaction, request.zone)
+        volume = VolumeRecord(
+            volume_id,
+            request.volume,
+            request.project,
+            VolumeState.CREATING,
+            size_bytes,
+            transaction.now_s,
+            request.type,
+            zone,
+        )
+        task = restores.to_new_volume(transaction, backup, index, volume, host)
+        return VolumeWork(volume_details(connection, store.get(connection, VolumeRecord, volume_id)), task.id)
+
+    answer = await context.request(create)
+    await await_claim(context.controller, answer.task_id, f"volume {request.volume} is not created")
+    return answer
+
+
+@handles(RestoreIntoVolume)
+async def restore_into_volume(request: RestoreIntoVolume, context: Context) -> VolumeWork:
+    context.require("volume", request.volume, request.project)
+
+    def begin(transaction: TransactionContext) -> VolumeWork:
+        backup = operations.complete_backup(transaction.connection, request.name, request.project)
+        volume, task = restores.into_volume(transaction, backup, request.volume, request.disk)
+        return VolumeWork(volume_details(transaction.connection, volume), task.id)
+
+    return await context.request(begin)
+
+
+# -------------------------------------------------------------------------------------------------------------- schedules
+
+
+def _details(transaction: TransactionContext, schedule: ScheduleRecord) -> ScheduleDetails:
+    names = tuple(source.name for source in schedules.sources_of(transaction.connection, schedule))
+    return ScheduleDetails(schedule, names, policy.interval_start_s(schedule, transaction.now_s) + schedule.every_s)
+
+
+@handles(CreateSchedule)
+@repeatable(ScheduleRecord, _details)
+async def create_schedule(request: CreateSchedule, context: Context) -> ScheduleDetails:
+    def create(transaction: TransactionContext) -> ScheduleDetails:
+        schedule = schedules.create_schedule(
+            transaction, request.name, request.project, request.settings, id_=request.id
+        )
+        planner.plan(transaction, expire=False)
+        return _details(transaction, schedule)
+
+    return await context.controller.request(context.with_free_ids(create))
+
+
+@handles(SetSchedule)
+async def set_schedule(request: SetSchedule, context: Context) -> ScheduleDetails:
+    return await context.controller.request(
+        lambda d: _details(d, schedules.set_schedule(d, request.name, request.project, request.settings))
+    )
+
+
+@handles(ListSchedules)
+async def list_schedules(request: ListSchedules, context: Context) -> tuple[ScheduleDetails, ...]:
+    def read(transaction: TransactionContext) -> tuple[ScheduleDetails, ...]:
+        found = store.all_of(transaction.connection, ScheduleRecord, **_of(request.project))
+        return tuple(_details(transaction, each) for each in context.visible("backup-schedule", found))
+
+    return await context.controller.request(read)
+
+
+@handles(DeleteSchedule)
+async def delete_schedule(request: DeleteSchedule, context: Context) -> ScheduleDetails:
+    def delete(transaction: TransactionContext) -> ScheduleDetails:
+        schedule = references.owned(transaction.connection, ScheduleRecord, request.name, request.project, lock=True)
+        store.remove(transaction.connection, ScheduleRecord, schedule.id)
+        return _details(transaction, schedule)
+
+    return await context.controller.request(delete)

@@ -1,0 +1,164 @@
+"""Tasks in the database: submitted, taken up under a lease, carried on under a fencing token.
+
+Problem: several controllers look for work in one table, one of them may stop for a minute in the middle of anything, and
+work on one server must never overtake other work on it.
+
+Idea: a task is taken by an UPDATE that only succeeds if it is open, due, nobody's (or its lease has run out) and the oldest
+open one of its subject; the same UPDATE raises `fence`. Every later change names the fence it was taken with and changes
+nothing if that has moved on. A lease is renewed while the work goes on, and given back at its end. Only a failover
+need not be the oldest: see `scheduler.lifecycle.actions.failover`.
+
+The clock by which leases run out is the database's where controllers share one over a network (PostgreSQL), so that skewed
+clocks cannot make two believe that they hold a lease; with SQLite it is the machine's.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import time
+from collections.abc import Mapping
+from typing import Any, Final
+
+from sqlalchemy import Connection, and_, bindparam, exists, select, text, update
+
+from old_imports import renamed_in
+from scheduler.records import store
+from scheduler.records.tables import BACKUPS, SNAPSHOTS, TASK_BACKUP, TASK_CLONE_OF, TASK_SNAPSHOT, TASKS
+from scheduler.records.types import TaskData, TaskRecord, TaskState
+from scheduler.sql import statements
+from scheduler.tasks.task_data.common import Uses
+from scheduler.tasks.task_data.servers import FAILOVER, RestartData
+from scheduler.tasks.task_kinds import all_kinds
+from scheduler.tasks.task_names import subject_names
+
+# Every stage of every task runs these, so they are built once.
+_EARLIER: Final = TASKS.alias("earlier")
+_DUE: Final = (
+    select(TASKS.c.id)
+    .where(
+        TASKS.c.state == TaskState.OPEN.value,
+        TASKS.c.not_before_s <= bindparam("now_s"),
+        TASKS.c.lease_until_s <= bindparam("lease_now_s"),
+        (TASKS.c.kind == FAILOVER)
+        | ~exists().where(
+            _EARLIER.c.subject == TASKS.c.subject, _EARLIER.c.state == TaskState.OPEN.value, _EARLIER.c.id < TASKS.c.id
+        ),
+    )
+    .order_by(TASKS.c.id)
+    .limit(8)
+)
+_TAKE: Final = (
+    update(TASKS)
+    .where(
+        TASKS.c.id == bindparam("number"),
+        TASKS.c.lease_until_s <= bindparam("lease_now_s"),
+        TASKS.c.state == TaskState.OPEN.value,
+    )
+    .values(fence=TASKS.c.fence + 1)
+)
+_OPEN_CLONES: Final = select(TASKS.c.id).where(
+    TASKS.c.state == TaskState.OPEN.value,
+    ~TASKS.c.cancelled,
+    bindparam("source") == TASK_CLONE_OF,
+)
+
+
+def submit(
+    connection: Connection, kind: str, subject: str, project: str, data: Mapping[str, Any], now_s: float
+) -> TaskRecord:
+    """A new task at its first stage."""
+    data = {**data, **TaskData(subject_name=subject_names(connection, [subject]).get(subject, ""))}
+    record = TaskRecord(0, kind, all_kinds()[kind].first, subject, project, TaskState.OPEN, TaskData.of(data), now_s)
+    return store.add_task(connection, record)
+
+
+def open_task(connection: Connection, subject: str) -> TaskRecord | None:
+    """The oldest open task of a subject."""
+    return next(iter(store.all_of(connection, TaskRecord, subject=subject, state=TaskState.OPEN)), None)
+
+
+def open_clone(connection: Connection, server_id: str) -> TaskRecord | None:
+    """A build that copies from this server. A move of the server would discard the snapshots that it reads."""
+    number = connection.scalar(_OPEN_CLONES, {"source": server_id})
+    return None if number is None else store.find(connection, TaskRecord, number)
+
+
+def open_subjects(connection: Connection) -> frozenset[str]:
+    """What open tasks are about, the servers that volumes are put into or taken out of included."""
+    query = select(TASKS.c.subject, TASKS.c.data).where(TASKS.c.state == TaskState.OPEN.value)
+    found = {name for subject, data in connection.execute(query) for name in (subject, Uses.of(data).server)}
+    return frozenset(found) - {""}
+
+
+def earlier_restarts(connection: Connection, task: TaskRecord) -> list[str]:
+    """The servers that return before this task's."""
+    query = select(TASKS.c.subject, TASKS.c.data).where(
+        TASKS.c.kind == task.kind, TASKS.c.state == TaskState.OPEN.value
+    )
+    order = RestartData.of(task.data).order
+    return [subject for subject, data in connection.execute(query) if RestartData.of(data).order < order]
+
+
+def cancel_open(connection: Connection, subject: str) -> None:
+    """Ask whoever works on this subject to stop."""
+    connection.execute(
+        update(TASKS)
+        .where(TASKS.c.subject == subject, TASKS.c.state == TaskState.OPEN.value)
+        .values(cancelled=True, not_before_s=0.0)
+    )
+
+
+def hurry(connection: Connection, subject: str) -> None:
+    """What work on this subject waited for is there: it is tried again at once."""
+    connection.execute(
+        update(TASKS).where(TASKS.c.subject == subject, TASKS.c.state == TaskState.OPEN.value).values(not_before_s=0.0)
+    )
+
+
+def database_clock(connection: Connection) -> float:
+    """The time by which leases run out, in seconds since 1970: PostgreSQL's own, this machine's with SQLite."""
+    if connection.dialect.name == "postgresql":
+        return float(connection.execute(text("SELECT extract(epoch FROM clock_timestamp())")).scalar_one())
+    return time.time()
+
+
+def take(
+    connection: Connection, owner: str, now_s: float, lease_s: float, *, lease_now_s: float | None = None
+) -> TaskRecord | None:
+    """Take up the oldest task that can be worked on now; None if there is none. `lease_now_s`: the time by the
+    leases' clock, where that is another one."""
+    lease_now_s = now_s if lease_now_s is None else lease_now_s
+    for (number,) in statements.stored_rows(connection, _DUE, {"now_s": now_s, "lease_now_s": lease_now_s}):
+        lease = {"lease_owner": owner, "lease_until_s": lease_now_s + lease_s}
+        if statements.write(connection, _TAKE, {**lease, "number": number, "lease_now_s": lease_now_s}) == 1:
+            return store.find(connection, TaskRecord, number)
+    return None
+
+
+def give_back_all(connection: Connection, owner: str) -> int:
+    """End the leases of an owner that is known to be dead: of the process that had this name before. How many there were."""
+    return connection.execute(
+        update(TASKS)
+        .where(TASKS.c.lease_owner == owner, TASKS.c.state == TaskState.OPEN.value)
+        .values(lease_until_s=0.0)
+    ).rowcount
+
+
+def forget_closed(connection: Connection, before_s: float) -> int:
+    """Remove tasks that ended before that time. How many.
+
+    Those that made backups or snapshots of volumes tell their order, and stay with them.
+    """
+    from sqlalchemy import delete
+
+    closed = and_(TASKS.c.state != TaskState.OPEN.value, TASKS.c.finished_s < before_s)
+    orders_backup = and_(TASKS.c.kind == "backup", TASK_BACKUP.in_(select(BACKUPS.c.id)))
+    orders_snapshot = and_(TASKS.c.kind == "volume-snapshot", TASK_SNAPSHOT.in_(select(SNAPSHOTS.c.id)))
+    return connection.execute(delete(TASKS).where(closed, ~orders_backup, ~orders_snapshot)).rowcount
+
+
+def with_data(task: TaskRecord, data: Mapping[str, Any]) -> TaskRecord:
+    return dataclasses.replace(task, data=TaskData.of({**task.data, **data})) if data else task
+
+
+__getattr__ = renamed_in(__name__)
