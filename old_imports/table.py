@@ -181,6 +181,8 @@ MOVED = {
     "scheduler.database": "scheduler.sql.database",
     "scheduler.hypervisor": "scheduler.drivers.hypervisor",
     "scheduler.hypervisor_memory": "scheduler.testing.hypervisor_memory",
+    "scheduler.libvirt.driver": "scheduler.libvirt.controller.driver",
+    "scheduler.libvirt.hosts": "scheduler.libvirt.controller.hosts",
     "scheduler.lifecycle.actions.table": "scheduler.tasks.task_results",
     "scheduler.lifecycle.adoption_operations": "scheduler.lifecycle.adoption.adoption_operations",
     "scheduler.lifecycle.change_operations": "scheduler.lifecycle.servers.change_operations",

@@ -86,6 +86,9 @@ SCHEDULER_MAY_IMPORT = {
     "images": frozenset({"drivers", "errors", "records", "xapi_records", "zstd"}),
 }
 """What the packages that every driver shares may import of the rest of `scheduler`."""
+CONTROLLER = tuple(
+    f"scheduler/{name}" for name in ("lifecycle", "networks/operations", "pools", "service", "tasks", "transactions")
+)
 BESIDE = "services/run.py"
 """Starts the service that it is told: the one file that knows what stands beside and below it."""
 PURE = {
@@ -298,7 +301,7 @@ def test_task_data_and_server_options_are_used_by_their_fields() -> None:
     """Both are still mappings for callers of released versions, so mypy does not find a use by key."""
     wrong = [
         f"{path.relative_to(ROOT)}: {found}"
-        for place in ("scheduler/lifecycle", "scheduler/service")
+        for place in CONTROLLER
         for path in python_files(place)
         for found in BY_KEY.findall(path.read_text())
     ]
@@ -378,7 +381,7 @@ NAMES_XEN = (
         "ringstead/one_machine/",
     ),
     "ringstead/commands/cloud/client.py",
-    *("scheduler/networks/", "scheduler/networks/operations/", "ringstead/api/network/"),
+    *("scheduler/networks/", "ringstead/api/network/"),
     *("ringstead/commands/cloud/network/routers.py", "ringstead/commands/cloud/network/security_groups.py"),
 )
 """Drivers, Xen's own formats and guest modules, the table and the defaults, adding and simulating pools, and project
@@ -415,7 +418,7 @@ def test_vhd_is_only_a_transfer_format() -> None:
     """The lifecycle uses VHD to carry a disk to or from a driver, and nowhere else."""
     users = {
         str(path.relative_to(ROOT))
-        for place in ("scheduler/lifecycle", "scheduler/service", "scheduler/placement")
+        for place in (*CONTROLLER, "scheduler/placement")
         for path in python_files(place)
         if any(".vhd." in module for _, module in modules(path))
     }

@@ -1,1 +1,1 @@
-"""Networks, addresses, security groups and routers. The design is in docs/decisions/network-cards-carry-their-rules.md."""
+"""Networks, addresses, security groups and routers. The design is in docs/decisions/nics-carry-their-rules.md."""

@@ -21,7 +21,6 @@ from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import Final
 
-from old_imports import renamed_in
 from ring.topology import Device
 from scheduler.disk_ids import cached_image, is_companion
 from scheduler.drivers.access import KnownHosts
@@ -50,8 +49,6 @@ from scheduler.pools.safety.pool import PoolDisks
 from scheduler.pools.safety.ring import JudgedRing
 from scheduler.pools.zones import ZonesById, zone_of_host, zones_of_pool
 from scheduler.records.types import HostRecord, PoolRecord, SrRecord
-
-__getattr__ = renamed_in(__name__)
 
 MIB: Final = 1 << 20
 UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")

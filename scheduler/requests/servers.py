@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from scheduler.placement.request import Policy
     from scheduler.records.types import GroupRecord, SnapshotRecord
     from scheduler.requests.answers.servers import GroupDetails, PlacementReport, Preview, ServerDetails, ServerWork
-    from scheduler.transactions import operations
 
 
 class CreateServer(Request["ServerWork"], action="server.create"):
@@ -193,7 +192,7 @@ class AbortMigration(InProject[None], action="server.migration-abort"):
 class PreviewServer(Request["Preview"], action="server.preview"):
     """A preview for a request that `CreateServer` takes."""
 
-    wanted: operations.NewServer
+    wanted: NewServer
 
     @property
     def resource(self) -> Resource:

@@ -28,7 +28,6 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final, Generic, TypeVar
 
-from old_imports import renamed_in
 from scheduler.records.types import TaskRecord, TaskState
 
 A = TypeVar("A")
@@ -188,6 +187,3 @@ def _close(task: TaskRecord, state: TaskState, now_s: float) -> TaskRecord:
         progress=task.progress if failed else 1.0,
         error=task.data.reason if failed else "",
     )
-
-
-__getattr__ = renamed_in(__name__)

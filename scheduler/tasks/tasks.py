@@ -21,7 +21,6 @@ from typing import Any, Final
 
 from sqlalchemy import Connection, and_, bindparam, exists, select, text, update
 
-from old_imports import renamed_in
 from scheduler.records import store
 from scheduler.records.tables import BACKUPS, SNAPSHOTS, TASK_BACKUP, TASK_CLONE_OF, TASK_SNAPSHOT, TASKS
 from scheduler.records.types import TaskData, TaskRecord, TaskState
@@ -159,6 +158,3 @@ def forget_closed(connection: Connection, before_s: float) -> int:
 
 def with_data(task: TaskRecord, data: Mapping[str, Any]) -> TaskRecord:
     return dataclasses.replace(task, data=TaskData.of({**task.data, **data})) if data else task
-
-
-__getattr__ = renamed_in(__name__)

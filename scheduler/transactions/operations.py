@@ -18,7 +18,6 @@ from typing import Any, Final
 
 from sqlalchemy import Connection, func, select
 
-from old_imports import renamed_in
 from ring.messages import short
 from scheduler import references
 from scheduler.drivers.limits import DISK_BYTES_MAX as DISK_BYTES_MAX
@@ -48,8 +47,6 @@ from scheduler.references import find_image
 from scheduler.tasks import holds, tasks
 from scheduler.tasks.task_data.common import Uses
 from scheduler.tasks.task_names import stage_text, task_text
-
-__getattr__ = renamed_in(__name__)
 
 NAME_CHARACTERS_MAX: Final = 63
 _SETTLED: Final = frozenset({ServerState.ACTIVE, ServerState.STOPPED, ServerState.PAUSED, ServerState.SUSPENDED})

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from scheduler.drivers.hypervisor import DiskSpec, Hardware, NicSpec, PowerAction, PowerState, ServerSpec
-from scheduler.drivers.networking import Card
+from scheduler.drivers.networking import WantedNic
 from scheduler.first_boot import keys
 from scheduler.first_boot.drive import config_drive
 from scheduler.first_boot.guest import Guest
@@ -77,7 +77,7 @@ async def test_the_demo_guest_is_a_whole_server(
 
     await pool.create_disk(DiskSpec("v1", "v1", 16 * MIB, sr.uuid))
     await pool.attach_disk("s1", "v1")
-    await pool.networking.set_cards("s1", [(network.uuid, Card(SECOND_MAC))])
+    await pool.networking.set_cards("s1", [(network.uuid, WantedNic(SECOND_MAC))])
     ssh(f"until [ -b {VOLUME} ]; do sleep 0.2; done; mkfs.ext4 -q {VOLUME} && mount {VOLUME} /mnt")
     until(
         lambda: (address := hosts.address_of(SECOND_MAC)) and address in str(ask_agent("network-get-interfaces")),

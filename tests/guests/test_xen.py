@@ -21,7 +21,7 @@ from scheduler.drivers.hypervisor import (
     Refused,
     ServerSpec,
 )
-from scheduler.drivers.networking import Card
+from scheduler.drivers.networking import WantedNic
 from scheduler.drivers.traits import DiskLimits
 from scheduler.first_boot import keys
 from scheduler.first_boot.drive import config_drive
@@ -132,7 +132,7 @@ async def use_a_volume(pool: LibvirtPool, ssh: Login, sr: str) -> None:
 
 async def use_a_nic_and_the_consoles(pool: LibvirtPool, ssh: Login, host: XenHost) -> None:
     (network,) = (await pool.inventory()).networks
-    await pool.networking.set_cards("s1", [(network.uuid, Card(SECOND_MAC))])
+    await pool.networking.set_cards("s1", [(network.uuid, WantedNic(SECOND_MAC))])
     await ssh(f"grep {SECOND_MAC} /sys/class/net/eth1/address")
     await pool.networking.set_cards("s1", [], SECOND_MAC)
     await ssh("test ! -e /sys/class/net/eth1")

@@ -20,7 +20,6 @@ import trio
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
-from old_imports import renamed_in
 from scheduler.drivers.fabric import fabric_of
 from scheduler.drivers.hypervisor import HypervisorError, Unreachable
 from scheduler.drivers.network_plan import Cluster
@@ -33,8 +32,6 @@ from scheduler.records import store
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import ServerRecord
 from scheduler.tasks.tools import Tools
-
-__getattr__ = renamed_in(__name__)
 
 ANSWER_S_MAX: Final = 60.0
 """How long a request waits for the pools. The command line waits for 90 seconds."""

@@ -14,7 +14,6 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from old_imports import renamed_in
 from scheduler import quotas, references
 from scheduler.errors import RequestError
 from scheduler.networks import xcp_limits
@@ -30,8 +29,6 @@ from scheduler.records.types import ServerRecord
 from scheduler.transactions.display_names import displayed, names_for
 from scheduler.transactions.new_records import add_record
 from scheduler.transactions.operations import InUse, TransactionContext, check_name, id_for_each
-
-__getattr__ = renamed_in(__name__)
 
 RULES_MAX: Final = 1000
 """In one group."""

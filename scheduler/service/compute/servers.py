@@ -12,7 +12,6 @@ from functools import partial
 
 from sqlalchemy import Connection
 
-from old_imports import renamed_in
 from scheduler import references
 from scheduler.drivers.hypervisor import VmFacts
 from scheduler.drivers.networking import GuestFacts
@@ -72,8 +71,6 @@ from scheduler.service.service import Context, handles
 from scheduler.service.tasks import await_adoption, await_claim
 from scheduler.transactions import operations
 from scheduler.transactions.operations import TransactionContext, known_zone
-
-__getattr__ = renamed_in(__name__)
 
 
 def _observed(

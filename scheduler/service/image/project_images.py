@@ -15,7 +15,6 @@ from typing import Any, Final
 import trio
 from sqlalchemy import Connection
 
-from old_imports import renamed_in
 from ring.messages import short
 from scheduler import quotas
 from scheduler.drivers.limits import DISK_BYTES_MAX, check_image_bytes
@@ -41,7 +40,6 @@ from scheduler.service.service import Context, handles
 from scheduler.transactions.display_names import displayed, names_for
 from scheduler.transactions.operations import TransactionContext, WrongStateForThis, check_name
 
-__getattr__ = renamed_in(__name__)
 MEMORY_MIB_MAX: Final = IMAGE_RAM_MIB_MAX
 
 

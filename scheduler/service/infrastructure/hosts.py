@@ -8,7 +8,6 @@ from typing import Final
 
 from sqlalchemy import select
 
-from old_imports import renamed_in
 from scheduler.drivers.hypervisor import HostFacts, HypervisorError
 from scheduler.errors import RequestError
 from scheduler.placement.resources import OVERCOMMIT_MAX, Host, zone_name
@@ -33,8 +32,6 @@ from scheduler.service.server_details import down_state
 from scheduler.service.service import Context, handles
 from scheduler.tasks import tasks
 from scheduler.transactions.operations import TransactionContext, known_zone
-
-__getattr__ = renamed_in(__name__)
 
 VCPU_RATIO_MIN: Final = 0.1
 

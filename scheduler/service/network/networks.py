@@ -8,7 +8,6 @@ from ipaddress import ip_address
 
 from sqlalchemy import Connection
 
-from old_imports import renamed_in
 from ring.messages import short
 from scheduler import quotas, references
 from scheduler.drivers.hypervisor import Unreachable
@@ -48,8 +47,6 @@ from scheduler.service.service import Context, handles
 from scheduler.tasks.task_data.networks import VlanData
 from scheduler.transactions.display_names import names_for
 from scheduler.transactions.operations import InUse, TransactionContext
-
-__getattr__ = renamed_in(__name__)
 
 
 def _subnets(connection: Connection, network: NetworkRecord) -> tuple[SubnetDetails, ...]:

@@ -14,7 +14,6 @@ from typing import Final
 import trio
 from sqlalchemy import Connection
 
-from old_imports import renamed_in
 from scheduler import references
 from scheduler.drivers.fabric import FabricStatus
 from scheduler.drivers.networking import GuestFacts
@@ -54,8 +53,6 @@ from scheduler.service.service import Context, handles
 from scheduler.service.tasks import await_claim
 from scheduler.transactions.display_names import displayed, names_for
 from scheduler.transactions.operations import InUse, TransactionContext
-
-__getattr__ = renamed_in(__name__)
 
 NOT_RUNNING: Final = "no host runs it"
 HOST_PROBLEM: Final = "a host cannot set it up; an administrator sees why"

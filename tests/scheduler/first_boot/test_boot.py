@@ -19,7 +19,7 @@ from scheduler.first_boot import keys
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.images.prepare import prepare
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
-from scheduler.networks.ports import NewCard
+from scheduler.networks.ports import NewNic
 from scheduler.requests.networks import CreateNetwork
 from tests.scheduler.first_boot.test_drive import run
 from tests.scheduler.served import served_cloud
@@ -87,7 +87,7 @@ async def build_server(folder: Path, image: Path, key: str) -> tuple[list[Path],
         await cloud.add_image("bookworm", disk.path.read_bytes(), "vhd")
         cloud.shelf.source = lambda record: Image(cloud.shelf.objects[record.object_name], "vhd", MIB)
         await cloud.do(CreateNetwork("lan", "demo", NewNetwork(vlan=2), NewSubnet("10.0.2.0/24", "10.0.2.2")))
-        told, card = FirstBoot("shop.example.org", (), (key,), USER_DATA), NewCard("lan", (ADDRESS,))
+        told, card = FirstBoot("shop.example.org", (), (key,), USER_DATA), NewNic("lan", (ADDRESS,))
         await cloud.create("web", image="bookworm", disk_bytes=3 * GIB, cards=[card], first_boot=told)
         refs = [cloud.rows("VDI", name)[0].ref.removeprefix("OpaqueRef:") for name in ("web root", "web config drive")]
         return [folder / "disks" / f"{ref}.raw" for ref in refs], cloud.sim.rows("VIF")[0]["MAC"]

@@ -46,6 +46,7 @@ from scheduler.lifecycle.clones.request import NewClone, clone_server
 from scheduler.lifecycle.observed import reconcile, repair
 from scheduler.lifecycle.observed.refresh import Refresher
 from scheduler.lifecycle.servers import creation_operations, server_operations, snapshot_operations
+from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.lifecycle.volumes import volume_operations
 from scheduler.records import store
 from scheduler.records.schema import sqlite_url
@@ -58,7 +59,6 @@ from scheduler.tasks.executor import Executor, ExecutorSettings
 from scheduler.tasks.task_guard import TaskGuard, seen_marks
 from scheduler.tasks.tools import Job, Outcome, Tools
 from scheduler.testing.hypervisor_memory import MemoryHypervisor
-from scheduler.transactions import operations
 from scheduler.transactions.operations import TransactionContext
 from tests.scheduler.lifecycle.world import GIB
 from tests.scheduler.lifecycle.world import World as Cloud
@@ -359,9 +359,7 @@ class Controllers(Clients):
 
     def _create(self, random: Random, transaction: TransactionContext) -> None:
         if random.random() < 0.4:
-            creation_operations.create_server(
-                transaction, operations.NewServer(next(self._names), "demo", "small", "debian")
-            )
+            creation_operations.create_server(transaction, NewServer(next(self._names), "demo", "small", "debian"))
         else:
             volume_operations.create_volume(transaction, next(self._names), "demo", GIB)
 

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
 
-from old_imports import renamed_in
 from ring.messages import short
 from ringstead.commands.cloud.client import Controller
 from ringstead.commands.cloud.options import combined
@@ -107,6 +106,3 @@ def _user_data(file: BinaryIO) -> bytes:
             err=True,
         )
     return data
-
-
-__getattr__ = renamed_in(__name__)

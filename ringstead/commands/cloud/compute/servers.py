@@ -8,7 +8,6 @@ from typing import Any
 
 import click
 
-from old_imports import renamed_in
 from ringstead.commands.cloud.compute.changes import CHANGE_COMMANDS, firmware_option, label_options
 from ringstead.commands.cloud.compute.first_boot import first_boot_options, take_first_boot_fields
 from ringstead.commands.cloud.compute.hardware import hardware_options, take_hardware
@@ -55,8 +54,6 @@ from scheduler.requests.servers import (
     SnapshotServer,
     SwitchServer,
 )
-
-__getattr__ = renamed_in(__name__)
 
 spec_options = combined(
     click.option("--flavor", required=True, metavar="NAME", help="Its size; `ringstead flavor list`."),

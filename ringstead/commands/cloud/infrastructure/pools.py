@@ -9,7 +9,6 @@ from typing import Final
 
 import click
 
-from old_imports import renamed_in
 from ringstead.commands.cloud.infrastructure.pool_check import pool_check
 from ringstead.commands.cloud.logins import FILE, read_password, verify_setting
 from ringstead.commands.cloud.options import combined
@@ -22,8 +21,6 @@ from ringstead.errors import UsageError
 from scheduler.requests.pools import AddPool, ListPools, Reconcile, RemovePool, SetPool
 
 PASSWORD_VARIABLE: Final = "RINGSTEAD_POOL_PASSWORD"
-
-__getattr__ = renamed_in(__name__)
 
 
 @click.group(cls=Group, commands=[pool_check])

@@ -7,7 +7,6 @@ from typing import Any
 
 import click
 
-from old_imports import renamed_in
 from ringstead.commands.cloud.options import disk_size, filled, given, project_option, storage_option
 from ringstead.commands.cloud.printing import short, show_list, state_text
 from ringstead.commands.cloud.resources import Fields, Pairs, show_command
@@ -32,8 +31,6 @@ from scheduler.requests.volumes import (
     ShowVolume,
     SnapshotVolume,
 )
-
-__getattr__ = renamed_in(__name__)
 
 
 @click.group(
