@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from trio.testing import MockClock
 
-from ringstead.commands.cloud.client import stage_text
+from ringstead.commands.cloud.printing import stage_text
 from ringstead.services.controller import answers
 from scheduler.records.tables import TASKS
 from scheduler.records.types import TaskData, TaskState
