@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO
+from typing import BinaryIO
 
 import click
 
@@ -15,9 +15,6 @@ from ringstead.commands.cloud.when import when_text
 from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
 from scheduler.requests.guests import CreateKeyPair, DeleteKeyPair, ListKeyPairs, ShowKeyPair
-
-if TYPE_CHECKING:
-    pass
 
 
 @click.group(cls=Group)

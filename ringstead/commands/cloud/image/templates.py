@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -10,9 +10,6 @@ from ringstead.commands.cloud.resources import Fields, list_command
 from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.groups import Group
 from scheduler.requests.images import ListTemplates, SetTemplate
-
-if TYPE_CHECKING:
-    pass
 
 
 @click.group(cls=Group)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -23,9 +23,6 @@ from ringstead.commands.groups import Group
 from ringstead.commands.output import count_text, zone_text
 from ringstead.settings.sizes import short_size_text
 from scheduler.requests.hosts import DrainZone, EnableZone
-
-if TYPE_CHECKING:
-    pass
 
 
 @click.group(cls=Group, commands=[az_list, rehearse])

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, BinaryIO, TextIO
+from typing import BinaryIO, TextIO
 
 import click
 
@@ -11,9 +11,6 @@ from ringstead.commands.cloud.resources import Fields, list_command, no_footer
 from ringstead.commands.cloud.session import Session, owner_command
 from ringstead.commands.groups import Group
 from scheduler.requests.certificates import CreateCertificate, DeleteCertificate, ListCertificates
-
-if TYPE_CHECKING:
-    pass
 
 
 def _domains(record: Fields) -> str:

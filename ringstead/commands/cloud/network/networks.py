@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -18,10 +18,6 @@ from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.groups import Group
 from ringstead.errors import UsageError
 from scheduler.requests.networks import CreateNetwork, DeleteNetwork, ExtendNetwork, ListNetworks, ShowNetwork
-
-if TYPE_CHECKING:
-    pass
-
 
 _wait_option = click.option("--wait/--no-wait", default=True, help="Wait until the task is done.  [wait]")
 
