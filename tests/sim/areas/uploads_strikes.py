@@ -16,7 +16,7 @@ from unittest.mock import patch
 from proxy.store.replicas.quorum import WriteResult, write, write_together
 from storage_node.wire.operations import PutRow
 
-_WRITERS = ("replicas.quorum", "replicas.locking", "object_commits", "containers")
+_WRITERS = ("replicas.quorum", "replicas.locking", "writes.object_commits", "listings.containers")
 
 
 @dataclass
