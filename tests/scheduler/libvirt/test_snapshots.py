@@ -297,7 +297,7 @@ async def test_a_long_chain_shrinks_without_a_write_to_a_backing_file(guest: Gue
 @full_size_only
 async def test_a_pull_without_room_is_reported_or_becomes_a_commit(guest: Guest) -> None:
     """The first under AppArmor, and the second without."""
-    cramped = "from scheduler.libvirt.agent import merging; merging._room_bytes = lambda storage: 6 << 20\n"
+    cramped = "from scheduler.libvirt.agent.disks import merging; merging._room_bytes = lambda storage: 6 << 20\n"
     await guest.restart_agent("-c", cramped + CONFINED)
     for snapshot_id, value in (("a", 1), ("b", 2)):
         guest.write(value, value, 2)
