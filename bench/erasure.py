@@ -58,7 +58,7 @@ class Sample(NamedTuple):
 
     rate: float
     cpu_ms: float
-    """Of all processes, for one request."""
+    """The CPU time of all processes, for one request."""
 
 
 Samples = dict[str, list[Sample]]

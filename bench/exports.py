@@ -71,7 +71,7 @@ def item(instance: int, kind: int, **fields: object) -> str:
 
 
 def descriptor(disks: Sequence[tuple[str, int]], hardware: str = "", sections: str = "") -> str:
-    """Of the VM `web`, with these files and sizes as SATA disks. A disk without a file is blank."""
+    """The OVF descriptor of the VM `web`, with these files and sizes as SATA disks. A disk without a file is blank."""
     files = listed = items = ""
     for index, (name, size_bytes) in enumerate(disks):
         files += name and f'<File ovf:href="{name}" ovf:id="file{index}"/>'

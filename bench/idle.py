@@ -38,7 +38,7 @@ from ringstead.processes.control import ask, control_path
 from ringstead.processes.sockets import free_port_range
 
 SETTLE_S: Final = 65.0
-"""For daemons and checkpoints to finish what a start or the writes gave them to do."""
+"""The time for daemons and checkpoints to finish what a start or the writes gave them to do."""
 OBJECT_BYTES: Final = 4096
 _RESIDENT_FILE_PAGE: Final = 1 << 63 | 1 << 61
 """Bits of an entry of /proc/PID/pagemap, see proc(5)."""

@@ -127,7 +127,7 @@ class Cloud:
         engine.dispose()
 
     def cpu_s(self) -> float:
-        """Of the controller, by the clock that `clock_getcpuclockid` gives: /proc counts only hundredths."""
+        """The CPU time of the controller, by the clock that `clock_getcpuclockid` gives: /proc counts only hundredths."""
         return time.clock_gettime(~self.pid << 3 | 2)
 
     def call_count(self) -> int:

@@ -210,7 +210,7 @@ def run_sqlite(count: int, placements: int, folder: Path) -> list[Result]:
 
 
 def run_in_flight(booking: Booking, placements: int) -> Result:
-    """The same with commits of 16 threads under way at the same time: they share transactions, and so syncs."""
+    """Like `run_sqlite`, with commits of 16 threads under way at the same time: they share transactions, and so syncs."""
     asked = requests(2)
     inventory, claims = booking.inventory, booking.claims
     cpu_begun, wall_begun = time.process_time(), time.perf_counter()

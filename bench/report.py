@@ -48,7 +48,7 @@ INTERRUPTED: Final = (
 CHEAP_SYNC_MS: Final = 0.5
 """Below this a sync costs less than what any of the systems computes for a PUT."""
 S3_SHARE_MIN: Final = 0.6
-"""Of our own rate with a token, what is aimed at with a signature."""
+"""The target rate with a signature, as a share of our own rate with a token."""
 
 
 def machine(folder: Path) -> dict[str, Any]:

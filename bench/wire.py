@@ -207,7 +207,7 @@ def an_object(number: int) -> PutObject:
 
 
 def a_read(number: int) -> GetObject:
-    """Of an object of 4 KiB."""
+    """A read of an object of 4 KiB."""
     return GetObject((number % 10_000).to_bytes(16, "big"), b"/AUTH_p/photos/%d" % (number % 10_000), True)
 
 

@@ -73,7 +73,7 @@ def pages(listed: int, connections: int = 4) -> Workload:
 
 
 def in_s3(workload: Workload) -> Workload:
-    """The same with SigV4."""
+    """The workload with SigV4."""
     return replace(workload, dialect="s3", title=IN_S3 + workload.title)
 
 

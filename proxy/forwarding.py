@@ -27,7 +27,7 @@ from proxy.networks import THIS_MACHINE, is_within, parse_networks
 
 UNIX: Final = "unix"
 ENTRY_CHARS_MAX: Final = 64
-"""Of an address and its port."""
+"""The length of an address and its port."""
 _HOST: Final = re.compile(rb"[A-Za-z0-9._~-]{1,253}(:[0-9]{1,5})?|\[[0-9A-Fa-f:.]{2,45}\](:[0-9]{1,5})?")
 _DEFAULT_PORTS: Final = {"http": b":80", "https": b":443"}
 _OTHER_MARKS: Final = (b"via", b"forwarded", b"x-real-ip")
@@ -81,7 +81,7 @@ def other_ports(headers: Mapping[bytes, bytes]) -> list[bytes]:
 
 
 def host_advice(headers: Mapping[bytes, bytes]) -> str:
-    """For somebody whose signature, which covers the host, does not match."""
+    """Advice for somebody whose signature, which covers the host, does not match."""
     host = headers.get(b"host", b"").decode("latin-1")
     advice = f"It was checked for the host {host!r}: if the client used another one, the reverse proxy must keep Host."
     told = _first(headers, b"x-forwarded-host").decode("latin-1")

@@ -31,7 +31,7 @@ from proxy.store.model import Unavailable
 from proxy.store.replicas.cluster import Cluster
 
 QUIET_S: Final = 10.0
-"""For so long a client is left without a byte."""
+"""How long a client is left without a byte."""
 SPACE: Final = b"\n"
 
 

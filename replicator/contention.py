@@ -21,7 +21,7 @@ from replicator.pace import Bucket
 WAITING_SHARE: Final = 0.15
 _READ_INTERVAL_S: Final = 0.005
 _COUNTED_S_MAX: Final = 0.3
-"""Of one reading: after a long break, the rest was other daemons' work."""
+"""The counted time of one reading: after a long break, the rest was other daemons' work."""
 
 
 def run_queue_s() -> float:

@@ -36,7 +36,7 @@ SAVE_S: Final = 60.0
 FILE_BYTES_MAX: Final = 16 * 1024**2
 
 Times = NDArray[np.int64]
-"""For each cell microseconds since 1970; 0: never."""
+"""Each cell's time in microseconds since 1970; 0: never."""
 
 log = structlog.get_logger("replicator.memory")
 

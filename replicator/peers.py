@@ -66,7 +66,7 @@ class Peer:
     def submit(
         self, operation: Question, on_answer: Callable[[Answer], None], timeout_s: float = CALL_TIMEOUT_S
     ) -> None:
-        """The same with a callback, which is called once, perhaps before this returns."""
+        """Like `call`, with a callback, which is called once, perhaps before this returns."""
         answer = self._read(operation)
         if answer is not None:
             on_answer(answer)

@@ -114,7 +114,7 @@ class ProcessHost(Host):
 
     @property
     def pid(self) -> int:
-        """Of the running service."""
+        """The pid of the running service."""
         assert self._process is not None
         return self._process.pid
 

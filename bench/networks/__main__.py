@@ -28,7 +28,7 @@ from bench.systems.ringstead import Ringstead
 THROUGHPUT_SHARE_MIN: Final = 0.9
 CHANGE_S_MAX: Final = 2.0
 GROWTH_MAX: Final = 1.5
-"""Of a change's median time with the unrelated networks. Less is within the noise."""
+"""The growth of a change's median time with the unrelated networks. Less is within the noise."""
 RUNNING_UNRELATED_MAX: Final = 42
 """Those with a namespace on the receiver's host. Each seven need a QEMU process."""
 

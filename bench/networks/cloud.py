@@ -39,7 +39,7 @@ GROUP: Final = "fleet"
 MTU: Final = 1450
 PREFIX_BITS: Final = 16
 UNRELATED_PORTS: Final = 5
-"""Of each unrelated network."""
+"""The ports of each unrelated network."""
 NICS_MAX: Final = 7
 _HALT: Final = b"\xf4\xeb\xfd".ljust(510, b"\0") + b"\x55\xaa"
 

@@ -51,7 +51,7 @@ CASES: Final = {
 
 
 def gigabits_per_s(guests: Sequence[Guest], packet_bytes: int, link_gbps: int, seconds: int) -> float:
-    """Of one connection from the first guest to the second, each on a processor of its own."""
+    """The throughput of one connection from the first guest to the second, each on a processor of its own."""
     sender, receiver = guests
     sender.namespaces.ip(f"link set eth0 gso_max_segs {packet_bytes // MTU}")
     link = network_of(sender.host_pid)

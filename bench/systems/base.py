@@ -126,7 +126,7 @@ class System(ABC):
         raise NotSupported(f"{self.name}: names can only be made by requests")
 
     def usage(self) -> Usage:
-        """Of all its processes."""
+        """The usage of all its processes."""
         return usage_of(process.pid for process in self._processes)
 
     def cpu_s(self) -> float:

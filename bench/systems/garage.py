@@ -126,7 +126,7 @@ class Garage(System):
 
 
 def version_in(said: str) -> str:
-    """Of what `garage --version` prints: "garage v2.5.0 [features: …]", or "cargo:2.5.0" from a build by cargo."""
+    """The version in `garage --version`: "garage v2.5.0 [features: …]", or "cargo:2.5.0" from a build by cargo."""
     return said.split()[1].removeprefix("cargo:").removeprefix("v")
 
 

@@ -110,5 +110,5 @@ class MinioNodes(Networked, Minio):
 
 
 def version_in(said: str) -> str:
-    """Of what `minio --version` prints: "minio version RELEASE.… (commit-id=…)"."""
+    """The version in what `minio --version` prints: "minio version RELEASE.… (commit-id=…)"."""
     return said.split()[2]

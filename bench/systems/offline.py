@@ -47,7 +47,7 @@ class Filling:
     size_bytes: int
     name_of: Callable[[int], str]
     stamp: int
-    """Of every object and row: they are of different names."""
+    """The timestamp of every object and row: they are of different names."""
     objects: bool
     rows: bool
 

@@ -131,7 +131,7 @@ class Seaweedfs(System):
 
 
 def version_in(said: str) -> str:
-    """Of what `weed version` prints: "version 30GB 4.53 COMMIT linux amd64"."""
+    """The version in what `weed version` prints: "version 30GB 4.53 COMMIT linux amd64"."""
     return said.split()[2]
 
 

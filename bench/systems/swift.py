@@ -48,7 +48,7 @@ class Swift(System):
 
     @property
     def version(self) -> str:
-        """Of the package in its environment."""
+        """The version of the package in its environment."""
         return _output([str(self._home / "bin" / "python"), "-c", "import swift; print(swift.__version__)"])
 
     def start(self) -> None:

@@ -29,7 +29,7 @@ class Usage:
     pss_bytes: int
     """Memory of its own, and its share of what is shared: mapped files included."""
     private_bytes: int
-    """Of that, what is in no file: what the machine would need in swap."""
+    """The memory that is in no file: what the machine would need in swap."""
     process_count: int
 
 

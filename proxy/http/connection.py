@@ -49,7 +49,7 @@ JOIN_BYTES_MAX: Final = 32 * 1024
 REQUEST_BUDGET_BYTES: Final = 32 * 1024
 """What one request counts as, in the budget that makes busy connections step back."""
 CLOSE_S: Final = 5.0
-"""For a response stream's `aclose` when the connection's task is being cancelled."""
+"""The time for a response stream's `aclose` when the connection's task is being cancelled."""
 CLIENT_GONE: Final = 499
 """In the access log: nobody was there to answer."""
 

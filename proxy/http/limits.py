@@ -46,16 +46,16 @@ class HttpLimits:
     """Without one byte of the response taken. Beyond: reset. Readers pause: a restore while its database builds an index, a
     video while nobody watches."""
     rate_bytes_per_s_min: int = 1024
-    """Of a body or a response, over the time spent waiting for the client (beyond `rate_grace_s`)."""
+    """The lowest rate of a body or a response, over the time spent waiting for the client (beyond `rate_grace_s`)."""
     rate_grace_s: float = 120.0
     """Waiting that is allowed before the minimum rate counts."""
 
     drain_bytes_max: int = 256 * KIB
-    """Of a body that the handler left unread: up to this it is read and dropped, and the connection lives on."""
+    """An unread body up to this size is read and dropped, and the connection lives on."""
     linger_bytes_max: int = 64 * MIB
     """Read and dropped after the last response of a connection, so that the client gets to read that response."""
     linger_s: float = 5.0
-    """For as long at most."""
+    """The longest time that a connection lingers."""
 
     sweep_interval_s: float = 1.0
     """How often slow connections are looked for; the precision of all the times above."""

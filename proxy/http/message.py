@@ -114,7 +114,7 @@ class Request:
         """Goes into the logs and back to the client (X-Trans-Id, x-amz-request-id)."""
         self.scheme = scheme
         self.tls_version = tls_version
-        """Of the connection to this server, such as "1.3"; empty without TLS."""
+        """The TLS version of the connection to this server, such as "1.3"; empty without TLS."""
         self.in_cohort = in_cohort
         """Its handler should announce the stages that it enters (see `stages`)."""
         self.caller: Caller | None = None
@@ -156,7 +156,7 @@ class Response:
         self.headers: HeaderList = headers if headers is not None else []
         self.body = body
         self.length = length if length is not None or not isinstance(body, (bytes, memoryview)) else len(body)
-        """Of the body as sent, in bytes."""
+        """The length of the body as sent, in bytes."""
         self.close = close
         """Close the connection after this response."""
 

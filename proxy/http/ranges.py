@@ -86,7 +86,7 @@ class MultipartRanges:
         self._open_range = open_range
         self._current: ResponseStream | None = None
         self.length = sum(map(len, heads)) + sum(part.stop - part.start + 2 for part in ranges) + len(self._end)
-        """Of the whole body, in bytes."""
+        """The length of the whole body, in bytes."""
 
     async def read(self) -> bytes | memoryview:
         """The next piece: a part's head, bytes of it, or a delimiter."""

@@ -50,7 +50,7 @@ class Counters:
     """Running totals of one server."""
 
     requests: int = 0
-    """Of connections that are closed; each counts its own while it lives."""
+    """The requests of connections that are closed; each counts its own while it lives."""
     refused: int = 0
     failed: int = 0
     expired: int = 0
@@ -73,7 +73,7 @@ class Service:
     stopping: bool = False
     """Responses from now on close their connections."""
     tls: Tls | None = None
-    """For connections from now on."""
+    """The TLS settings for connections from now on."""
     meter: Meter = no_meter
     cohorts: bool = False
     """Requests that are ready together run in stages (see `stages`)."""

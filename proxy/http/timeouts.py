@@ -24,15 +24,15 @@ class Wait(IntEnum):
     NOTHING = 0
     """Not for the client: it is being served."""
     REQUEST = 1
-    """For the first byte of a next request."""
+    """Waiting for the first byte of a next request."""
     HEAD = 2
-    """For the rest of a request's head."""
+    """Waiting for the rest of a request's head."""
     BODY = 3
-    """For more of a request's body."""
+    """Waiting for more of a request's body."""
     SEND = 4
-    """For room to send more of a response."""
+    """Waiting for room to send more of a response."""
     LINGER = 5
-    """For the client to close, after the last response."""
+    """Waiting for the client to close, after the last response."""
 
 
 class ClientTimeout:
@@ -48,7 +48,7 @@ class ClientTimeout:
         """Moved before the present kind of waiting, within the present request, began."""
         self._waited_s = 0.0
         self.silent_s = 0.0
-        """For so long the client has moved nothing while it was waited for, as of the last sweep."""
+        """How long the client has moved nothing while it was waited for, as of the last sweep."""
 
     def is_over(self, wait: Wait, requests: int, moved_bytes: int, elapsed_s: float, limits: HttpLimits) -> bool:
         """True: the client has been waited for long enough.

@@ -46,7 +46,7 @@ _REASONS: Final = {
     "UNSUPPORTED_PROTOCOL": "the client does not support TLS 1.2 or later",
     "NO_SHARED_CIPHER": "the client has no cipher in common with this server",
 }
-"""Of OpenSSL's names of errors, what those mean that operators meet."""
+"""The meanings of the OpenSSL errors that operators meet."""
 
 
 class TlsStream(Protocol):
@@ -70,7 +70,7 @@ class TlsStream(Protocol):
         """Encrypt and send: how many bytes were taken."""
 
     def try_send_vector(self, buffers: Sequence[bytes | memoryview]) -> int:
-        """The same for several buffers in one go."""
+        """Like `try_send`, for several buffers in one go."""
 
     def try_end(self) -> None:
         """Tell the client that nothing follows (close_notify)."""

@@ -43,7 +43,7 @@ log = structlog.get_logger("migration")
 CONNECTIONS: Final = 16
 CONNECT_TIMEOUT_S: Final = 3.0
 TIMEOUT_S: Final = 15.0
-"""For an answer or the next piece of it, including the wait for a thread."""
+"""The timeout for an answer or the next piece of it, including the wait for a thread."""
 PAUSE_S: Final = 1.0
 DOCUMENT_BYTES_MAX: Final = 8 * 1024**2
 """Twice a page of a thousand keys of the greatest length, percent-encoded."""

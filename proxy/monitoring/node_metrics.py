@@ -26,7 +26,7 @@ import orjson
 
 SUFFIX: Final = ".figures.json"
 SERVERS_SUFFIX: Final = ".servers.json"
-"""Of files with the figures of projects' servers and replication links, which fewer clients may read."""
+"""The suffix of files with the figures of projects' servers and replication links, which fewer clients may read."""
 STALE_S: Final = 30.0
 FILE_BYTES_MAX: Final = 4 * 1024 * 1024
 GAUGE: Final = "gauge"

@@ -63,7 +63,7 @@ class Call:
         self.headers: Mapping[bytes, bytes] = request.headers if headers is None else headers
         """Those of the request, and those that its URL carries in the query (see `query_headers`)."""
         self.implied = NO_HEADERS
-        """For policies: the headers that stand for what its body, its upload or its source brings."""
+        """The headers that stand for what its body, its upload or its source brings, for policies."""
         self.claim = claim
         """Its verified signature."""
         self.user = user

@@ -31,7 +31,6 @@ class ShownGrant:
     """A user's id, a project, or the URI of a group."""
     permission: str
     name: str = ""
-    """For display."""
 
     def render(self) -> str:
         if self.grantee.startswith((GROUPS, LOG_DELIVERY)):

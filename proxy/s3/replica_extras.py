@@ -44,7 +44,7 @@ _TARGET: Final = re.compile(r"[\w.~%-]+/[\w.~%/-]+", re.ASCII)
 class Extras(NamedTuple):
     items: Metadata = NO_METADATA
     ciphertext: Ciphertext | None = None
-    """Of its body. At the start of an upload only the envelope counts."""
+    """The ciphertext of its body. At the start of an upload only the envelope counts."""
 
 
 NO_EXTRAS: Final = Extras()

@@ -21,27 +21,27 @@ USER_METADATA_BYTES_MAX = 2048
 """Names (without x-amz-meta-) and values of one object together."""
 PART_NUMBER_MAX = 10_000
 PART_BYTES_MIN = 5 * 1024**2
-"""Of every part but the last."""
+"""The size of every part but the last."""
 UPLOAD_SIZE_BYTES_MAX = 5 * 1024**4
-"""Of one object, however it was uploaded."""
+"""The size of one object, however it was uploaded."""
 COPY_BYTES_MAX = 5 * 1024**3
-"""Of the source of one CopyObject or UploadPartCopy."""
+"""The size of the source of one CopyObject or UploadPartCopy."""
 TAG_COUNT_MAX = 10
 BUCKET_TAG_COUNT_MAX = 50
 BUCKET_TAGS_BYTES_MAX = 48 * 1024
-"""Of all tags of a bucket together: they share the 64 KiB that the devices keep of a container's metadata."""
+"""The size of all tags of a bucket together: they share the 64 KiB that the devices keep of a container's metadata."""
 CORS_RULE_COUNT_MAX = 100
 CORS_RULE_ID_CHARS_MAX = 255
 CORS_BYTES_MAX = 32 * 1024
-"""Of all CORS rules of a bucket, without the XML around their texts. They share the same 64 KiB."""
+"""The size of all CORS rules of a bucket, without the XML around their texts. They share the same 64 KiB."""
 LIFECYCLE_RULES_MAX = 1000
 LIFECYCLE_BYTES_MAX = 24 * 1024
-"""Of all lifecycle rules of a bucket, compressed: they share those 64 KiB."""
+"""The size of all lifecycle rules of a bucket, compressed: they share those 64 KiB."""
 TAG_KEY_CHARS_MAX = 128
 TAG_VALUE_CHARS_MAX = 256
 
 XML_BODY_BYTES_MAX = 1024**2
-"""Of most request documents."""
+"""The size of most request documents."""
 XML_LONG_BODY_BYTES_MAX = 4 * 1024**2
 """Of DeleteObjects (1,000 keys of 1,024 bytes) and CompleteMultipartUpload (10,000 parts with checksums), which are
 longer than that when a client uses all that the protocol lets it."""
@@ -62,7 +62,7 @@ class S3Settings:
     part_concurrency: int = 16
     """Parts that one request looks up or removes at once."""
     completion_s_max: float = 60.0
-    """For so long a CompleteMultipartUpload that another one began is waited for; then it counts as dead."""
+    """How long a CompleteMultipartUpload that another one began is waited for; then it counts as dead."""
     quiet_s_max: float = QUIET_S
     """After so long without an answer a copy or completion sends white space, so that nobody takes it for dead."""
     lifecycle_day_s: float = 86_400.0

@@ -71,7 +71,7 @@ def document(name: str, content: str) -> bytes:
 
 
 def long_document(name: str, before: str, rows: list[bytes], behind: str) -> bytes:
-    """The same, of content in many pieces: they are copied once."""
+    """Like `document`, of content in many pieces: they are copied once."""
     beginning = f"{DECLARATION}<{name} {NAMESPACE}>{before}".encode()
     return b"".join([beginning, *rows, f"{behind}</{name}>".encode()])
 

@@ -120,7 +120,7 @@ class KeySync:
         return row is not None and row.key.encode() == key
 
     def _as_changed_now(self, item: Item) -> Item:
-        """For a repair (`mark_outdated`), which has to win over a later change at the target."""
+        """The item for a repair (`mark_outdated`), which has to win over a later change at the target."""
         source, now = self._target.source, self._target.store.cluster.clock.stamp()
         mark = pack_provenance(Provenance(now, (bucket_id(source.account, source.container, source.created),)))
         return replace(item, info=replace(item.info, metadata={**item.info.metadata, REPLICA_UPDATE: mark}))

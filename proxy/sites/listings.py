@@ -36,7 +36,7 @@ async def walk(
 
 
 async def walk_copies(link: Link, ledger: Ledger, target: Target) -> AsyncGenerator[tuple[bytes, Listed, list[Copy]]]:
-    """The same without the source's listings, and with the ledger's rows."""
+    """Like `walk`, without the source's listings, and with the ledger's rows."""
     async with aclosing(_merge(link, [ledger.copies], target, b"")) as keys:
         async for key, rows, own in keys:
             yield key, {row.version_id: row for row in rows}, [copy_in(row) for row in own]

@@ -150,7 +150,7 @@ class Sites:
         return [name for name, remote in remotes.items() if admin or remote.is_open_to(account)]
 
     def client(self, remote: Remote, bucket: str) -> RemoteClient:
-        """For a bucket of a remote; the caller closes it."""
+        """A client for a bucket of a remote; the caller closes it."""
         if self.store.cluster.is_copy:
             raise SiteError("this cluster is a copy, and contacts no other site; do this in the original")
         address = self.registry.address(remote, bucket)

@@ -37,7 +37,7 @@ LINKS_PER_POLL: Final = 50
 """With more links on a node, each is looked at less often."""
 PROBE_INTERVAL_S: Final = 60.0
 _RETRY_SHARE: Final = 0.1
-"""Of the time that may go into keys that keep failing."""
+"""The share of the time that may go into keys that keep failing."""
 
 
 @dataclass(slots=True)

@@ -17,6 +17,6 @@ _SETTINGS: Final = {
 
 
 async def create_backup_container(store: ObjectStore) -> None:
-    """One that exists keeps its other settings. Raises StoreError."""
+    """A container that exists keeps its other settings. Raises StoreError."""
     await store.create_account(RESERVED_ACCOUNT, {})
     await store.create_container(RESERVED_ACCOUNT, CONTAINER, _SETTINGS)

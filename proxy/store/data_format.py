@@ -17,7 +17,7 @@ def has_format_3(cluster: Cluster) -> bool:
 
 
 def has_format_4(cluster: Cluster) -> bool:
-    """The same for data format 4, which release 0.3 does not know."""
+    """Like `has_format_3`, for data format 4, which release 0.3 does not know."""
     return _oldest_protocol(cluster) >= PROTOCOL_OF_BALLOTS
 
 

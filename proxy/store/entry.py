@@ -54,7 +54,7 @@ from storage_node.wire.operations import ObjectEntry, Row
 
 _unpack = msgpack.unpackb
 _pack = msgpack.Packer().pack
-"""For what every write packs: `packb` allocates a new buffer of 256 KiB each time."""
+"""A packer for what every write packs: `packb` allocates a new buffer of 256 KiB each time."""
 _META_VERSION = 1
 _ENCRYPTED_META_VERSION = 2
 _MANIFEST_VERSION = 1

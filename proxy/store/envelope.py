@@ -68,7 +68,7 @@ class Ciphertext:
     envelope: Envelope
     etag: str
     size_bytes: int
-    """Of the plaintext."""
+    """The size of the plaintext."""
 
     def __post_init__(self) -> None:
         assert self.envelope.encryption.mode is Mode.CUSTOMER
@@ -94,7 +94,7 @@ class BucketEncryption:
     """A bucket's encryption configuration."""
 
     default: Encryption
-    """For writes that ask for nothing."""
+    """The encryption for writes that ask for nothing."""
     blocks_customer_keys: bool | None = None
     """None: the configuration does not say, and they are allowed."""
 

@@ -39,7 +39,7 @@ ACCOUNT_NAME_BYTES_MAX = 256
 CONTAINER_NAME_BYTES_MAX = 256
 OBJECT_NAME_BYTES_MAX = 1024
 OBJECT_SIZE_BYTES_MAX = 5 * 1024**3
-"""Of one PUT or one part. Larger objects are manifests."""
+"""The size of one PUT or one part. Larger objects are manifests."""
 LIST_LIMIT_MAX = 10_000
 MARKER_TYPE = "\x00deleted"
 """The content type of a delete marker. No client can send it."""
@@ -50,7 +50,7 @@ IMPORTED = "sys:imported"
 SYMLINK = "sys:symlink"
 """Where a symbolic link leads (proxy.store.reads.symlinks). Only in clusters of data format 3."""
 MANIFEST_ETAG = "sys:manifest-etag"
-"""Of a static large object: the MD5 of its list of segments as Swift shows it. Only in clusters of data format 3."""
+"""The MD5 of a static large object's list of segments as Swift shows it. Only in clusters of data format 3."""
 TAGGING = "sys:tagging"
 REDIRECT = "sys:website-redirect-location"
 """S3's tags as a query string, and where a website redirects the object to."""
@@ -77,7 +77,7 @@ class AccountInfo:
     container_count: int
     object_count: int
     size_bytes: int
-    """Of all objects, and of the parts of unfinished multipart uploads."""
+    """The size of all objects, and of the parts of unfinished multipart uploads."""
     metadata: Metadata
     consistency: Consistency = CERTAIN
     upload_count: int = 0
@@ -110,10 +110,10 @@ class ObjectInfo:
     """What HEAD says of an object. Never changed, but not frozen: that costs eight times as much to make."""
 
     timestamp: int
-    """Of its data. Last-Modified and X-Timestamp show `modified_us`."""
+    """The timestamp of its data. Last-Modified and X-Timestamp show `modified_us`."""
     meta_timestamp: int
     size_bytes: int
-    """Of what GET gives: for a manifest the sum of its segments."""
+    """The size of what GET gives: for a manifest the sum of its segments."""
     etag: str
     """MD5 in hex; "…-N" for a multipart upload; for an SLO the MD5 of its segments' etags."""
     content_type: str
@@ -176,7 +176,7 @@ class Segment:
     container: bytes
     name: bytes
     size_bytes: int
-    """Of what this segment contributes (the range's length if there is a range)."""
+    """The size of what this segment contributes (the range's length if there is a range)."""
     etag: str
     start: int = 0
     """First byte of the object that belongs to it."""
@@ -223,7 +223,7 @@ class ListedObject(NamedTuple):
 
     name: bytes
     timestamp: int
-    """Of the last change of data or metadata."""
+    """The timestamp of the last change of data or metadata."""
     size_bytes: int
     etag: str
     content_type: str
@@ -241,7 +241,7 @@ class ListedContainer:
 
     name: bytes
     timestamp: int
-    """Of its creation."""
+    """The timestamp of its creation."""
     object_count: int
     size_bytes: int
     policy: StoragePolicy | None = None
@@ -304,7 +304,7 @@ class Conditions:
     reached_s: int = 0
     """A time that a majority of the machines has reached. To the conditions, what expired by then is missing."""
     imported_time: int = 0
-    """For an import without versions: the timestamp to show as Last-Modified, until a client changes the object."""
+    """The Last-Modified of an object imported without versions, until a client changes it."""
     position: int = 0
     """The timestamp that is to name the new version, also while versioning is suspended. No version may have it yet."""
     if_null_state: tuple[int, int] | None = None
@@ -396,7 +396,7 @@ class PutObjectRequest:
     envelope: Envelope | None = None
     """Instead of `encryption`, for an upload's marker and manifest: stored as it is, and nothing is encrypted."""
     confirm: Callable[[], Awaitable[None]] | None = None
-    """For a manifest: awaited while the object is locked for the write. If it raises, nothing is stored."""
+    """A manifest's check, awaited while the object is locked for the write. If it raises, nothing is stored."""
     storage: Storage | None = None
     """The policy and class to store it under; None: the container's policy."""
     ciphertext: Ciphertext | None = None

@@ -16,7 +16,7 @@ CONTAINER, ACCOUNT = int(Space.CONTAINER), int(Space.ACCOUNT)
 RESERVED_ACCOUNT = ".ringstead"
 """Where the store and the services keep their own records. Accounts of users begin with AUTH_, so no user can make it."""
 SERVICE_PREFIX = "SERVICE_"
-"""Of a project's second account, where services keep data in its name."""
+"""The prefix of a project's second account, where services keep data in its name."""
 
 
 def accounts_of(project: str) -> tuple[str, str]:

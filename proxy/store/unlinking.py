@@ -51,7 +51,7 @@ async def newest_version(store: ObjectStore, target: ObjectName) -> ObjectInfo |
 
 
 async def stored_version(store: ObjectStore, target: ObjectName, version: str) -> ObjectInfo | None:
-    """The same for the version with the store's id `version`."""
+    """The version with the store's id `version`."""
     stored = stored_name(target, version)
     return stored and await _described(store, await find_version(store.cluster, stored.key, data=False))
 

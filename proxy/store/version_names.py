@@ -94,7 +94,7 @@ def id_of(timestamp: int) -> str:
 
 
 def id_of_hash(placed: bytes) -> str:
-    """The same, from the hash that places the version."""
+    """The version's id, from the hash that places the version."""
     return placed[SHARED_BYTES:].translate(_INVERTED).hex()
 
 

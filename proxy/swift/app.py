@@ -71,7 +71,7 @@ from proxy.version import installed_version
 Operation = Callable[[Service, Call], Awaitable[Response]]
 
 _ID_EXTRA_BYTES_MAX = 32
-"""Of what a client adds to the transaction id, so that it finds its requests in the log."""
+"""The length of what a client adds to the transaction id, so that it finds its requests in the log."""
 _OTHER_VERSION = re.compile(rb"/v[\d.]+/.")
 
 _ACCOUNT: dict[str, Operation] = {

@@ -46,7 +46,7 @@ class Service:
         self.perform: Callable[[Service, Call], Awaitable[Response]]
         """Routes, authorizes and runs a call (see subrequests). The app sets it."""
         self.sites: Sites
-        """For container sync. The app sets it."""
+        """The sites for container sync. The app sets it."""
 
     def expiry_time_s(self) -> float:
         """The time by which X-Delete-At is judged. In a copy of a cluster it never comes."""
@@ -89,7 +89,7 @@ class Call:
         self.by_form = False
         """`signed` comes from a form, not from a temporary URL."""
         self.implied = NO_HEADERS
-        """For policies: what the PUT of a copy takes from its source, as S3's headers."""
+        """What policies see: what the PUT of a copy takes from its source, as S3's headers."""
         self.owner = owner
         """Whether the account is the caller's own."""
         self.settings: ContainerSettings
@@ -104,7 +104,7 @@ class Call:
         self.imported: Conditions | None = None
         """The conditions of a write that was admitted as an import (see imports)."""
         self.inherited: Metadata | None = None
-        """For the PUT of a copy: the source's metadata, which the headers add to."""
+        """The source's metadata in the PUT of a copy. The headers add to it."""
         self.version: str | None = None
         """The store's id of the version that `?version-id=` names; None: the current one."""
 

@@ -50,7 +50,7 @@ _STANDARD_NAMES = {name.encode(): name for name in STANDARD}
 _OBJECT_PREFIX = b"x-object-meta-"
 _KEPT_BY_POST = ("sys:", "checksum:")
 _STANDARD_VALUE_BYTES_MAX = 2048
-"""Of Content-Disposition and its like, which are metadata to the store but no items of Swift's count."""
+"""The length of Content-Disposition and its like, which are metadata to the store but no items of Swift's count."""
 
 
 # --------------------------------------------------------------------------------------------------------------- objects

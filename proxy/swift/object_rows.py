@@ -28,7 +28,7 @@ _ESCAPED: Final = bytes(range(0x20)) + b'"\\'
 """What JSON does not take in a string; every byte beyond is as it is."""
 _ROW: Final = b'{"name":"%b","hash":"%b","bytes":%d,"content_type":"%b","last_modified":"%b%d"}'
 _ROW_EARLY: Final = _ROW.replace(b"%b%d", b"%b%06d")
-"""For the first tenth of a second, whose fraction begins with zeros. Else padding would cost a quarter of the format."""
+"""The row for a second's first tenth, whose fraction begins with zeros. Padding all would cost a quarter of the format."""
 _PADDED_US: Final = 100_000
 JSON_ONLY: Final = frozenset(("symlink_path", "symlink_etag", "symlink_bytes", "slo_etag"))
 """The fields that XML listings lack."""

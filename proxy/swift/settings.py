@@ -36,7 +36,7 @@ class SwiftSettings:
     """Settings of the Swift dialect. The defaults are Swift's own, so that clients meet what they know."""
 
     file_size_bytes_max: int = OBJECT_SIZE_BYTES_MAX
-    """Of one upload; longer objects are made of segments."""
+    """The size of one upload; longer objects are made of segments."""
     meta_count_max: int = 90
     """Metadata items of one account, container or object."""
     meta_name_bytes_max: int = 128

@@ -76,7 +76,7 @@ class ContainerWatch:
         self._size = 0
         """Containers on the device when all of them were read last."""
         self._digests: tuple[Digests, Digests] | None = None
-        """Of the last poll and the one before it."""
+        """The digests of the last poll and the one before it."""
 
     async def poll(self) -> None:
         """Find what changed. A device that is away keeps what was seen of it."""

@@ -100,14 +100,14 @@ class Membership:
         self._table = np.concatenate(tables)
         """Device ids, [replica, cell]; NO_DEVICE where there is none, and a device may come twice."""
         self.moves: NDArray[np.bool_] = _unlike(tables)
-        """For each cell whether the rings disagree about its primaries."""
+        """Whether the rings disagree about each cell's primaries."""
 
     def primaries(self, cell: int) -> tuple[int, ...]:
         """The primaries of a cell, those of the first ring first."""
         return tuple(dict.fromkeys(device for device in self._table[:, cell].tolist() if device != NO_DEVICE))
 
     def touching(self, devices: Collection[int]) -> NDArray[np.bool_]:
-        """For each cell whether one of these devices is a primary of it."""
+        """Whether one of these devices is a primary of each cell."""
         wanted = np.array(sorted(devices), dtype=np.uint32)
         return np.asarray(np.isin(self._table, wanted).any(axis=0), dtype=np.bool_)
 
@@ -143,7 +143,7 @@ def _cells(ring: Ring, bits: int) -> NDArray[np.uint32]:
 
 
 def _unlike(tables: Sequence[NDArray[np.uint32]]) -> NDArray[np.bool_]:
-    """For each cell whether the rings' tables have different devices for it."""
+    """Whether the rings' tables have different devices for each cell."""
     first = np.sort(tables[0], axis=0)
     unlike = np.zeros(first.shape[1], dtype=np.bool_)
     for table in tables[1:]:

@@ -83,7 +83,7 @@ def join(catalogs: Collection[Catalog]) -> CatalogState:
 
 
 def newest_items(catalogs: Collection[Catalog], newer_than: int) -> Items:
-    """Of each metadata item the newest, of equal times the greater value, unless a deletion was later."""
+    """Each metadata item's newest value, of equal times the greater value, unless a deletion was later."""
     meta: Items = {}
     for catalog in catalogs:
         for name, (value, timestamp) in catalog.meta.items():

@@ -61,7 +61,7 @@ from storage_node.wire.operations import (
 ROW_BYTES: Final = 100
 """What a row costs on the wire beside its name and payload, about."""
 DIGEST_SAMPLES: Final = 32
-"""Of a busy catalog, before its rows are listed. All of them cost about as much as a page of rows."""
+"""The samples of a busy catalog, before its rows are listed. All of them cost about as much as a page of rows."""
 
 log = structlog.get_logger("replicator")
 

@@ -67,7 +67,7 @@ class Moved:
     rows: int = 0
     catalogs: int = 0
     bytes: int = 0
-    """Of data, metadata and rows."""
+    """The bytes of data, metadata and rows."""
     forgotten: int = 0
     """Handoffs' copies that were removed once everything was home."""
     failed: int = 0

@@ -41,7 +41,7 @@ class AuditPosition(NamedTuple):
 
     @property
     def done_part_with_fragments(self) -> float:
-        """The same for a device whose bytes are mostly fragments. It jumps back for each further width and class."""
+        """`done_part` for a device whose bytes are mostly fragments. It jumps back for each further width and class."""
         if self.space != Space.FRAGMENT:
             return 0.1 * self.done_part
         return 0.1 + 0.9 * (int.from_bytes(self.start[:2], "big") % 2**GROUP_BITS / 2**GROUP_BITS)

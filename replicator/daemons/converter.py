@@ -27,7 +27,7 @@ PARALLEL: Final = 8
 
 Take = Callable[[float], Awaitable[None]]
 Backlogs = Mapping[str, tuple[int, int]]
-"""For each piece of work: how many objects are left, and since when, in microseconds since 1970."""
+"""Each job's backlog: how many objects are left, and since when, in microseconds since 1970."""
 
 
 class Conversions(Protocol):

@@ -57,7 +57,7 @@ log = structlog.get_logger("replicator")
 
 
 def doubtful_cells(found: Round, membership: Membership, kept: Collection[int]) -> dict[Space, NDArray[np.bool_]]:
-    """For each space the cells that are lost, were not alike on all primaries, or that one of `kept` was silent about."""
+    """Each space's cells that are lost, were not alike on all primaries, or that one of `kept` was silent about."""
     unknown = membership.touching(set(kept).intersection(found.silent))
     unknown[list(found.lost)] = True
     doubtful = {space: unknown.copy() for space in SPACES}
@@ -75,7 +75,7 @@ class _Device:
     def __init__(self, filling: str) -> None:
         self.filling = filling
         self.proven: dict[Space, NDArray[np.bool_]] = {}
-        """For each space the cells that are."""
+        """The proven cells of each space."""
         self.lacking = 0
         """Cells that are not, as of the last round."""
 

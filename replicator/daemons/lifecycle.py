@@ -58,7 +58,7 @@ RETRY_MAX_S: Final = 3_600.0
 BUCKETS_MAX: Final = 100_000
 """More are not remembered, but found again by the next poll."""
 RULES_MAX: Final = 1_000
-"""Of so many rules the deletions are counted one by one; those of the others together."""
+"""How many rules have their deletions counted one by one; those of the others are counted together."""
 OTHERS: Final = "others"
 SAVE_S: Final = 10.0
 FILE_BYTES_MAX: Final = 256 * 1024**2

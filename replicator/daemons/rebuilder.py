@@ -60,7 +60,7 @@ class RebuilderSettings:
     delay_s: float = 900.0
     """How long a device may be away before its fragments are rebuilt on spares."""
     critical_delay_s: float = 60.0
-    """The same for bodies that cannot lose another fragment."""
+    """Like `delay_s`, for bodies that cannot lose another fragment."""
     takeover_s: float = 120.0
     """How long a group may stay unchanged before the next node sees to it."""
     bytes_per_s: float = 256.0 * MIB
@@ -116,7 +116,7 @@ class Comparison(Protocol):
 
     @property
     def groups(self) -> Mapping[int, tuple[int, Hashable]]:
-        """For each group that is out of order: this node's rank (0 leads), and a value that changes with what is wrong."""
+        """The groups that are out of order: this node's rank (0 leads), and a value that changes with what is wrong."""
 
 
 class GroupReport(Protocol):

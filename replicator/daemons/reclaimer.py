@@ -132,7 +132,7 @@ class Reclaimer:
         self._waits_for: tuple[int, ...] = ()
         self._waiting = self._waiting_now = 0
         self._oldest = self._oldest_now = 0
-        """Of those that wait: the earliest timestamp; 0 if none does."""
+        """The earliest timestamp of those that wait; 0 if none does."""
 
     def statistics(self) -> ReclaimStatistics:
         oldest_us = microseconds(self._oldest) + int(self.settings.age_s * 1_000_000)

@@ -98,7 +98,7 @@ class ReplicatorStatistics(NamedTuple):
     cells: int
     """Compared in the last round."""
     differing: int
-    """Of those."""
+    """The compared cells that differed."""
     silent: tuple[int, ...]
     """Devices that did not answer in the last round."""
     objects: int
@@ -112,11 +112,11 @@ class ReplicatorStatistics(NamedTuple):
     corrupt_sources: int
     """The nine above: what was moved since the start, see Moved."""
     epochs: tuple[int, ...]
-    """Of the rings in force, newest first."""
+    """The epochs of the rings in force, newest first."""
     moved_cells: int
     """While older rings are in force: cells that have moved, as far as is known."""
     moving_cells: int
-    """Of so many: those about which the rings disagree and that hold anything. 0 while only one ring is in force."""
+    """The cells about which the rings disagree and that hold anything. 0 while only one ring is in force."""
     moved_before: int
     """Cells that had moved already when this process first looked."""
     move_s: float

@@ -93,7 +93,7 @@ class Round(NamedTuple):
     silent: tuple[int, ...]
     """That did not."""
     results: tuple[Compared, ...]
-    """Of the cells that differed."""
+    """The results of the cells that differed."""
     elsewhere: frozenset[Cell] = frozenset()
     """Cells that differ and concern no device of this machine: other nodes settle them."""
     lost: frozenset[int] = frozenset()
@@ -243,7 +243,7 @@ class Rounds:
         )
 
     async def _leaf_bits(self, cell_bits: int) -> dict[int, int]:
-        """For each space the length of prefixes at which a range is small enough to be listed."""
+        """The length of prefixes at which a range is small enough to be listed, for each space."""
         answers = await gather(self._peers, tuple(self._peers.by_id), GetStatistics())
         statistics = [
             answer.statistics
@@ -354,7 +354,7 @@ class Rounds:
 
 
 def occupied(digests: Iterable[Digests], among: NDArray[np.bool_]) -> NDArray[np.bool_]:
-    """For each cell of those whether a device holds something in it."""
+    """Whether a device holds something in each of those cells."""
     found = np.zeros_like(among)
     if among.any():
         for device in digests:
@@ -375,7 +375,7 @@ def catalogs_differ(listed: dict[int, ListedEntry], answered: Sequence[int], pri
 
 
 def leaf_bits(statistics: Sequence[Statistics], cell_bits: int) -> dict[int, int]:
-    """For each space how long a prefix must be for its range to hold about LEAF_ENTRIES, on the fullest device."""
+    """How long a prefix must be for its range to hold about LEAF_ENTRIES, on the fullest device, for each space."""
     counts = {
         Space.OBJECT: max((s.object_count + s.tombstone_count for s in statistics), default=0),
         Space.CONTAINER: max((s.container_count for s in statistics), default=0),

@@ -20,7 +20,7 @@ from ringstead.alerts.messages import Message, one_line
 from ringstead.alerts.settings import Destination
 
 DELIVERY_S_MAX: Final = 4 * TIMEOUT_S
-"""For the whole exchange. A socket's timeout would not end an answer that trickles."""
+"""The timeout for the whole exchange. A socket's timeout would not end an answer that trickles."""
 
 
 async def deliver(destination: Destination, message: Message, cluster_key: bytes) -> str:

@@ -30,7 +30,7 @@ TAKEOVER_ROUNDS: Final = 2.5
 TAKEOVER_S_MIN: Final = 10.0
 RETRY_ROUNDS_MAX: Final = 10
 ALONE_MAX: Final = 3
-"""Of the nodes that reach each other, so many send while the ledger can't be written."""
+"""How many of the nodes that reach each other send while the ledger can't be written."""
 BATCH_MAX: Final = 25
 """Alerts in one message. A destination gets one message a round."""
 TIMERS_KEPT_S: Final = 600.0

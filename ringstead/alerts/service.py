@@ -56,7 +56,7 @@ class AlertService:
             await next_poll(settings.round_s if settings.targets else UNSET_POLL_S)
 
     async def describe(self, _: Mapping[str, Any]) -> Answer:
-        """For the control socket: commands ask here for what the store may lack."""
+        """The answer for the control socket: commands ask here for what the store may lack."""
         return {"known": asdict(self.sender.known)}
 
     def now_s(self) -> float:

@@ -30,7 +30,7 @@ class Now:
     used_bytes: Mapping[int, int]
     """By logs and blobs of the devices that answered; empty where none was asked."""
     census: Census | None = None
-    """Of the fragments, with their sizes; None where no device was asked."""
+    """The census of the fragments, with their sizes; None where no device was asked."""
 
     @classmethod
     def assumed(cls, ring: Ring) -> Now:

@@ -32,7 +32,7 @@ from ringstead.control_data.site_records import without_ids, write_links
 BUCKETS: Final = "buckets"
 """The kind of record. Its name is PROJECT/BUCKET."""
 BUCKET_KINDS: Final = (BUCKETS, "service-containers")
-"""For a project's own account and for its service account, in the order of `accounts_of`."""
+"""The kinds for a project's own account and for its service account, in the order of `accounts_of`."""
 
 
 async def read_buckets(store: ObjectStore, project: str) -> list[SavedRecord]:

@@ -19,7 +19,7 @@ RETRY_S: Final = 0.2
 
 
 class GroupCommit:
-    """For one open database. `attempt` runs a step of the replication, and says whether it has succeeded."""
+    """Group commit for one open database. `attempt` runs a step of the replication, and says whether it has succeeded."""
 
     def __init__(
         self, replication: Replication, attempt: Callable[[Callable[[], Awaitable[None]]], Awaitable[bool]]

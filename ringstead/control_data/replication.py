@@ -50,13 +50,13 @@ log = structlog.get_logger("ringstead.controller")
 
 RENEW_SHARE: Final = 0.2
 STOP_SHARE: Final = 0.75
-"""Of the lease. The rest is for calls to the pools that are under way."""
+"""A share of the lease. The rest is for calls to the pools that are under way."""
 YIELD_SHARE: Final = 0.5
-"""Of the lease. A controller that has stepped down gives the others this long to take over."""
+"""A share of the lease. A controller that has stepped down gives the others this long to take over."""
 TOKEN_AGE_S_MAX: Final = 5.0
 """While the journal grows the head gets a new token this often, so that an old copy of the folder does not own it."""
 IDLE_TOKEN_AGE_S_MAX: Final = 30.0
-"""The same otherwise. A controller whose own disk is full or broken fails at that, and gives way."""
+"""A token's age while idle. A controller whose own disk is full or broken fails at that, and gives way."""
 TOKENS_KEPT: Final = 8
 LOCK_RETRY_S: Final = 0.05
 
@@ -74,7 +74,7 @@ class Marker:
     """What a controller notes beside its database."""
 
     tokens: tuple[str, ...] = ()
-    """Of the last heads that it tried to write."""
+    """The tokens of the last heads that it tried to write."""
     standby: bool = False
     """It has seen the head of another."""
     restored: bool = False

@@ -94,7 +94,7 @@ def check_cluster(backup: Backup, key_file: Path) -> None:
 
 
 def file_steps(backup: Backup, *, overwrite: bool) -> list[Step]:
-    """For files that are missing, and settings that differ. cluster.toml comes last: it says that the folder is whole."""
+    """Steps for missing files and settings that differ. cluster.toml comes last: it says that the folder is whole."""
     steps = []
     has_cluster = (backup.places.folder / "cluster.toml").exists()
     for one in sorted(backup.files, key=lambda one: (one.path.name == "cluster.toml", one.path.suffix == ".ring")):

@@ -57,7 +57,7 @@ TABLES: Final = (EVENT_TARGETS,)
 QUOTAS: Final = "storage-quotas"
 """By project. They are kept in the metadata of its account, not in the reserved one."""
 QUOTA_KINDS: Final = (QUOTAS, "service-quotas")
-"""For a project's own account and for its service account, in the order of `accounts_of`."""
+"""The kinds for a project's own account and for its service account, in the order of `accounts_of`."""
 
 
 async def read_records(store: ObjectStore) -> list[SavedRecord]:

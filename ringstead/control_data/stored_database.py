@@ -41,7 +41,7 @@ BLOCK_BYTES: Final = 96 * 1024
 """Small enough to be written in one message."""
 FORMAT: Final = 1
 JOURNAL_FORMAT: Final = 2
-"""Of a head with a journal or a heartbeat. Release 0.3 can't read it."""
+"""The format of a head with a journal or a heartbeat. Release 0.3 can't read it."""
 _HEAD: Final = ObjectName(RESERVED_ACCOUNT, CONTAINER, b"head")
 _CHANGED: Final = "the scheduler's database changed while it was read; try again"
 
@@ -78,11 +78,11 @@ class Head:
     etag: str = field(default="", compare=False)
     """Empty before the first write."""
     timestamp: int = field(default=0, compare=False)
-    """Of its write. It is higher than that of every earlier head."""
+    """The timestamp of its write. It is higher than that of every earlier head."""
     has_heartbeat: bool = False
     """The holder renews the lease without writing the head."""
     journal_id: int = 0
-    """Of the changes that follow the blocks; 0 if there is no journal."""
+    """The id of the changes that follow the blocks; 0 if there is no journal."""
     complete: bool = False
     """Blocks and journal have every change that was answered or acted on."""
     failed_over: tuple[str, int] | None = None

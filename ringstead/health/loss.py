@@ -77,7 +77,7 @@ async def may_stop(
 
 
 async def controllers_without_zone(settings: ServiceConfig, store: ObjectStore, zone: str) -> Permission:
-    """For a cluster of nodes. `zone` is written with its region: `r1z2`."""
+    """The verdict for a cluster of nodes. `zone` is written with its region: `r1z2`."""
     machines = await ask_machines(settings, store)
     inside = [one.place.address for one in machines.members if f"r{one.place.region}z{one.place.zone}" == zone]
     has_store = await _keeps_majority(

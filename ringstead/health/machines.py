@@ -28,7 +28,7 @@ from ringstead.settings.config import ServiceConfig
 
 ASK_S_MAX: Final = 5.0
 DOUBTFUL_S_MAX: Final = 2.0
-"""For a node none of whose disks is connected. It is probably off, and every view would wait for it."""
+"""The timeout for a node none of whose disks is connected. It is probably off, and every view would wait for it."""
 
 
 @dataclass

@@ -142,7 +142,7 @@ class Agent:
         return {"names": [member.name for member in self._record.members] if self._record else []}
 
     async def reread_controller(self, _: Mapping[str, Any]) -> Answer:
-        """For `node restart --controller`, which has checked node.toml."""
+        """Reread the settings for `node restart --controller`, which has checked node.toml."""
         self._node = node = self._node.with_controller_reread()
         self._controllers = ControllerFollower(self._registry.controllers, node.settings, node.member.number)
         return {}

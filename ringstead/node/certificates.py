@@ -37,7 +37,7 @@ PIN_BYTES: Final = 20
 HTTPS_LIFE: Final = timedelta(days=395)
 RENEW_AFTER: Final = timedelta(days=30)
 _BACKDATED: Final = timedelta(days=1)
-"""For clients whose clocks are behind."""
+"""A margin for clients whose clocks are behind."""
 _AHEAD_MAX: Final = timedelta(hours=1)
 _ALWAYS: Final = (datetime(1970, 1, 2, tzinfo=UTC), datetime(2200, 1, 1, tzinfo=UTC))
 

@@ -92,7 +92,7 @@ class Classes:
     """What the operator has said about the classes of new disks."""
 
     device_class: str | None = None
-    """Of all of them. None: as the kernel reports each."""
+    """The class of all disks. None: as the kernel reports each."""
     records_on: str | None = None
     """Disks of any other class hold only bodies. None: all hold records."""
 

@@ -102,7 +102,7 @@ class HostReport:
     """On its own storage. Cached images do not count."""
     problem: str = ""
     copy_count: int = 0
-    """Of disks on the ring. Earlier versions report none."""
+    """The copies of disks on the ring. Earlier versions report none."""
 
     def check_empty(self, member: Member) -> None:
         """Raises RingsteadError unless it is known to have nothing that would be lost with it."""

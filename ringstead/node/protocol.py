@@ -48,7 +48,7 @@ class Report:
     silent: Mapping[str, int] = field(default_factory=dict)
     """The pids of its services that are there and do not answer, by name. Earlier versions report none."""
     host: HostReport | None = None
-    """Of a compute host, if that was asked for."""
+    """The report of a compute host, if that was asked for."""
     bodies: Mapping[str, int] = field(default_factory=dict)
     """Its `BodyCounts` by name. Earlier versions report none."""
     ring_disks: Mapping[str, Any] | None = None

@@ -35,7 +35,7 @@ VERSION: Final = 1
 WRITERS_PER_NODE: Final = 32
 NODES_MAX: Final = COMMAND_WRITER_FIRST // WRITERS_PER_NODE - 1
 DISKS_MAX: Final = 99
-"""Of one node; they listen at the ports after the node's own."""
+"""The disks of one node; they listen at the ports after the node's own."""
 INVITATIONS_MAX: Final = 256
 TOKEN_LIFE_S: Final = 3600
 NO_CLASSES_YET: Final = "disks get a class only after `ringstead upgrade finish`"
@@ -156,7 +156,7 @@ class Record:
     replicas: int
     """How many copies there will be, once there are as many disks."""
     epoch: int = 1
-    """Of the last ring that was made."""
+    """The epoch of the last ring that was made."""
     members: tuple[Member, ...] = ()
     invitations: tuple[Invitation, ...] = ()
     rollout: Rollout | None = None

@@ -66,7 +66,7 @@ WORKERS_MAX: Final = 64
 XEN_PORT_OFFSET: Final = 7000
 """Where the search for the simulator's port begins, so that clusters on one machine rarely meet."""
 XEN_HOSTS: Final = 3
-"""Of each simulated pool."""
+"""The hosts of each simulated pool."""
 SIMULATOR: Final = "simulator"
 LIBVIRT: Final = "libvirt"
 _FOR_SIMULATOR: Final[dict[str, Any]] = {

@@ -85,7 +85,7 @@ class Running:
     endpoint: str
     credentials: Mapping[str, str]
     api_url: str = ""
-    """Of the web console and the OpenStack APIs; empty where they are switched off."""
+    """The URL of the web console and the OpenStack APIs; empty where they are switched off."""
     is_new: bool = False
     """This start has made the cluster."""
 

@@ -51,7 +51,7 @@ _REQUEST_BYTES_MAX: Final = 128 * 1024
 _FIRST_ANSWER_S: Final = 30.0
 """A server that says nothing for so long is ended; services are started without it from then on. It imports first."""
 _ANSWER_S: Final = 5.0
-"""The same once it has answered: meanwhile the supervisor hears nobody."""
+"""Like `_FIRST_ANSWER_S`, once it has answered: meanwhile the supervisor hears nobody."""
 PASSED_FD: Final = 3
 """Where a service finds the one file that it is given beside the standard ones."""
 _GO: Final = b"g"
@@ -183,7 +183,7 @@ def loaded_program() -> Mapping[str, tuple[int, int]]:
 
 
 def stamps(names: Iterable[str]) -> dict[str, tuple[int, int]]:
-    """Of files by name: which each is, and of when. An upgrade replaces some. What is not there is left out."""
+    """Stamps of files by name: which each is, and of when. An upgrade replaces some. What is not there is left out."""
     found = {}
     for name in names:
         with suppress(OSError):

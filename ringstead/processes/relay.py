@@ -29,7 +29,7 @@ SILENCE_S_MAX: Final = 10.0
 DRAIN_S_MAX: Final = 6.0
 """How long a controller that stops waits for requests. Open consoles would keep it for ever."""
 CLOSE_S_MAX: Final = 600.0
-"""For the sender to pass the buffered end of an answer on to a slow client."""
+"""The timeout for the sender to pass the buffered end of an answer on to a slow client."""
 _STREAM_ERRORS: Final = (trio.BrokenResourceError, trio.ClosedResourceError)
 
 log = structlog.get_logger("ringstead.relay")

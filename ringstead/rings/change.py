@@ -49,13 +49,13 @@ class NextStep:
     ring: Ring
     """To be installed."""
     state: State
-    """Of the builder's files, that it was computed from."""
+    """The state of the builder's files, that it was computed from."""
     fresh: bool
     """It was computed now and is in no file yet."""
     waiting: int
     """Replicas that a later step moves."""
     memory: Memory | None = None
-    """For the builder's files, if it is `fresh`."""
+    """The memory for the builder's files, if it is `fresh`."""
     start: Start = Start.STEP
 
     def refusal(self, rings: Sequence[Ring], conditions: Conditions, held_bytes: Mapping[int, float]) -> str:
@@ -166,11 +166,11 @@ class Progress:
     """How far a move is, as this node's replicator knows it."""
 
     epochs: list[int]
-    """Of the rings in force, newest first; with a single one nothing moves."""
+    """The epochs of the rings in force, newest first; with a single one nothing moves."""
     moved: int
     """Cells (partitions, of objects, containers and accounts) that lie where the newest ring says."""
     moving: int
-    """Of so many: those that the rings disagree about and that hold anything."""
+    """The cells that the rings disagree about and that hold anything."""
     moved_before: int
     """Those that lay there already when the replicator first looked."""
     planned_bytes: float
@@ -189,7 +189,7 @@ class Progress:
     groups_left: int = 0
     """Placement groups whose fragments do not all lie where the newest ring says, as this node's rebuilder knows it."""
     groups: int = 0
-    """Of so many. In `share` a group counts like a cell."""
+    """The total of groups. In `share` a group counts like a cell."""
     rebuilder_paused: bool = False
     waits: tuple[str, ...] = ()
     """What holds it up, each with its remedy. Filled in by whoever has asked the devices."""

@@ -39,7 +39,7 @@ from storage_node.wire.operations import FoundRings, GetRings, HeldRing, Status
 ASK_S: Final = 2.0
 """How often each other node is asked."""
 BACKUP_ASK_S: Final = 10.0
-"""The same for a service that shares its ring file with the daemons, in case those are down."""
+"""Like `ASK_S`, for a service that shares its ring file with the daemons, in case those are down."""
 POLL_S: Final = 0.25
 """How soon nodes are asked after a connection has come or gone."""
 AGAIN_S: Final = 0.5

@@ -131,9 +131,9 @@ LOADS: Mapping[str, Callable[[], None]] = {
     "api": _load_others,
     "controller": _load_others,
 }
-"""For who forks services: imports what one of that kind needs, opens nothing and starts no thread."""
+"""Each service's preload: imports what one of that kind needs, opens nothing and starts no thread."""
 NODE_LOADS: Mapping[str, Callable[[], None]] = dict.fromkeys(LOADS, _load_node)
-"""The same for a node. Its supervisor needs half of it anyway, so one fork server for all takes the least memory."""
+"""Like `LOADS`, for a node. Its supervisor needs half of it anyway, so one fork server for all takes the least memory."""
 
 
 # --------------------------------------------------------------------------------------------------------------- storage

@@ -30,7 +30,7 @@ USER_NETWORK = "user-mode-network"
 RING_DISKS = "ring-disks"
 """A host's disk service. It has no settings of its own, and reads those of `compute`."""
 RING_PORT = 6301
-"""Of the disk service beside an agent that listens at a Unix socket."""
+"""The port of the disk service beside an agent that listens at a Unix socket."""
 _SOCKET_PATH_BYTES_MAX = 107
 _DNS_LABEL = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 

@@ -19,9 +19,9 @@ class Base(IntEnum):
     """The factor between k, M, G and T in a unit without `i`."""
 
     BINARY = 1024
-    """For memory, disks and quotas."""
+    """The base for memory, disks and quotas."""
     DECIMAL = 1000
-    """For rates, and for the amounts of data that they move."""
+    """The base for rates, and for the amounts of data that they move."""
 
 
 _PREFIXES: Final = ("", "K", "M", "G", "T", "P", "E")

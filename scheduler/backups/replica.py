@@ -47,7 +47,7 @@ class ReplicaBucket(Protocol):
         ...
 
     def arrivals(self, name: str, bytes_max: int) -> AsyncGenerator[bytes]:
-        """The same in the order of their arrival in the bucket, which no sender can choose."""
+        """Like `versions`, in the order of their arrival in the bucket, which no sender can choose."""
         ...
 
 

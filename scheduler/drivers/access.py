@@ -46,7 +46,7 @@ class KnownHost:
     uuid: str
     address: str
     fingerprint: str = ""
-    """Of its certificate; empty where that is not known."""
+    """The fingerprint of its certificate; empty where that is not known."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,7 +37,7 @@ class FabricStatus:
     active: Mapping[str, str] = field(default_factory=dict)
     balancers: Mapping[str, BalancerStatus] = field(default_factory=dict)
     addresses: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """Of each host's interfaces, by its uuid."""
+    """The addresses of each host's interfaces, by its uuid."""
     without_node_filter: tuple[str, ...] = ()
     """The names of the hosts whose release ignores `Cluster.node_filter`."""
 

@@ -193,7 +193,7 @@ class DiskFacts:
     size_bytes: int
     disk_id: str = ""
     server_id: str = ""
-    """Of the server whose own disk it is, so that it goes with the server; empty for volumes and their snapshots."""
+    """The id of the server whose own disk it is, so that it goes with the server; empty for volumes and their snapshots."""
     snapshot_of: str = ""
     """The disk id that it is a snapshot of, or empty. Disks of a server's snapshots have it too."""
     unfinished: bool = False
@@ -402,7 +402,7 @@ class ServerSpec:
     root_is_volume: bool = False
     """`root` names a volume that exists: it is attached, and stays when the server is removed."""
     drivers_cd: DiskSpec | None = field(default=None, kw_only=True)
-    """For a second CD drive. Only for hosts with `HostFacts.machine_types`."""
+    """The disk for a second CD drive. Only for hosts with `HostFacts.machine_types`."""
     awaits_import: bool = False
     """It cannot start until `ImportVerbs` have filled its disks."""
 

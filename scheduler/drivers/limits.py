@@ -11,7 +11,7 @@ DISK_BYTES_MAX: Final = 8 << 40
 VHD_BYTES_MAX: Final = 2040 << 30
 """What a VHD can hold. That limits images, and disks on XCP-ng."""
 RATE_MAX: Final = 10**12
-"""Of IOPS and of bytes a second: beyond any storage."""
+"""The limit of IOPS and of bytes a second: beyond any storage."""
 BYTES_PER_S_MIN: Final = 1024
 """Less is a number whose unit was forgotten, and would stall the guest."""
 

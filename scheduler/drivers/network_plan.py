@@ -236,7 +236,7 @@ class Port:
     pairs: tuple[AddressPair, ...] = ()
     hostname: str = ""
     egress: Bandwidth = Bandwidth()
-    """For what it sends."""
+    """The limit for what it sends."""
     ingress: Bandwidth = Bandwidth()
     up: bool = True
     """Without it, the port sends and receives nothing."""
@@ -258,7 +258,7 @@ class Network:
     device: str = ""
     vlan: int = 0
     domain: str = ""
-    """Of its ports' host names."""
+    """The domain of its ports' host names."""
     subnets: tuple[Subnet, ...] = ()
     ports: tuple[Port, ...] = ()
 

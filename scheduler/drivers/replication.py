@@ -45,7 +45,7 @@ class Replication:
     """The copies of one disk. A disk and its snapshots usually share them."""
 
     group: str
-    """The same for all disks and snapshots that share these copies."""
+    """An id common to all disks and snapshots that share these copies."""
     copies: tuple[CopyFacts, ...]
     incoming: CopyFacts | None = None
     """A further copy that is being filled. It then takes the place of the one in `outgoing`."""

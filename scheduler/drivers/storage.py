@@ -57,7 +57,7 @@ class StorageSpec:
     """The iSCSI name under which all hosts log in. Empty: the driver's default."""
     ceph_pool: str = ""
     user: str = ""
-    """For CHAP, or the cephx user without `client.`."""
+    """The user for CHAP, or the cephx user without `client.`."""
     secret: str = field(default="", repr=False)
 
     def check(self) -> None:

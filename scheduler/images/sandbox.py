@@ -24,7 +24,7 @@ from contextlib import suppress
 from typing import Final
 
 MEMORY_BYTES_MAX: Final = 2 << 30
-"""Of address space. QEMU's 64 I/O threads reserve a quarter of it for their stacks."""
+"""The bytes of address space. QEMU's 64 I/O threads reserve a quarter of it for their stacks."""
 _ENVIRONMENT: Final = {"MALLOC_ARENA_MAX": "2"}
 """Otherwise each thread reserves 64 MiB."""
 _LIBRARIES: Final = ("/lib", "/lib64", "/usr/lib", "/usr/lib64", "/usr/local/lib", "/nix/store", "/etc/ld.so.cache")
@@ -73,7 +73,7 @@ def confined(
 
 
 def confine_self() -> None:
-    """For a Python process without threads: it keeps the libraries, and the sockets that it has open."""
+    """Confine a Python process without threads: it keeps the libraries, and the sockets that it has open."""
     seccomp = _libseccomp()
     _checked(_libc.prctl(_NO_NEW_PRIVS, *map(ctypes.c_ulong, (1, 0, 0, 0))))
     if _has_landlock():

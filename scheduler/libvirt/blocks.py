@@ -31,7 +31,7 @@ async def allocated_blocks(client: NbdClient) -> list[int]:
 
 
 async def data_blocks(client: NbdClient) -> list[int]:
-    """The same, but a disk without holes is read to find its zeros: some storage cannot tell them."""
+    """Like `allocated_blocks`, but a disk without holes is read to find its zeros: some storage cannot tell them."""
     indexes = await allocated_blocks(client)
     if len(indexes) * BLOCK_BYTES < client.size_bytes:
         return indexes

@@ -46,7 +46,7 @@ class Disk:
     name: str
     size_bytes: int
     server_id: str = ""
-    """Of the server whose own disk it is; empty for volumes and their snapshots."""
+    """The id of the server whose own disk it is; empty for volumes and their snapshots."""
     snapshot_of: str = ""
     unfinished: bool = False
     holder: str = ""
@@ -60,9 +60,9 @@ class Disk:
     used_bytes: int = field(default=0, compare=False)
     """Physically taken. Only reports have it."""
     copies: tuple[str, ...] = field(default=(), compare=False)
-    """For a new disk on the ring: the storage directories that are to have its copies. No stored record has it."""
+    """The storage directories that are to have the copies of a new disk on the ring. No stored record has it."""
     replication: Replication | None = field(default=None, compare=False)
-    """Of a disk on the ring. Only reports have it."""
+    """The replication of a disk on the ring. Only reports have it."""
 
     @property
     def user(self) -> str:
@@ -253,13 +253,13 @@ class Report:
     generation: str
     """Differs after each change."""
     version: str = ""
-    """Of libvirt and the hypervisor."""
+    """The version of libvirt and the hypervisor."""
     bridges: tuple[str, ...] = ()
     srs: tuple[SrReport, ...] = ()
     vms: tuple[VmReport, ...] = ()
     foreign: tuple[VmFacts, ...] = ()
     definitions: tuple[Definition, ...] = ()
-    """Of the storage that operators have added or removed, without secrets."""
+    """The definitions of the storage that operators have added or removed, without secrets."""
     ring_address: str = ""
     """`HOST:PORT` of its disk service. Empty if it has none, as on Xen and in earlier versions."""
     ring_config: str = ""

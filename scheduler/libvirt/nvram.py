@@ -21,7 +21,7 @@ IMPORT_BYTES_MAX: Final = 4 << 20
 TPM_BYTES_MAX: Final = 256 << 10
 """libtpms has less than 180 KiB of non-volatile memory."""
 VARIABLES_BYTES: Final = 528 << 10
-"""Of OVMF's 4 MiB build, which libvirt chooses on Debian."""
+"""The size of OVMF's 4 MiB build, which libvirt chooses on Debian."""
 _WITH_TPM: Final = b"TPM1"
 _LENGTH: Final = struct.Struct(">I")
 _SWTPM_HEADER: Final = struct.Struct(">6xI8x4s")

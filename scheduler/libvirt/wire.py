@@ -195,7 +195,7 @@ class Agent:
         send: Callable[[trio.abc.Stream], Awaitable[None]] | None,
         progress: Progress = lambda done: None,
     ) -> A:
-        """The same, while `send` writes to the connection, as for `Channel.unframed`. It returns if that breaks."""
+        """Like `call`, while `send` writes to the connection, as for `Channel.unframed`. It returns if that breaks."""
         async with await self._open(call) as stream:
             with first_error():
                 async with trio.open_nursery() as nursery:

@@ -42,7 +42,7 @@ from scheduler.records.networks import Direction, RuleRecord
 
 ANYWHERE: Final = "0.0.0.0/0"
 FLOWS_MAX: Final = 500
-"""For one NIC, without those for members of remote groups. Each is one call of the plugin before the server starts."""
+"""One NIC's flows, without those for members of remote groups. Each is one call of the plugin before the server starts."""
 PORTS_MAX: Final = FLOWS_MAX // 2 - 1
 """In one rule: each port needs a flow in both directions, and so does the final drop."""
 GROUP_PORTS_MAX: Final = 64

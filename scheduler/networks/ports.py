@@ -58,9 +58,9 @@ from scheduler.sql import statements
 NICS_MAX: Final = 7
 """What a pool gives one VM."""
 GROUPS_MAX: Final = 100
-"""Of one port, in a cluster with libvirt hosts. It bounds what a project adds to a shared network's part of the plan."""
+"""One port's groups, with libvirt hosts. It bounds what a project adds to a shared network's part of the plan."""
 ADDRESSES_MAX: Final = 16
-"""Of one port. They share a line of dnsmasq's leases, and each is in every host's plan."""
+"""The addresses of one port. They share a line of dnsmasq's leases, and each is in every host's plan."""
 ADVISORY_LOCK: Final = 0x4E455453
 """`NETS`."""
 DEFAULT_GROUP: Final = "default"

@@ -118,7 +118,7 @@ def groups_obstacle(connection: Connection, group_ids: Iterable[str]) -> str:
 
 
 def settings_obstacle(port: PortRecord, network: NetworkRecord, addresses: Collection[str]) -> str:
-    """The same for all but its security groups. Pure."""
+    """Why XCP-ng cannot have a port's settings, apart from its security groups. Pure."""
     if not network.up:
         return f"XCP-ng pools cannot keep network {network.name} down (admin_state_up); that needs libvirt hosts"
     if policy_of(port, network):

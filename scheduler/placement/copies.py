@@ -50,7 +50,7 @@ def wants_ring(inventory: Inventory, disk: Disk) -> bool:
 
 
 def goes_on_ring(inventory: Inventory, host_index: int, disk: Disk) -> bool:
-    """The same on one host. The default does not apply to hosts that can never use the ring, such as those with Xen."""
+    """`wants_ring` on one host. The default does not apply to hosts that can never use the ring, such as Xen's."""
     if not wants_ring(inventory, disk):
         return False
     in_reach = (inventory.srs[index] for index in inventory.in_reach(host_index))

@@ -92,7 +92,7 @@ def count_in_the_way(inventory: Inventory, request: ServerRequest) -> Mapping[st
 
 
 def kinds_in_the_way(inventory: Inventory, request: ServerRequest) -> list[str | None]:
-    """For each host the word of the step that turns it down ("" for the first step), None for one that passes."""
+    """Each host's word for the step that turns it down ("" for the first step), None for one that passes."""
     kinds: list[str | None] = [None] * len(inventory.hosts)
     left: Mask = np.ones(len(inventory.hosts), dtype=bool)
     for kind, mask in steps(inventory, request):

@@ -264,7 +264,7 @@ class Inventory:
         return mask
 
     def memory_for_one_more(self, qemu_overhead_mib: int = 0) -> Amounts:
-        """For each host the largest claim of memory that a further server can make. Don't change it."""
+        """Each host's largest claim of memory that a further server can make. Don't change it."""
         if not self._with_overhead:
             return self.memory_free
         free = self.memory_free.copy()
@@ -275,11 +275,11 @@ class Inventory:
         return free
 
     def largest(self, volume_type: str | None) -> Amounts:
-        """For each host the largest disk that one SR in reach takes; NOTHING where there is no such SR. Don't change it."""
+        """Each host's largest disk that one SR in reach takes; NOTHING where there is no such SR. Don't change it."""
         return self._arrays_of(volume_type)[1]
 
     def largest_on_sr(self, volume_type: str | None) -> Amounts:
-        """For each SR the largest disk that it takes; NOTHING where it takes none; the last entry is no SR."""
+        """Each SR's largest disk that it takes; NOTHING where it takes none; the last entry is no SR."""
         return self._arrays_of(volume_type)[0]
 
     def image_hosts(self, image_id: str) -> Indexes:

@@ -37,7 +37,7 @@ from scheduler.public_names import zone_label
 DEFAULTS = PlacementSettings()
 
 _HOSTS_EXAMINED_MAX = 20
-"""For the words of a refusal, which must stay cheap with thousands of hosts."""
+"""The hosts examined for the words of a refusal, which must stay cheap with thousands of hosts."""
 _NO_HOSTS = "there are none yet: add a host with `ringstead node add-compute` or `ringstead pool add`"
 
 

@@ -32,7 +32,7 @@ _CAPS = Caps()
 THRESHOLD = 0.1
 """Share of a host that its load may be above the mean."""
 _GAIN_MIN = 1e-4
-"""Of the sum of squares; less is not worth a move."""
+"""The least gain in the sum of squares; less is not worth a move."""
 
 
 def plan_rebalance(

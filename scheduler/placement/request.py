@@ -130,7 +130,7 @@ class Disk:
     storage: str = ""
     converts: bool = False
     name: str = field(default="", compare=False, repr=False)
-    """Of a volume, for messages."""
+    """The name of a volume, for messages."""
 
     def __post_init__(self) -> None:
         if self.storage not in ("", LOCAL, SHARED, RING, OFF_RING):
@@ -179,7 +179,6 @@ class ServerRequest:
     excluded_host_ids: frozenset[str] = frozenset()
     is_unit: bool = False
     name: str = field(default="", compare=False, repr=False)
-    """For messages."""
     leaves_zone: bool = False
     qemu_overhead_mib: int = 0
     """What it takes on a QEMU host beyond its claim and `Host.extra_overhead_mib`."""

@@ -21,7 +21,7 @@ Domains: TypeAlias = Mapping[str, str]
 
 
 def domains_of(hosts: Iterable[Host], kind: str) -> Domains:
-    """Of one pool's hosts. `kind` is `host` or `zone`. Within one zone only hosts can be replaced; a single host can't."""
+    """One pool's domains. `kind` is `host` or `zone`. Within one zone only hosts can be replaced; a single host can't."""
     hosts = list(hosts)
     if kind == "zone" and len({host.zone for host in hosts}) > 1:
         return {host.host_id: f"zone {zone_name(host.zone)}" for host in hosts}

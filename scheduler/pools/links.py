@@ -55,7 +55,7 @@ UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 VM_OVERHEAD_MIB: Final = 8
 """The minimum overhead that is added to the memory of a foreign VM."""
 THIN_SR_TYPES: Final = frozenset({"ext", "nfs", "smb", "file", "linstor", "zfs", "xfs", "cephfs", "btrfs", "gfs2"})
-"""For drivers that do not set `SrFacts.thin`."""
+"""The thin SR types, for drivers that do not set `SrFacts.thin`."""
 
 
 @dataclass
@@ -69,7 +69,7 @@ class PoolLink:
     missing: frozenset[str] = frozenset()
     """Servers that are recorded here, and whose VM no pool had at the last two polls."""
     login_stamp: bytes = b""
-    """Of the stored login that the driver uses."""
+    """The stamp of the stored login that the driver uses."""
     known: KnownHosts = field(default_factory=KnownHosts)
     """The driver's knowledge of the hosts when it was last stored or loaded."""
     reads: int = 0
@@ -77,7 +77,7 @@ class PoolLink:
     read_order: tuple[int, int] = (0, 0)
     """Ranks the inventory against other reads: (number of the last fresh read that it includes, its own number)."""
     zones: ZonesById = field(default_factory=dict)
-    """Of its hosts and SRs, as last recorded; empty if its hosts report none."""
+    """The zones of its hosts and SRs, as last recorded; empty if its hosts report none."""
     ring_problems: tuple[str, ...] = ()
     """What has failed in the last round of the ring's upkeep."""
     ring_obstacles: Mapping[str, str] = field(default_factory=dict)

@@ -25,7 +25,7 @@ from scheduler.sql.statements import Converter, sqlite_decoder
 R = TypeVar("R")
 
 SHARED_VALUES_MAX: Final = 256
-"""For each column. Records with the same stored value share one object, whose type is read-only."""
+"""The values kept for each column. Records with the same stored value share one object, whose type is read-only."""
 
 
 @cache
@@ -64,7 +64,7 @@ def row_reader(kind: Any, *columns: str) -> Callable[[Iterable[Any]], Any]:
 
 @cache
 def stored_row_reader(kind: Any, table: Table, *columns: str) -> Callable[..., Any]:
-    """For rows of these columns, or of all, as SQLite stores them. A second argument is a record that has the others."""
+    """A reader of SQLite's rows of these columns, or of all. A second argument is a record that has the others."""
     columns = columns or tuple(table.c.keys())
     steps, mappings = dict(_converters(kind)), []
     for column in table.c[columns]:

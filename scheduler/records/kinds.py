@@ -11,7 +11,7 @@ from typing import Final
 from scheduler.records.declaration import Command, Kind, Listing, Owner, Quota, Stored
 
 NAME_IN_PROJECT: Final = ("project name",)
-"""For `Stored.unique`: no project has the same name twice."""
+"""A value for `Stored.unique`: no project has the same name twice."""
 SERVERS, NETWORKS, BACKUPS, HOSTS = "Servers and volumes", "Networks", "Backups", "Hosts and zones"
 """Sections of `ringstead --help`."""
 

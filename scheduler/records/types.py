@@ -139,9 +139,9 @@ class ImageRecord:
     state: ImageState
     format: str
     size_bytes: int
-    """Of the object."""
+    """The size of the object."""
     disk_bytes: int
-    """Of the disk in it."""
+    """The size of the disk in it."""
     object_name: str
     checksum: str
     """MD5 of the object, in hex: its ETag."""
@@ -149,7 +149,7 @@ class ImageRecord:
     fault: str = ""
     firmware: Firmware = Firmware.DEFAULT
     template: Mapping[str, Any] = field(default_factory=dict)
-    """Of an exported VM: a `scheduler.records.templates.Template`."""
+    """The template of an exported VM: a `scheduler.records.templates.Template`."""
     project: str = ""
     """Its owner; empty for the cloud itself."""
     visibility: Visibility = Visibility.PUBLIC

@@ -72,7 +72,7 @@ class RecoverBackup(Request["BackupWork"], action="backup-replica.recover"):
 
 
 class ShowProtection(Request["tuple[Protection, ...]"], action="backup.status", reads=True):
-    """Of every server, and of every volume that is detached, missing from its server's backup, or backed up by itself."""
+    """Show the protection of servers, and of volumes that are detached, not in their server's backup, or backed up alone."""
 
     project: str = ""
 

@@ -34,7 +34,7 @@ class ListHosts(Request["tuple[HostDetails, ...]"], action="host.list"):
 
 
 class ListHostStates(Request["tuple[HostState, ...]"], action="host.state-list"):
-    """Of all hosts. Unlike `ListHosts` it reads no records, so it can be asked for each answer about a server."""
+    """The states of all hosts. Unlike `ListHosts` it reads no records, so it can be asked for each answer about a server."""
 
 
 class DisableHost(Request["SwitchedHost"], action="host.disable"):

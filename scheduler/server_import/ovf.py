@@ -33,7 +33,7 @@ from scheduler.server_import.machine import (
 )
 
 BYTES_MAX: Final = 3 << 20
-"""Of a descriptor or manifest. Licence texts in many languages make the largest."""
+"""The size of a descriptor or manifest. Licence texts in many languages make the largest."""
 _CPU, _MEMORY, _IDE, _NIC, _OTHER_CONTROLLER = "3", "4", "5", "10", "20"
 _DISKS: Final = ("17", "31")
 _DRIVES: Final = ("14", "15", "16")

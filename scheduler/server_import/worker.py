@@ -38,7 +38,7 @@ MEMORY_BYTES_MAX: Final = 1 << 30
 SILENCE_S: Final = 300.0
 _UNANSWERED_MAX: Final = 8
 _PIECES_MAX: Final = 512
-"""Of one `sendmsg`; Linux takes 1024."""
+"""The buffers of one `sendmsg`; Linux takes 1024."""
 _REQUEST: Final = struct.Struct(">IHHQQI")
 _REQUEST_MAGIC, _WRITE = 0x25609513, 1
 _REPLY: Final = struct.Struct(">4xI8x")

@@ -54,7 +54,7 @@ def own_record(connection: Connection, kind: type[R], request: Request[Any], cho
 
 
 def part_of(parent: type, column: str) -> Find[Any]:
-    """For `find`: a part of the resource that the request names. `column` has that resource's id."""
+    """A `find`: a part of the resource that the request names. `column` has that resource's id."""
 
     def find(connection: Connection, kind: type[R], request: InProject[Any], chosen: str) -> R | None:
         owner: Any = references.owned(connection, parent, request.name, request.project)
@@ -79,7 +79,7 @@ def snapshot_of(parent: type, column: str) -> Find[SnapshotRecord]:
 
 
 def id_of(_: TransactionContext, record: Any) -> str:
-    """For `answer`, if the request answers with the id alone."""
+    """An `answer`, if the request answers with the id alone."""
     return str(record.id)
 
 
@@ -90,13 +90,13 @@ def task_id_of(transaction: TransactionContext, subject: str, kind: str, **data:
 
 
 async def placed(context: Context, record: ServerRecord | VolumeRecord | RouterRecord) -> None:
-    """For `wait`: until the resource has its claim. NoPlace."""
+    """A `wait`: until the resource has its claim. NoPlace."""
     if task := await context.request(lambda transaction: first_task(transaction, record.id)):
         await await_claim(context.controller, task.id, f"{store.NOUNS[type(record)]} {record.name} is not created")
 
 
 def applied(servers: Callable[[Connection, Any], Iterable[str]] = lambda *_: ()) -> Wait[Any]:
-    """For `wait`: until the hosts have applied the record, for the `servers` that it concerns. Unreachable."""
+    """A `wait`: until the hosts have applied the record, for the `servers` that it concerns. Unreachable."""
 
     async def wait(context: Context, record: object) -> None:
         concerned = await context.read(lambda connection: servers(connection, record))

@@ -83,7 +83,7 @@ def _names(connection: Connection, table: Table) -> dict[str, str]:
 
 
 def with_silence(details: ServerDetails, links: Mapping[str, PoolLink]) -> ServerDetails:
-    """The same, saying whether its host answers, and its VM is there and runs."""
+    """The details, saying whether its host answers, and its VM is there and runs."""
     silence, stall = silence_of(details.record, links), stall_of(details.record, links)
     return replace(details, silence=silence, stall=stall and stall.without_names()) if silence or stall else details
 
@@ -116,7 +116,7 @@ def machine_type_of(server: ServerRecord, links: Mapping[str, PoolLink]) -> str:
 
 
 def down_state(link: PoolLink, host: HostFacts) -> str:
-    """Of a host that is not live: `unverified`; `dead`; or, in a pool that needs fencing, `silent` and then `fenced`."""
+    """A down host's state: `unverified`; `dead`; or, in a pool that needs fencing, `silent` and then `fenced`."""
     if host.unverified:
         return "unverified"
     return "fenced" if host.fenced else "silent" if fencing_verbs(link.hypervisor) else "dead"

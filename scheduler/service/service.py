@@ -167,7 +167,7 @@ class Context:
         return without_hosts(text, [host for pool in self.inventories() for host in pool.hosts])
 
     def require_operator(self, deed: str) -> None:
-        """The same for what concerns all projects: it needs the right to the pools. ServiceError."""
+        """Require the right to the pools, for what concerns all projects. ServiceError."""
         if not self.is_operator:
             raise ServiceError(ErrorKind.FORBIDDEN, f"only administrators may {deed}")
 
@@ -215,7 +215,7 @@ class CloudService:
 
     @property
     def tools(self) -> Tools:
-        """For `consoles.open_console`, which has a token instead of a caller."""
+        """The tools for `consoles.open_console`, which has a token instead of a caller."""
         return self._parts[0].tools
 
     async def ask(self, caller: Caller, request: Request[A]) -> A:

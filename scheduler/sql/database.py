@@ -75,7 +75,7 @@ def with_snapshots(engine: Engine) -> Engine:
 
 
 def begin_snapshot(connection: Connection) -> None:
-    """The same for one transaction, which has not run a statement yet."""
+    """Like `with_snapshots`, for one transaction, which has not run a statement yet."""
     if connection.dialect.name == "postgresql":
         connection.exec_driver_sql("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
 

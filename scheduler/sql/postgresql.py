@@ -41,7 +41,7 @@ LONG_WORK_SETTINGS: Final[Mapping[str, str]] = {
     "statement_timeout": "0",
 }
 TIMEOUT_SQLSTATES: Final = frozenset({"25P03", "55P03", "57014"})
-"""Of an idle transaction, a lock and a statement. The transaction was rolled back."""
+"""The timeouts of an idle transaction, a lock and a statement. The transaction was rolled back."""
 
 _WANTED: Final = (
     "pg_settings JOIN unnest(CAST({0} AS text[]), CAST({1} AS text[])) AS wanted (name, value) USING (name)"

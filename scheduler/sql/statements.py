@@ -62,7 +62,7 @@ def rows(connection: Connection, query: Executable, values: Mapping[str, Any]) -
 
 
 def stored_rows(connection: Connection, query: Executable, values: Mapping[str, Any]) -> list[tuple[Any, ...]]:
-    """The same as plain tuples. SQLite's have JSON as text and booleans as numbers: see `sqlite_decoder`."""
+    """Like `rows`, as plain tuples. SQLite's have JSON as text and booleans as numbers: see `sqlite_decoder`."""
     if _can_bypass(connection) and (compiled := _compiled(query, *values)):
         return compiled.run(connection, values)[0]
     with connection.execute(query, values) as result:

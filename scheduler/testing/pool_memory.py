@@ -42,7 +42,7 @@ class MemoryPool:
     disks: dict[str, DiskFacts] = field(default_factory=dict)
     vms: dict[str, VmFacts] = field(default_factory=dict)
     contents: dict[str, bytes] = field(default_factory=dict)
-    """Of disks whose content matters to a test, by uuid."""
+    """The bytes of disks whose content matters to a test, by uuid."""
     templates: tuple[str, ...] = ("Other install media",)
     reachable: bool = True
     enforces_limits: bool = False

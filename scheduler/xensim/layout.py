@@ -31,10 +31,10 @@ class HostPlan:
 class PoolPlan:
     name: str
     addresses: tuple[str, ...]
-    """Of each host, the master first."""
+    """The address of each host, the master first."""
     host: HostPlan = HostPlan()
     shared_bytes: int = 2048 * GIB
-    """Of the SR that all hosts share; 0 leaves it out."""
+    """The size of the SR that all hosts share; 0 leaves it out."""
     first_slot: int = 0
     """Number of its master among the hosts of all pools, by which a host finds its address again."""
     brand: str = "XCP-ng"

@@ -44,14 +44,14 @@ class BadSetting(ValueError):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
     port: int | None = None
-    """Of every host; 0 finds a free one, None is the usual one."""
+    """The port of every host; 0 finds a free one, None is the usual one."""
     address: str = "127.0.0.1"
-    """Of the first host."""
+    """The address of the first host."""
     one_address: bool = False
     """All hosts at one address, at consecutive ports."""
     pools: int = 1
     hosts: int = 3
-    """Of each pool."""
+    """The hosts of each pool."""
     memory_gib: int = 64
     cpus: int = 16
     local_gib: int = 512

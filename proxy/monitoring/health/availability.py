@@ -50,9 +50,9 @@ class DeviceState:
     """It may lack what it once acknowledged."""
     total_bytes: int = 0
     free_bytes: int = 0
-    """Of its file system."""
+    """The free space of its file system."""
     disk: str = ""
-    """The same for devices that share a file system; empty if that is not known."""
+    """An id common to devices that share a file system; empty if that is not known."""
     replacement: bool = False
     """It is being filled in the place of a device that held data."""
 
@@ -168,7 +168,7 @@ def _table(ring: Ring, part_power: int, id_count: int) -> NDArray[np.intp]:
 
 
 def _first_seen(tables: Sequence[NDArray[np.intp]]) -> list[Flags]:
-    """For each entry whether no newer table has the same device in that partition."""
+    """Whether no newer table has the same device in that partition, for each entry."""
     found = [np.ones(tables[0].shape, dtype=np.bool_)]
     for index, table in enumerate(tables[1:], 1):
         new = np.ones(table.shape, dtype=np.bool_)

@@ -126,7 +126,7 @@ class Census:
         return {one for one in self.spreads if not one.lost and not one.readable_on(reached)}
 
     def fewest(self, devices: Collection[int]) -> dict[Layout, int]:
-        """For each layout, the fewest fragments that a body is known to have on these devices. Lost bodies don't count."""
+        """Each layout's fewest fragments that a body is known to have on these devices. Lost bodies don't count."""
         found: dict[Layout, int] = {}
         for one in self.spreads:
             if not one.lost:

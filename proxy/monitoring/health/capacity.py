@@ -52,7 +52,7 @@ def room_of(ring: Ring, devices: Mapping[int, DeviceState]) -> Room | None:
 
 
 def layout_room(ring: Ring, devices: Mapping[int, DeviceState], layout: Layout) -> Room | None:
-    """The same for bodies of one layout; also None if the ring has too few devices for it."""
+    """Like `room_of`, for bodies of one layout; also None if the ring has too few devices for it."""
     homes = home_ids(ring, layout)
     if homes.shape[1] < layout.width:
         return None
@@ -61,7 +61,7 @@ def layout_room(ring: Ring, devices: Mapping[int, DeviceState], layout: Layout) 
 
 
 def _room(ring: Ring, devices: Mapping[int, DeviceState], counts: NDArray[np.intp], data_count: int) -> Room | None:
-    """Of all pieces of equal size each device gets its `counts`, and clients' data amounts to `data_count` of them."""
+    """The room if each device gets its `counts` of equal pieces, and clients' data amounts to `data_count` of them."""
     disks: dict[object, list[Device]] = {}
     guessed: set[object] = set()
     for device in ring.devices:

@@ -41,12 +41,12 @@ from storage_node.wire.operations import FoundDigests, FoundEntries, GetDigests,
 
 USUAL_S_MAX: Final = 10.0
 THOROUGH_S_MAX: Final = 60.0
-"""For a command that nobody but its caller waits for."""
+"""The timeout for a command that nobody but its caller waits for."""
 ANSWER_S_MAX: Final = 2.0
-"""For the table of policies, for a record, and for a body's fragments."""
+"""The timeout for the table of policies, for a record, and for a body's fragments."""
 PLAIN_PAGE: Final = 16
 PAGE: Final = 512
-"""Of a thorough census, and of the sample from which a device's fragments are estimated."""
+"""The page size of a thorough census, and of the sample from which a device's fragments are estimated."""
 EXAMPLES_KEPT: Final = 4
 """Bodies of one spread in one group."""
 EXAMPLES_TRIED: Final = 32

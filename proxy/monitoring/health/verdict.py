@@ -47,7 +47,7 @@ class Level(IntEnum):
 
 LOST_REMEDY: Final = "mount their former disks, or run `ringstead device accept-loss` if those are gone for good"
 PAIRS_OF_MAX: Final = 8
-"""Of more machines that are down not every pair is tried."""
+"""With more machines down than this, not every pair is tried."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,7 @@ class HealthVerdict:
     detail: str
     """A second sentence, where there is more to say."""
     copies: int
-    """Of the data that has fewest, on devices that answer."""
+    """The copies of the data that has fewest, on devices that answer."""
     wanted: int
     """How many that data should have."""
     room: Room | None

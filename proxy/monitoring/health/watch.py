@@ -110,7 +110,7 @@ class HealthWatch:
         self._log_clocks(clocks)
 
     async def _census_for(self, conditions: object, states: Mapping[int, DeviceState]) -> Census:
-        """One that was broken off does not replace what is known."""
+        """A census that was broken off does not replace what is known."""
         now_s = trio.current_time()
         lacking = any(len(one.holders) < one.layout.width for one in self._census.spreads)
         if conditions != self._census_of or now_s - self._census_s >= (2 * ASK_S if lacking else CENSUS_S):

@@ -21,7 +21,7 @@ from proxy.http.multipart import Parts, Pieces, TooLong, Truncated
 from proxy.s3.errors import S3Error
 
 FIELDS_BYTES_MAX = 20 * 1024
-"""Of all fields before the file, their part headers included. AWS's own number."""
+"""The size of all fields before the file, their part headers included. AWS's own number."""
 FIELD_COUNT_MAX = 100
 _BOUNDARY = re.compile(rb'boundary=(?:"([^"\r\n]{1,70})"|([^\s;,"]{1,70}))', re.IGNORECASE)
 _PARAMETER = re.compile(r'(name|filename)="((?:[^"\\\r\n]|\\.)*)"', re.IGNORECASE)

@@ -68,11 +68,11 @@ class Announcement(NamedTuple):
     framed: bool
     """aws-chunked."""
     sha256: bytes | None
-    """Of the payload, as signed."""
+    """The hash of the payload, as signed."""
     md5: bytes | None
     """Content-MD5."""
     algorithm: str
-    """Of the checksum that is given in a header or will be in a trailer; "" for none."""
+    """The algorithm of the checksum that is given in a header or will be in a trailer; "" for none."""
     checksum: bytes | None
     """Its value; None where it comes in a trailer."""
     with_trailers: bool
@@ -327,7 +327,7 @@ class Payload:
         return data
 
     async def prefetch(self) -> None:
-        """For a request in a cohort: answer `Expect` and take the first piece, together with the others."""
+        """Answer `Expect` and take the first piece, together with the other requests of the cohort."""
         source = self._source
         if isinstance(source, (LengthBody, ChunkedBody)) and source.awaits_invitation:
             await stages.enter(stages.SEND)

@@ -62,7 +62,7 @@ _TEXT: Final = re.compile(r"[!-~]+")
 _HEADER: Final = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 """A header's name (RFC 9110, section 5.6.2); `*` is one of its characters."""
 _OWNER_S: Final = 5.0
-"""For so long the owner of a bucket's name is remembered for answers, as containers are."""
+"""How long the owner of a bucket's name is remembered for answers, as containers are."""
 
 
 class BucketCors:
@@ -73,7 +73,7 @@ class BucketCors:
         self._registry = registry
         self._identity = identity
         self._owners: dict[bytes, tuple[float, str | None]] = {}
-        """Of bucket names: until when it counts, and the account."""
+        """Each bucket name's cache entry: until when it counts, and the account."""
 
     def operations(self) -> dict[str, Operation]:
         return {"DeleteBucketCors": self.delete, "GetBucketCors": self.get, "PutBucketCors": self.put}

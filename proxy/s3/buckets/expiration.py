@@ -127,7 +127,7 @@ class Expiration:
         self._rules: dict[tuple[str, bytes], tuple[float, Rules]] = {}
         """When they were read, and what they were."""
         self._last_imports_us: dict[tuple[str, bytes], int] = {}
-        """Of buckets that have one. It is read with the rules, so it is never older than they are."""
+        """The time of each bucket's last import. It is read with the rules, so it is never older than they are."""
 
     def rank(self, account: str, bucket: bytes) -> int | None:
         """How many of the bucket's devices come before this machine's, none of them reachable; None: one is."""

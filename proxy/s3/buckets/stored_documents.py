@@ -20,7 +20,7 @@ from proxy.store.model import NoSuchContainer
 from proxy.store.store import ObjectStore
 
 PREFIX_BYTES_MAX: Final = 512
-"""Of the prefix of logs and reports: the rest of their keys must fit behind it."""
+"""The length of the prefix of logs and reports: the rest of their keys must fit behind it."""
 
 
 async def load(store: ObjectStore, call: Call, item: str) -> Document:

@@ -233,7 +233,7 @@ class Copying:
         return (await self._open_source(call, source))[:2]
 
     async def _open_source(self, call: Call, source: CopySource) -> tuple[str, OpenObject, bool]:
-        """The same, and whether the source is a symbolic link. What is opened is then its target."""
+        """Like `open_source`, and whether the source is a symbolic link. What is opened is then its target."""
         action = NEEDS["GetObject"].action_for(source.version_id)
         settings = await self._access.admit(call.who, action, source.bucket, source.key, version=source.version_id)
         account = settings.account

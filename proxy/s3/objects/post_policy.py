@@ -44,7 +44,7 @@ class PostPolicy:
 
 
 ANY_FORM = PostPolicy(math.inf, ())
-"""For a form that nobody has signed."""
+"""The policy for a form that nobody has signed."""
 
 
 def parse_policy(encoded: str) -> PostPolicy:

@@ -68,7 +68,7 @@ class _Seen:
     """What the last look at a bucket found."""
 
     state: tuple[object, ...]
-    """Of the markers' and the parts' containers: it changes with every upload and every part."""
+    """The state of the markers' and the parts' containers: it changes with every upload and every part."""
     held: Held
     idle_since_us: int
     """The last part of that upload which has waited longest for one."""

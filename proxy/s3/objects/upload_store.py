@@ -170,7 +170,7 @@ class Part:
     size_bytes: int
     timestamp: int
     algorithm: str
-    """Of its checksum, in capitals as listings have it; "" for none."""
+    """The algorithm of its checksum, in capitals as listings have it; "" for none."""
 
 
 class Fence:

@@ -37,7 +37,7 @@ _SIGNATURE = frozenset(
 )  # fmt: skip
 """The signature itself, which `sigv4_claim` reads from the query."""
 _OLD_SIGNATURE = frozenset(("AWSAccessKeyId", "Expires", "Signature"))
-"""The same of version 2."""
+"""The signature of version 2."""
 _DESCRIPTIVE = frozenset(
     ("cache-control", "content-disposition", "content-encoding", "content-language", "content-type")
 )

@@ -269,7 +269,7 @@ def check_signed_headers(claim: Claim, headers: Mapping[bytes, bytes]) -> None:
 
 
 def _must_be_signed(name: bytes, claim: Claim) -> bool:
-    """Of a header that begins with x-amz- or host. A presigned request's body need not have been known when signing."""
+    """Whether an x-amz- or host header must be signed. A presigned request's body may be unknown when signing."""
     if name.startswith(b"x-amz-"):
         return claim.expires_s is None or name != b"x-amz-content-sha256"
     return name == b"host"

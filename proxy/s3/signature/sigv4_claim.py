@@ -63,11 +63,11 @@ class Claim:
     amz_date: str
     """YYYYMMDDTHHMMSSZ: when it was signed."""
     signed_s: int
-    """The same, in seconds since 1970."""
+    """The time of signing, in seconds since 1970."""
     payload: str
     """What was signed for the body: one of `PAYLOAD_KINDS`, or the SHA-256 of it in hexadecimal digits."""
     expires_s: int | None
-    """For a presigned request: valid for so long; None for a header's signature."""
+    """How long a presigned request is valid; None for a header's signature."""
     service: str = "s3"
 
     @property
@@ -94,7 +94,7 @@ def parse_claim(query: bytes, headers: Mapping[bytes, bytes], service: str = "s3
 
 
 def only_one_mechanism(authorization: bytes) -> S3Error:
-    """For a request that is signed in more than one way."""
+    """The error for a request that is signed in more than one way."""
     return S3Error(
         "InvalidArgument",
         "Only one auth mechanism allowed; only the X-Amz-Algorithm query parameter, Signature query string parameter or "
@@ -104,12 +104,12 @@ def only_one_mechanism(authorization: bytes) -> S3Error:
 
 
 def malformed(message: str, fields: tuple[tuple[str, str], ...] = ()) -> S3Error:
-    """For an Authorization header that is wrong in itself."""
+    """The error for an Authorization header that is wrong in itself."""
     return S3Error("AuthorizationHeaderMalformed", f"The authorization header is malformed; {message}", fields=fields)
 
 
 def bad_query(message: str) -> S3Error:
-    """For a presigned query that is wrong in itself."""
+    """The error for a presigned query that is wrong in itself."""
     return S3Error("AuthorizationQueryParametersError", message)
 
 

@@ -40,9 +40,9 @@ class Fragment(NamedTuple):
     """Its index in the body."""
     record_key: bytes
     timestamp: int
-    """Of the lock under which the body's record was to be written. All fragments of a body have the same."""
+    """The timestamp of the lock under which the body's record was to be written. All fragments of a body have the same."""
     meta_timestamp: int
-    """Of this copy. Removing it takes exactly this value, so raising it cancels every removal that was decided before."""
+    """This copy's timestamp. Removal takes exactly this value, so raising it cancels every removal decided before."""
 
 
 def listed_fragment(replica: Replica, listed: ListedEntry) -> Fragment | None:

@@ -86,7 +86,7 @@ class GroupRepair:
         self._delay_s, self._critical_delay_s = delay_s, min(critical_delay_s, delay_s)
         self._away_since_s: dict[int, float] = {}
         self._groups: tuple[int, list[Groups]] = (0, [])
-        """Of the rings in force, with the count of ring changes at which they were made."""
+        """The groups of the rings in force, with the count of ring changes at which they were made."""
         self._states = DeviceStates({}, (), frozenset(), frozenset())
         self._replicas: list[Replica] = []
         """Those that answered the last comparison."""

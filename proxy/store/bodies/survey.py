@@ -61,7 +61,7 @@ class Survey(NamedTuple):
 
     answering: frozenset[int]
     syndromes: dict[int, Syndrome]
-    """Of the groups that are out of order."""
+    """The syndromes of the groups that are out of order."""
 
 
 class Surveyor:

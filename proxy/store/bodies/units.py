@@ -138,7 +138,7 @@ class UnitReader:
         self._changed = trio.Event()
         self._misplaced = self._closed = False
         self.read_bytes = 0
-        """Of fragments, so far."""
+        """The bytes read from fragments so far."""
         if fragments is not None:
             self._add((fragment.number, fragment.replica) for fragment in fragments)
         else:

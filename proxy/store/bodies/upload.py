@@ -32,7 +32,7 @@ from storage_node.wire.operations import SHORT_FRAGMENT_BYTES_MAX, Status
 STRAGGLER_S: Final = 3.0
 """How long further devices are waited for once K have answered. The record's lock must outlast it."""
 SPARE_S: Final = 0.5
-"""The same once the body is safe."""
+"""Like `STRAGGLER_S`, once the body is safe."""
 
 
 class FragmentUpload(Sender):

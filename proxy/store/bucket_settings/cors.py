@@ -52,10 +52,10 @@ _SWIFT_EXPOSED: Final = (
 _SAFELISTED: Final = ("cache-control", "content-language", "expires", "pragma")
 """Every page may read these. Swift names them all the same."""
 _REQUESTED_HEADERS_MAX: Final = 100
-"""Of one preflight. Each is held against each pattern of a rule, and anybody may ask."""
+"""The headers of one preflight. Each is held against each pattern of a rule, and anybody may ask."""
 _OF_PREFLIGHTS: Final = (b"Access-Control-Allow-Methods", b"Access-Control-Max-Age")
 _SHOWN_BYTES_MAX: Final = 256
-"""Of one of Swift's headers: as long as its clients may set it."""
+"""The length of one of Swift's headers: as long as its clients may set it."""
 
 Headers: TypeAlias = list[tuple[bytes, bytes]]
 
@@ -72,7 +72,7 @@ class Rule:
     exposed: tuple[str, ...] = ()
     """Headers of answers that pages may read, beside the few that every page may."""
     max_age_s: int | None = None
-    """For so long a browser need not ask again."""
+    """How long a browser need not ask again."""
     identifier: str = ""
     exposes_all: bool = False
     """Pages may read every header of an answer."""

@@ -140,7 +140,7 @@ def ending(rules: Iterable[Rule], candidate: Candidate, day_us: int = DAY_US) ->
 def noncurrent_ending(
     rules: Iterable[Rule], candidate: Candidate, covered_us: int, newer: int, day_us: int = DAY_US
 ) -> Ending | None:
-    """The same of a version that another one covered at `covered_us`; `newer` more were covered since then."""
+    """The end of a version that another one covered at `covered_us`; `newer` more were covered since then."""
     endings = [
         Ending(end_of_age(covered_us, rule.noncurrent_days, day_us), rule)
         for rule in rules
@@ -150,7 +150,7 @@ def noncurrent_ending(
 
 
 def marker_ending(rules: Iterable[Rule], marker: Candidate, day_us: int = DAY_US) -> Ending | None:
-    """The same of a delete marker that is the only version left: at once by a rule about those, or by its age."""
+    """The end of a delete marker that is the only version left: at once by a rule about those, or by its age."""
     rules = [rule for rule in rules if not rule.tags and rule.above_bytes is None and rule.below_bytes is None]
     for rule in rules:
         if rule.enabled and rule.expired_delete_marker and covers(rule, marker):
@@ -159,7 +159,7 @@ def marker_ending(rules: Iterable[Rule], marker: Candidate, day_us: int = DAY_US
 
 
 def upload_ending(rules: Iterable[Rule], key: bytes, initiated_us: int, day_us: int = DAY_US) -> Ending | None:
-    """The same of a multipart upload that nobody finishes."""
+    """The end of a multipart upload that nobody finishes."""
     endings = [
         Ending(end_of_age(initiated_us, rule.abort_days, day_us), rule)
         for rule in rules

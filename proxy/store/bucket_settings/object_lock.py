@@ -75,7 +75,7 @@ class BucketLock(NamedTuple):
     """What a bucket says of locks."""
 
     mode: str = ""
-    """Of the default retention; empty if there is none."""
+    """The mode of the default retention; empty if there is none."""
     days: int = 0
     years: int = 0
     """One of the two."""

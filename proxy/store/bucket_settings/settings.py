@@ -122,7 +122,7 @@ class ContainerSettings:
     notifications: str = ""
     """These three are S3's configurations, validated and as JSON (proxy.s3.buckets.shapes)."""
     storage_policy: StoragePolicy | None = None
-    """For new objects that name no storage class; None: the ring's replicas."""
+    """The policy for new objects that name no storage class; None: the ring's replicas."""
     conversion: str = ""
     """See CONVERSION. If there is one, older objects are to have that policy too."""
     archive: Archive | None = None

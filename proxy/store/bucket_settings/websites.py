@@ -35,7 +35,7 @@ _ERROR: Final = "meta:web-error"
 SHARED_ITEMS: Final = (_INDEX, _ERROR)
 _MISSING: Final = "404"
 _SHOWN_BYTES_MAX: Final = 256
-"""Of one of Swift's headers: as long as its clients may set it."""
+"""The length of one of Swift's headers: as long as its clients may set it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -53,15 +53,15 @@ class DataKey:
         raise Undecryptable("the envelope of the encrypted object was altered")
 
     def encryptor(self) -> Encryptor:
-        """For the body. Use it for one body only."""
+        """An encryptor for the body. Use it for one body only."""
         return Encryptor(self._data)
 
     def encrypt(self, data: bytes) -> bytes:
-        """The same for a body that is at hand."""
+        """Encrypt a body that is at hand."""
         return _encrypt(self._data, data)
 
     def decryptor(self, size_bytes: int) -> Decryptor:
-        """For a body with so much plaintext."""
+        """A decryptor for a body with so much plaintext."""
         return Decryptor(self._data, size_bytes)
 
     def etag(self, md5: bytes) -> str:

@@ -69,7 +69,7 @@ log = structlog.get_logger("proxy.keys")
 
 
 def no_master_keys() -> Sequence[bytes]:
-    """For a process that neither reads nor writes encrypted objects."""
+    """No keys, for a process that neither reads nor writes encrypted objects."""
     raise KeysUnavailable("this process has no master key")
 
 

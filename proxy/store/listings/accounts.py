@@ -69,11 +69,11 @@ class Accounts:
         self._unconfirmed: dict[str, float] = {}
         """Accounts whose devices gave no majority, and until when degraded reads don't ask them again."""
         self.quotas: dict[str, Quota] = {}
-        """Of the accounts that had one at their last `ensure_account`."""
+        """The quotas of the accounts that had one at their last `ensure_account`."""
         self.quoted_etags: dict[str, bool] = {}
-        """The same for the choice of quoted ETags."""
+        """The accounts' choices of quoted ETags, cached like `quotas`."""
         self.policy_quotas: dict[str, dict[str, Quota]] = {}
-        """The same for quotas by storage policy (`policy_quotas_of`). Such an account is in `quotas` too."""
+        """The cached quotas by storage policy (`policy_quotas_of`). Such an account is in `quotas` too."""
 
     async def head_account(self, account: str) -> AccountInfo:
         """An account's totals and metadata. Raises NoSuchAccount, Unavailable."""

@@ -83,7 +83,7 @@ Not with the change's own timestamp: readers notice a change by the latest times
 
 
 PART_ROWS = 1_000
-"""Of a page that is rolled up or backwards, at a time: about 2 ms."""
+"""The rows of a page that is rolled up or backwards, at a time: about 2 ms."""
 
 
 class _HasPending(Exception):
@@ -388,7 +388,7 @@ class Catalogs:
 
 
 async def _tell_nobody(account: str, container: bytes) -> None:
-    """For a process without neighbours."""
+    """Do nothing, for a process without neighbours."""
 
 
 def _with_totals(catalog: Catalog, replicas: Sequence[Catalog]) -> Catalog:

@@ -82,7 +82,7 @@ from storage_node.wire.operations import (
 CACHE_S = 5.0
 """How long a read from a majority confirms a container and its settings. The devices check again with each row."""
 HOME_CACHE_S = 1.0
-"""The same for reads of its objects, which ask whether it is still the container that they were written to."""
+"""Like `CACHE_S`, for reads of its objects, which ask whether it is still the container that they were written to."""
 SETTLE_S = (0.005, 0.02, 0.05, 0.1, 0.2, 0.4)
 """Waits between looks at a container that is empty by the newest rows, but not at every replica yet."""
 
@@ -98,7 +98,7 @@ class Containers:
         self.with_cors: set[bytes] = set()
         """The names of those that were seen with CORS rules, in any account."""
         self._home_cache: dict[tuple[str, bytes], tuple[float, int, bool]] = {}
-        """For reads: until when that counts; its creation, 0 where that could not be found out; whether it has versions."""
+        """The reads' cache: until when an entry counts; the creation, 0 if unknown; whether it has versions."""
         self.initial_metadata: Callable[[Metadata], Awaitable[Metadata]] | None = None
         """Adds the cluster's defaults to the metadata of a client's new container."""
 
@@ -420,7 +420,7 @@ class Containers:
         *,
         deleted: bool = False,
     ) -> WriteResult:
-        """The same; `replaced_timestamp` of the result is later than `timestamp` where a later row stands already."""
+        """Like `put_row`; `replaced_timestamp` of the result is later than `timestamp` where a later row stands already."""
         cluster = self.cluster
         account, container, _ = target
         placement, row = self._row(target, timestamp, sub_timestamp, size_bytes, payload, deleted)

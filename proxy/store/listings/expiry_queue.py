@@ -151,7 +151,7 @@ def rank_of(store: OfCluster, key: bytes) -> int | None:
 
 
 def lead_of(store: OfCluster, key: bytes) -> int | None:
-    """The same of the first that can be reached at all: one machine has it, as far as all see the same devices."""
+    """Like `rank_of`, for the first that can be reached at all: one machine has it, as far as all see the same devices."""
     for place, replica in enumerate(store.cluster.place(key).primaries):
         if replica.reader is not None:
             return place

@@ -106,7 +106,7 @@ class LateRows:
         *,
         deleted: bool = False,
     ) -> WriteResult:
-        """The same, with all that the devices said."""
+        """Like `write`, with all that the devices said."""
         row = timestamp, changed, size_bytes, payload
         try:
             try:
@@ -134,7 +134,7 @@ class LateRows:
         *,
         second_deleted: bool = False,
     ) -> tuple[WriteResult, WriteResult]:
-        """The same for two listings (see `Containers.write_two_rows`): a version's row and that of its object."""
+        """Like `write_row`, for two listings (see `Containers.write_two_rows`): a version's row and that of its object."""
         row = timestamp, second_timestamp, size_bytes, payload
         with trio.CancelScope(shield=True):
             try:

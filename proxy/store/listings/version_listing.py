@@ -213,7 +213,7 @@ class _Walk:
             yield _listed(name, timestamp, version, newest)
 
     async def _begun(self, name: bytes, version_marker: int) -> tuple[ListedObject | None, int]:
-        """Of a name whose versions were given in part: the row of a null version still to come, and the newest's time."""
+        """The row of a null version still to come, and the newest's time, for a name that was listed in part."""
         query = ListQuery(name + b"\x00", limit=2)
         try:
             rows = (await self._list(self._beside, query)).items

@@ -59,7 +59,7 @@ class Body:
         return self.id + bytes((index,))
 
     def locate(self, position: int) -> tuple[int, int, int, int]:
-        """For a byte: its fragment's index, where its unit starts and stops in that fragment, and its offset in the unit."""
+        """A byte's fragment index, where its unit starts and stops in that fragment, and its offset in the unit."""
         stripe, within = divmod(position, self.id[2] * UNIT_BYTES)
         start = stripe * UNIT_BYTES
         stop = min(start + UNIT_BYTES, self.fragment_bytes)

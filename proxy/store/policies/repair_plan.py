@@ -34,7 +34,7 @@ class DeviceStates:
 
     devices: Mapping[int, Device]
     groups: Sequence[Groups]
-    """Of each ring in force, newest first."""
+    """The groups of each ring in force, newest first."""
     answering: frozenset[int]
     writable: frozenset[int]
     """Those that answer, and are neither full nor fenced."""

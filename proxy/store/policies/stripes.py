@@ -19,7 +19,7 @@ class Striper:
         self._pieces: deque[memoryview] = deque()
         self._held_bytes = 0
         self.size_bytes = 0
-        """Of all pieces so far."""
+        """The size of all pieces so far."""
 
     def feed(self, pieces: Sequence[Buffer], *, last: bool) -> list[list[Buffer]]:
         """The stripes that are complete after these pieces, each as K+M units."""

@@ -40,7 +40,7 @@ DLO_INCLUSIVE: Final = "dlo-inclusive"
 its own. Objects of release 0.2 lack the item and read as they did: without their own bytes, as new as their newest segment.
 """
 SEGMENTS_MAX: Final = 20_000
-"""Of one object. More are refused, since all are listed to know its size."""
+"""The segments of one object. More are refused, since all are listed to know its size."""
 
 
 def parse_dlo(value: str) -> tuple[bytes, bytes] | None:

@@ -47,7 +47,7 @@ class Symlink(NamedTuple):
     etag: str = ""
     """What the target's ETag must be; for a static large object that of its manifest. Empty: the link is dynamic."""
     size_bytes: int = 0
-    """Of a static link's target."""
+    """The size of a static link's target."""
     slo_etag: str = ""
     """The ETag of the content, if a static link's target is a static large object."""
 

@@ -292,7 +292,7 @@ class Cluster:
         self.call_later = self._hub.call_later
         self._open_reader = open_reader
         self.replicas: dict[int, Replica] = {}
-        """Of all rings in force, by the devices' ids."""
+        """The replicas of all rings in force, by the devices' ids."""
         self.rings: tuple[Ring, ...] = ()
         """In force, newest first."""
         self.changes = 0

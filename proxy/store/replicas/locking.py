@@ -87,7 +87,7 @@ class Hold:
         self._cluster = cluster
         self.placement = placement
         self.timestamp = timestamp
-        """Of the lock, and so of the write."""
+        """The timestamp of the lock, and so of the write."""
         self._holders, self._unheard = holders, unheard
         self._only_holders = False
         self.by_ballot = False
@@ -284,7 +284,7 @@ class _Locks:
         self._clocks: list[int] = []
         self._needs_everyone = self._is_full = False
         self.newest_timestamp = 0
-        """Of what stands in the way at the others."""
+        """The timestamp of what stands in the way at the others."""
 
     @property
     def sufficient(self) -> bool:

@@ -105,7 +105,7 @@ class WriteResult:
     replaced_timestamp: int = 0
     replaced_manifest: bytes | None = None
     statuses: tuple[int, ...] = ()
-    """Of what was not applied."""
+    """The statuses of what was not applied."""
     detail: str = ""
     degraded: bool = False
     tombstone: int = 0
@@ -354,7 +354,7 @@ class Gather(Waiter):
         """How many answered with what they have (or that they have nothing)."""
         self.answers: list[tuple[Replica, Answer]] = []
         self.filling: list[Replica] = []
-        """Of those that answered who was being filled when they did."""
+        """The replicas that were being filled when they answered."""
 
     def ask(self, replica: Replica, operation: Operation, timeout_s: float = READ_TIMEOUT_S) -> bool:
         """Submit one operation to one replica; True if enough good answers are there already."""
@@ -399,7 +399,7 @@ def without_old_copies(
 
 
 class _MajorityGather(Gather):
-    """The same until a majority has answered, and those of it that are filled would know of every acknowledged write."""
+    """Gathers until a majority has answered, whose filled devices would know of every acknowledged write."""
 
     __slots__ = ("_placement",)
 
@@ -412,7 +412,7 @@ class _MajorityGather(Gather):
 
 
 class _MovingGather(_MajorityGather):
-    """The same for a partition that moves: enough is a majority in each ring."""
+    """Gathers answers for a partition that moves: enough is a majority in each ring."""
 
     __slots__ = ("_tally",)
 

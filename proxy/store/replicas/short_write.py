@@ -17,7 +17,7 @@ from storage_node.wire.client import BulkFailed, DeviceClient, PutBlobHeader
 from storage_node.wire.operations import SHORT_FRAGMENT_BYTES_MAX, PutFragment, Status, Written
 
 BACKLOG_BYTES_MAX: Final = 2 * 1024 * 1024
-"""Of unanswered requests to one device: 17 ms at 1 Gbit/s."""
+"""The bytes of unanswered requests to one device: 17 ms at 1 Gbit/s."""
 
 
 class ShortWrite:

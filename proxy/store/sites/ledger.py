@@ -115,7 +115,7 @@ def copy_in(row: Row) -> Copy:
 
 
 def failure_in(row: Row) -> Failure:
-    """The same of a row of failures, which is named by the key."""
+    """The failure in a row of failures, which is named by the key."""
     reason, since_us, *changes = msgpack.unpackb(row.payload, use_list=False)
     return Failure(reason, since_us, tuple(Change(row.name, *fields) for fields in changes))
 

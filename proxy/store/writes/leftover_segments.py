@@ -164,7 +164,7 @@ class LeftoverSegments:
         return await looked_up_again(attempt)
 
     async def note_version(self, version: Version) -> Noted | None:
-        """The same for a version at hand. Raises Overwritten where it is gone."""
+        """Like `before`, for a version at hand. Raises Overwritten where it is gone."""
         entry = version.entry
         if entry is None or entry.deleted or not entry.manifest:
             return None

@@ -178,7 +178,7 @@ class Commits:
         manifest: bool = False,
         confirm: Confirm | None = None,
     ) -> tuple[int, WriteResult]:
-        """The same for bytes that were sent."""
+        """Commit bytes that were sent."""
         key = target.key
         placement = self._cluster.place(key)
         hold = await self._hold_confirmed(target, conditions, confirm) if conditions or confirm else None

@@ -541,7 +541,7 @@ class Writes:
     def _seal(
         self, target: ObjectName, md5: bytes, size_bytes: int, request: PutObjectRequest, key: DataKey | None
     ) -> tuple[Callable[[Storage], bytes], int | None]:
-        """For a body that has arrived whole: what packs its metadata, and when it is to be deleted."""
+        """What packs the metadata of a body that has arrived whole, and when it is to be deleted."""
         if request.expected_md5 is not None and request.expected_md5 != md5:
             raise BadDigest("the body's MD5 is not the one that was announced")
         metadata: Mapping[str, str] = request.metadata

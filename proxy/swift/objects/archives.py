@@ -48,11 +48,11 @@ from proxy.swift.summaries import (
 )
 
 SKIPPED_BYTES_MAX: Final = 16 * 1024**3
-"""Of headers, and of entries that are not stored. They cost time to expand, and count towards no quota."""
+"""The bytes of headers, and of entries that are not stored. They cost time to expand, and count towards no quota."""
 FIRST_SKIPPED_BYTES_MAX: Final = 64 * 1024**2
-"""The same before the first file, so that an archive of directories alone costs little."""
+"""Like `SKIPPED_BYTES_MAX`, before the first file, so that an archive of directories alone costs little."""
 STRANGERS_SKIPPED_BYTES_MAX: Final = 1024**2
-"""The same while the sender has shown no right to store files."""
+"""The limit while the sender has shown no right to store files."""
 
 _COMPRESSIONS: Final = {"tar": "", "tar.gz": "gzip", "tar.bz2": "bzip2"}
 _META: Final = b"x-object-meta-"
@@ -92,7 +92,7 @@ class _Extraction:
         self._base = (call.container + b"/" + call.name).rstrip(b"/")
         self._seen_containers: set[bytes] = set()
         self._container_count = self._file_count = 0
-        """Of those that were created."""
+        """How many containers and files were created."""
         self._errors: list[tuple[str, str]] = []
         self._failure_status = 400
         self._may_store = self._begun = self._ended = False

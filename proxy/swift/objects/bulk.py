@@ -47,7 +47,7 @@ __getattr__ = renamed_in(__name__)
 _LINE_BYTES_MAX = 3 * 1300
 """A name's bytes, percent-encoded, and slashes."""
 FIRST_BYTES_MAX = 64 * 1024
-"""Of a list, while its sender has shown no right. Only the names say which containers' ACLs count."""
+"""The size of a list, while its sender has shown no right. Only the names say which containers' ACLs count."""
 _FIRST_NAMES_MAX = 100
 """Among so many names that right is looked for."""
 _LIST_TYPES = (b"text/plain", b"application/x-www-form-urlencoded")

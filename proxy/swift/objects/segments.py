@@ -140,7 +140,7 @@ async def _store(service: Service, call: Call, entries: Sequence[ManifestEntry])
 
 
 async def _look_up(service: Service, call: Call, entries: Sequence[ManifestEntry]) -> dict[str, _Found | int]:
-    """For each path its object, or the status that a HEAD is refused with."""
+    """Each path's object, or the status that a HEAD is refused with."""
     found: dict[str, _Found | int] = {}
 
     async def look_up(entry: ManifestEntry) -> None:

@@ -27,9 +27,9 @@ from proxy.swift.objects.decompression import STEP_BYTES, BadArchive
 
 BLOCK_BYTES: Final = tarfile.BLOCKSIZE
 EXTENDED_BYTES_MAX: Final = 256 * 1024
-"""Of all headers of one entry: long names, pax records, the map of a sparse file."""
+"""The size of all headers of one entry: long names, pax records, the map of a sparse file."""
 GLOBAL_BYTES_MAX: Final = 16 * 1024
-"""Of the pax headers that count for all later entries."""
+"""The size of the pax headers that count for all later entries."""
 _PADDING_BYTES_MAX: Final = 1024 * 1024
 _DIGITS_MAX: Final = 20
 _EXTENDED: Final = (tarfile.XHDTYPE, tarfile.SOLARIS_XHDTYPE)
@@ -87,7 +87,7 @@ class TarStream:
         self._piece = memoryview(b"")
         self._entry_count = self._skipped_bytes = self._global_bytes = self._extended_bytes = 0
         self._unread_bytes = 0
-        """Of the present entry, with its padding."""
+        """The rest of the present entry, with its padding."""
         self._global: dict[bytes, bytes] = {}
         self._failure: Exception | None = None
 

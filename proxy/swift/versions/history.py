@@ -114,7 +114,7 @@ class History:
         return origin if origin and await stored_version(self._store, target, origin) else ""
 
     async def _current(self, name: bytes) -> str:
-        """For a page that begins among an object's versions: the one that was restored, if any."""
+        """The restored version, if any, for a page that begins among an object's versions."""
         try:
             return origin_of(await self._store.head_object(*self._place, name, raw_manifest=True))
         except NoSuchObject:

@@ -267,7 +267,7 @@ async def _remove_current(service: Service, call: Call, conditions: Conditions, 
 
 
 async def _authorize_as_s3(service: Service, call: Call, action: Action, version: str) -> None:
-    """For what Swift allows by a container's ACL, and a policy can deny. Raises Refused."""
+    """Check what Swift allows by a container's ACL, and a policy can deny. Raises Refused."""
     await authorize(service.store, call.who._replace(swift=False), action, *_target(call), version=version)
 
 

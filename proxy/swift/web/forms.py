@@ -36,7 +36,7 @@ VALUE_BYTES_MAX: Final = 4096
 HEAD_BYTES_MAX: Final = 16 * 1024
 FIELD_COUNT_MAX: Final = 1000
 FIELDS_BYTES_MAX: Final = 1024 * 1024
-"""Of all parts that are no files. Anybody can send them."""
+"""The size of all parts that are no files. Anybody can send them."""
 
 _FORM: Final = b"multipart/form-data"
 _PLAIN: Final = (b"Content-Type", b"text/plain")

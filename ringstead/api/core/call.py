@@ -28,9 +28,9 @@ Json = dict[str, Any]
 Version = tuple[int, int]
 
 BODY_BYTES_MAX: Final = 1 << 20
-"""Of a request that is read whole. User data, the largest field, has 64 KiB."""
+"""The size of a request that is read whole. User data, the largest field, has 64 KiB."""
 SIGN_IN_BYTES_MAX: Final = 64 << 10
-"""Of a body that is read before its sender is known."""
+"""The size of a body that is read before its sender is known."""
 BODY_S_MAX: Final = 60.0
 _TWO_DIGITS: Final = tuple(f"{number:02}" for number in range(60))
 

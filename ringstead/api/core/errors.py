@@ -104,7 +104,7 @@ def neutron_body(error: ApiError) -> dict[str, Any]:
 
 @contextmanager
 def conflict_is_400() -> Iterator[None]:
-    """For Cinder and Nova's proxies, which answer 400 to what a resource's state forbids. Passing work stays a 409."""
+    """Act as Cinder and Nova's proxies, which answer 400 to what a resource's state forbids. Passing work stays a 409."""
     try:
         yield
     except ServiceError as error:

@@ -15,7 +15,7 @@ from ringstead.api.core.errors import ApiError
 
 TEXT_CHARS_MAX: Final = 255
 ITEMS_MAX: Final = 2000
-"""Of one list or object. An item may cost a look-up in the database, and 1 MiB holds 250,000 of them."""
+"""The items of one list or object. An item may cost a look-up in the database, and 1 MiB holds 250,000 of them."""
 NUMBER_MAX: Final = 2**31 - 1
 _NUMBER: Final = re.compile(r"-?[0-9]{1,19}")
 _TRUTH: Final = {

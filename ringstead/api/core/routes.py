@@ -74,7 +74,7 @@ class Route:
     status: int
     since: Version
     changes: bool = False
-    """For a GET that changes something: it is audited, and HEAD does not run it."""
+    """Marks a GET that changes something: it is audited, and HEAD does not run it."""
     until: Version | None = None
 
 

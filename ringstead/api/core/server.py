@@ -28,9 +28,9 @@ CONNECTIONS_MAX: Final = 1024
 IDLE_S: Final = 75.0
 """Longer than nginx keeps an idle connection, so that it never sends on one that we are closing."""
 HANDSHAKE_S_MAX: Final = 30.0
-"""For a new connection's TLS handshake and first head together, and for each later head."""
+"""The timeout for a new connection's TLS handshake and first head together, and for each later head."""
 MESSAGE_BYTES_MAX: Final = 1 << 20
-"""Of a WebSocket."""
+"""The size of a WebSocket."""
 _HEAD_BYTES_MAX: Final = 64 << 10
 """Also of one line: clients filter lists by hundreds of IDs."""
 

@@ -27,7 +27,7 @@ PLATFORM: Final[Json] = {
     "rootDeviceName": ROOT_DEVICE,
     "rootDeviceType": "ebs",
 }
-"""Of images and instances. `ebs` tells clients that the root disk survives a stop."""
+"""The platform of images and instances. `ebs` tells clients that the root disk survives a stop."""
 CLOUD_OWNER: Final = "ringstead"
 _IMAGE_STATES: Final = {ImageState.READY: "available", ImageState.ERROR: "failed"}
 

@@ -24,7 +24,7 @@ from scheduler.tasks.task_data.storage import SnapshotData
 from scheduler.transactions.display_names import displayed
 
 PLAIN_TYPE: Final = "standard"
-"""Of volumes without a type."""
+"""The type name of volumes without a type."""
 _ATTACHMENTS: Final = {"attach": "attaching", "detach": "detaching"}
 
 actions = Actions()

@@ -21,7 +21,7 @@ from ringstead.api.core.lists import filtered, ordered, page
 
 __getattr__ = renamed_in(__name__)
 LONG_TEXT_CHARS_MAX: Final = 1024
-"""Of passwords and descriptions."""
+"""The length of passwords and descriptions."""
 _TIME_S_MAX: Final = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC).timestamp()
 """A later time would be rounded into the year 10000, which can't be shown."""
 _INEXACT: Final[dict[str, Callable[[str, str], bool]]] = {

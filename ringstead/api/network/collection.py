@@ -156,7 +156,7 @@ def notes_of(body: Fields) -> Notes:
 
 
 def update_notes(call: Call, body: Fields) -> Notes:
-    """The same for an update, which If-Match can tie to a revision."""
+    """Like `notes_of`, for an update, which If-Match can tie to a revision."""
     return replace(notes_of(body), if_revision=_if_revision(call))
 
 

@@ -47,7 +47,7 @@ EXTENSIONS: Final = {
     "floating-ip-port-forwarding-description": "Descriptions of port forwardings",
     "floating-ip-port-forwarding-port-ranges": "Forwarding ranges of ports",
 }
-"""Of the routers that libvirt hosts run."""
+"""The extensions of the routers that libvirt hosts run."""
 _FIXED: Final[Json] = {
     "distributed": False,
     "availability_zone_hints": [],

@@ -44,7 +44,7 @@ def notes_of(body: Fields) -> Notes:
 
 
 def new_notes(body: Fields) -> Notes:
-    """The same for something new, which needs no name."""
+    """Like `notes_of`, for something new, which needs no name."""
     notes = notes_of(body)
     return replace(notes, name=notes.name or "")
 

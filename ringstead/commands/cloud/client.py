@@ -37,9 +37,9 @@ CONTROLLER: Final = "controller"
 CONNECT_TIMEOUT_S: Final = 30.0
 """How long a controller that does not answer yet is waited for. After a crash it can take 20 s to get its lease."""
 FAILOVER_TIMEOUT_S: Final = 60.0
-"""The same on a node, while a controller starts or a standby is about to take over."""
+"""Like `CONNECT_TIMEOUT_S`, on a node, while a controller starts or a standby is about to take over."""
 DEATHS_MAX: Final = 4
-"""One that has died so often is not waited for."""
+"""A controller that has died so often is not waited for."""
 ANSWER_TIMEOUT_S: Final = 90.0
 PING_S: Final = 2.0
 AGENT_PING_S: Final = 10.0

@@ -60,7 +60,7 @@ def list_command(
 
 
 def no_footer(_: list[Fields]) -> None:
-    """For a list that prints only its table."""
+    """No footer, for a list that prints only its table."""
 
 
 def show_command(

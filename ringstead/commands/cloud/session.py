@@ -57,7 +57,7 @@ def pass_session(function: Callable[..., object]) -> Callable[..., object]:
 owner_command = combined(owner_option, pass_session)
 """`pass_session` with `--project`, for a command that acts in one project."""
 task_command = combined(owner_option, wait_option, pass_session)
-"""The same with `--wait`, for one that starts a task."""
+"""Like `owner_command`, with `--wait`, for one that starts a task."""
 
 
 def _show_request(noun: str) -> Callable[[str], Request[Any]]:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from proxy.store.bucket_settings.settings import ContainerSettings
 
 SHOWN_MAX: Final = 1000
-"""Of each kind of difference. All are counted."""
+"""How many differences of each kind are shown. All are counted."""
 PROGRESS_S: Final = 5.0
 
 

@@ -60,7 +60,7 @@ class DeviceStatus:
     closed: str = ""
     """Why its process can't open it; empty where it is open, or where that is not known."""
     fragments: int = 0
-    """Of its objects, those that are fragments. Estimated from a sample, if there are many."""
+    """The objects that are fragments. Estimated from a sample, if there are many."""
     fragment_bytes: int = 0
 
     @property
@@ -122,7 +122,7 @@ def device_statuses(cluster: Cluster, answers: Mapping[int, Statistics | None]) 
 
 
 def with_fragments(devices: Sequence[DeviceStatus], census: Census) -> list[DeviceStatus]:
-    """The same, and the fragments that each holds. No estimate exceeds what the device has counted."""
+    """The devices, and the fragments that each holds. No estimate exceeds what the device has counted."""
     held = [(device, census.held_by(device.id)) for device in devices]
     return [
         replace(

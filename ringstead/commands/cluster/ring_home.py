@@ -30,9 +30,9 @@ class RingHome:
     files: BuilderFiles
     """The builder's."""
     settings: ProxyConfig
-    """Of a proxy: its ring file is what this machine follows."""
+    """The settings of a proxy: its ring file is what this machine follows."""
     directory: DataDirectory | None
-    """Of a one-machine cluster."""
+    """The directory of a one-machine cluster."""
 
     def require_topology_file(self) -> None:
         """Raises UsageError on a node, whose rings are made from the cluster's list of nodes."""

@@ -43,9 +43,9 @@ class Copied:
     key: str
     source_etag: str
     source_modified_s: int
-    """Of the version that was copied, or that was being copied when the import ended."""
+    """The time of the version that was copied, or that was being copied when the import ended."""
     etag: str | None
-    """Of the last complete copy here."""
+    """The ETag of the last complete copy here."""
     complete: bool
     """The copy of that version was completed."""
 

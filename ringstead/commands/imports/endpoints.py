@@ -75,13 +75,13 @@ class Failure(Exception):
         self.code = code
         self.status = status
         self.again = again
-        """The same request may succeed later."""
+        """Whether the same request may succeed later."""
         self.unreachable = unreachable
         """No connection could be made."""
         self.throttled_s: float | None = None
         """If the server limits the rate of requests: for how long it asks to be left alone, or 0."""
         self.headers: Mapping[str, str] = {}
-        """Of the server's answer, with names in lower case."""
+        """The headers of the server's answer, with names in lower case."""
 
     @property
     def ends_all(self) -> bool:

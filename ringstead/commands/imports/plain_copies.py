@@ -57,7 +57,7 @@ class PlainCopies:
     encryption: bool
 
     def obstacle(self, pair: Pair, steps: Sequence[Step]) -> Obstacle | None:
-        """For the steps of a key, one of which removes its plain copy. Raises S3Failure that ends the import."""
+        """The obstacle to a key's steps, one of which removes its plain copy. Raises S3Failure that ends the import."""
         if not self.delete and not any(step.replaces_plain for step in steps):
             return Obstacle("the source no longer has it; --delete replaces it with the source's versions")
         try:

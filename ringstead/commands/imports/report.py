@@ -54,7 +54,7 @@ def print_levels(plans: Sequence[BucketPlan], accepted: Collection[str], *levels
 
 
 def describe_plans(plans: Sequence[BucketPlan], accepted: Collection[str]) -> dict[str, Any]:
-    """For --json: the buckets, and the remarks by level."""
+    """The buckets, and the remarks by level, for --json."""
     return {"buckets": [describe_plan(plan) for plan in plans]} | {
         name: [
             {"buckets": buckets, "what": remark.text, "accept": remark.topic}
@@ -151,7 +151,6 @@ def print_failures(failed: Sequence[Failed], file: Path, what_happened: str) -> 
 
 
 def describe_plan(plan: BucketPlan) -> dict[str, Any]:
-    """For --json."""
     return {
         "source": plan.pair.source,
         "bucket": plan.pair.target,
@@ -168,7 +167,6 @@ def describe_plan(plan: BucketPlan) -> dict[str, Any]:
 
 
 def describe_result(result: Result) -> dict[str, Any]:
-    """For --json."""
     return {
         "copied": result.copied,
         "copied_bytes": result.copied_bytes,

@@ -38,7 +38,7 @@ class Body:
 
     @property
     def digest(self) -> str:
-        """Of what was read so far."""
+        """The digest of what was read so far."""
         return self._hash.hexdigest()
 
     @property

@@ -223,7 +223,7 @@ class Survey:
         return bool(self._choices.drives) or is_minio(self._source)
 
     def steps(self, plan: BucketPlan, exists: bool = True) -> Iterator[list[Step]]:
-        """For each key of a bucket: what to do with its object, or with each of its versions."""
+        """What to do with each key of a bucket: with its object, or with each of its versions."""
         return self._version_steps(plan, exists) if plan.versioned else self._object_steps(plan, exists)
 
     def obstacle(self, plan: BucketPlan, steps: Sequence[Step]) -> Obstacle | None:

@@ -50,7 +50,7 @@ CHUNK_BYTES: Final = streams.CHUNK_BYTES
 REFUSED_MAX: Final = results.REFUSED_MAX
 """The former places of these two."""
 PUT_BYTES_MAX: Final = 5 * 1024**3
-"""Of one request; larger objects become multipart."""
+"""The size of one request; larger objects become multipart."""
 PART_BYTES_MIN: Final = 64 * 1024**2
 PARTS_MAX: Final = 10_000
 _KEPT: Final = frozenset(
@@ -145,7 +145,7 @@ class Upload:
     requests: Sequence[Mapping[str, Any]]
     """What to ask the source for, for each part; nothing for an empty one."""
     algorithm: str
-    """Of the checksums that the parts have; empty for none."""
+    """The algorithm of the checksums that the parts have; empty for none."""
     checksum: Mapping[str, str]
     """The headers with the checksum of the whole object, if it has one."""
     comparable: bool

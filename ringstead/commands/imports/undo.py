@@ -34,7 +34,7 @@ class Undo:
         self._latest_only = latest_only
 
     def object_step(self, step: Step) -> Step:
-        """For a bucket without versions."""
+        """The step for a bucket without versions."""
         if step.source is None or step.here is not None or step.note is None:
             return step
         receipt = self._receipt(step.source.key, NULL, step.note.etag)
@@ -43,7 +43,7 @@ class Undo:
     def version_steps(
         self, key: str, steps: Sequence[Step], here: Sequence[SourceRow], plain: Copied | None
     ) -> list[Step]:
-        """For the versions of one key. `plain` is its note from before the bucket had versions."""
+        """The steps for the versions of one key. `plain` is its note from before the bucket had versions."""
         steps = self._restored(key, steps, plain)
         ours = {step.here_id for step in steps if step.verdict is not KeyVerdict.OTHER or _is_plain_copy(step, plain)}
         markers = {

@@ -31,7 +31,7 @@ Task = Callable[[], None]
 TERMINAL_PERIOD_S: Final = 0.5
 LOG_PERIOD_S: Final = 30.0
 CLEAN_UP_S: Final = 5.0
-"""For so long an interrupted import aborts its uploads. What it leaves, Ringstead aborts later."""
+"""How long an interrupted import aborts its uploads. What it leaves, Ringstead aborts later."""
 _RATE_SPAN_S: Final = 30.0
 
 

@@ -42,7 +42,7 @@ from ringstead.one_machine.layout import DataDirectory
 
 EXIT_DONE, EXIT_WARNING, EXIT_ERROR = 0, 1, 2
 BYTES_PER_REPLICA = 100
-"""Of memory while a ring is computed, as measured at 2^20 partitions."""
+"""The bytes of memory while a ring is computed, as measured at 2^20 partitions."""
 
 F = TypeVar("F", bound=Callable[..., Any])
 

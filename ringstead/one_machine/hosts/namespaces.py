@@ -73,7 +73,7 @@ class Namespaces:
         with self._unshare.stdout as output:
             is_ready = output.readline() == READY_LINE
         self.pid = child_of(self._unshare.pid)
-        """Of process 1, as this machine counts."""
+        """The pid of process 1, as this machine counts."""
         if not is_ready:
             self.close()
             raise ServiceFailed(f"namespaces cannot be made here: {last_words(log)}")

@@ -55,7 +55,7 @@ class SessionHost:
             )
 
     def _make_sockets_folder(self) -> None:
-        """One that is left over is used again: it may hold the state of guests whose keeper was killed."""
+        """A folder that is left over is used again: it may hold the state of guests whose keeper was killed."""
         self._sockets.mkdir(exist_ok=True, mode=0o700)
         about = self._sockets.lstat()
         if about.st_uid != os.geteuid() or about.st_mode & 0o077:

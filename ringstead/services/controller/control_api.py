@@ -45,7 +45,7 @@ def control_operations(cloud: CloudService) -> dict[str, Operation]:
 
 
 def console_operations(cloud: CloudService, local_url: str, public_url: str) -> dict[str, Operation]:
-    """The same beside a console endpoint, which is at these URLs for this machine and for browsers."""
+    """Like `control_operations`, beside a console endpoint, which is at these URLs for this machine and for browsers."""
     token = partial(answers.console_token, local_url, public_url)
     return _operations(cloud, {**answers.WRITERS, CreateConsoleToken: token})
 

@@ -47,13 +47,13 @@ LAST_COPY_S_MAX: Final = 5.0
 STORE_WAIT_S: Final = 5.0
 """How long a controller that starts together with the store waits for it, before it stands by."""
 LOCK_WAIT_S: Final = LEASE_MS / 1000 + STORE_WAIT_S
-"""The same while the lease is locked. A controller that is killed while it renews the lease leaves its lock behind."""
+"""The wait while the lease is locked. A controller that is killed while it renews the lease leaves its lock behind."""
 LOCKED: Final = f"the lease is locked by a write that has not ended; such a lock runs out after {LEASE_MS / 1000:g} s"
 STORE_RETRY_S: Final = 0.2
 FIGURES_INTERVAL_S: Final = 5.0
 HEARTBEATS_PER_LEASE: Final = 6
 KILL_SHARE: Final = 0.1
-"""Of the lease. The kernel kills a controller that has not ended itself this long after its deadline."""
+"""A share of the lease. The kernel kills a controller that has not ended itself this long after its deadline."""
 STALL_S_MAX: Final = 60.0
 """A controller whose commits wait this long gives way to another, although it can renew its lease."""
 _FAILURES: Final = (StoreError, RingsteadError, OSError)
@@ -164,7 +164,7 @@ class Failover:
             await stop.wait()
 
     async def replicated(self, version: object) -> None:
-        """For `scheduler.sql.database.Database`. Like a commit, the wait can't be cancelled."""
+        """The hook for `scheduler.sql.database.Database`. Like a commit, the wait can't be cancelled."""
         if self._replication.journaling:
             with trio.CancelScope(shield=True):
                 await self._commits.wait(version)
@@ -345,7 +345,7 @@ class Failover:
 
 
 async def require_newest(database: Path, stored: StoredDatabase) -> None:
-    """For `failover = "off"` after automatic failover. It must also start without the store. Raises RingsteadError."""
+    """Check `failover = "off"` after automatic failover. It must also start without the store. Raises RingsteadError."""
     marker = read_marker(database)
     if (marker.tokens or marker.standby) and not marker.restored:
         with suppress(StoreError), trio.move_on_after(STORE_WAIT_S):

@@ -63,7 +63,7 @@ POLL_S: Final = 1.0
 """How often the rings are looked at."""
 EPOCH_MAX: Final = (1 << 63) - 1
 FETCH_TIMEOUT_S: Final = 20.0
-"""For asking one peer for a ring that another has told of."""
+"""The timeout for asking one peer for a ring that another has told of."""
 
 Address = tuple[str, int]
 

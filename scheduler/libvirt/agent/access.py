@@ -32,7 +32,7 @@ def shared_group(folder: Path) -> int | None:
 
 
 def require_group(folder: Path, group: int | None) -> None:
-    """For a further storage directory of a host whose own folder has this group. Raises Refused, OSError."""
+    """Check a further storage directory of a host whose own folder has this group. Raises Refused, OSError."""
     if group is not None and (shared_group(folder) != group or folder.stat().st_mode & 0o077 != 0o070):
         raise Refused(f"{folder} must be for QEMU's group alone: run `chgrp {group} {folder} && chmod 2770 {folder}`")
 

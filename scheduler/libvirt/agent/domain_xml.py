@@ -45,7 +45,7 @@ CD_DEVICES: Final = ("hdc", "sdc", "hdd")
 SECOND_CD_DEVICES: Final = ("hdd", "sdd")
 """On `pc` and on `q35`."""
 QUEUES_MAX: Final = 8
-"""For a disk or a NIC. Each queue takes an interrupt, and for a NIC a thread of the host."""
+"""The queues for a disk or a NIC. Each queue takes an interrupt, and for a NIC a thread of the host."""
 _ENLIGHTENMENTS: Final = ("relaxed", "vapic", "vpindex", "runtime", "synic", "stimer", "frequencies", "tlbflush", "ipi")
 """From those that QEMU recommends (docs/system/i386/hyperv.rst). None depends on the host's CPU or hinders a migration."""
 _QEMU: Final = "{http://libvirt.org/schemas/domain/qemu/1.0}"

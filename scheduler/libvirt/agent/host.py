@@ -214,7 +214,7 @@ class Host:
 
     @asynccontextmanager
     async def locked_with_original(self, sr: str, disk_id: str) -> AsyncIterator[Disk]:
-        """The same. For a snapshot, its disk is locked too, because the two share data."""
+        """Like `locked_disk`. For a snapshot, its disk is locked too, because the two share data."""
         disk = await self.disk(sr, disk_id)
         async with AsyncExitStack() as stack:
             if not disk.snapshot_of:

@@ -120,7 +120,7 @@ class Runs:
         self._noted.set()
 
     def note_interrupted(self, uuid: str) -> None:
-        """For a VM whose guest has not crashed here, but was lost in a takeover, or may be lost in a migration."""
+        """Mark a VM whose guest has not crashed here, but was lost in a takeover, or may be lost in a migration."""
         self._runs[uuid] = Run(self._boot, time.monotonic(), Ending.FAILURE)
         self._noted.set()
 

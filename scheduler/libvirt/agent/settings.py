@@ -32,7 +32,7 @@ class AgentSettings:
     ring_address: str = ""
     """`HOST:PORT` at which other hosts reach this host's disk service. Empty: it has none."""
     migration_folder: Path = Path("/run/ringstead/moves")
-    """For QEMU's sockets during a live migration. Source and target need the same path."""
+    """The folder for QEMU's sockets during a live migration. Source and target need the same path."""
     memory_mib: int = 0
     """The memory that this host counts as its own. 0: all of the machine's."""
     reserved_memory_mib: int = 1024
@@ -40,6 +40,6 @@ class AgentSettings:
     user_mode_outbound: bool = False
     """Whether guests on the user-mode network may open connections."""
     leases_file: Path | None = None
-    """Of a dnsmasq on the bridges."""
+    """The leases of a dnsmasq on the bridges."""
     boot_file: Path | None = None
     """New content in it counts as a new boot."""

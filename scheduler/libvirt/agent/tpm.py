@@ -67,7 +67,7 @@ async def require(host: Host, vm: Vm) -> None:
 
 
 async def create(host: Host, vm: Vm) -> None:
-    """For a VM that is getting a TPM: make its state, unless one was kept or restored. Raises NextHost."""
+    """Make the state of a VM's new TPM, unless one was kept or restored. Raises NextHost."""
     await require(host, vm)
     files = host.vms.files(vm.server_id).tpm
     if await trio.to_thread.run_sync(files.read):

@@ -29,7 +29,7 @@ class Original:
     is_written: bool
     """A domain has the disk open for writing."""
     chains: tuple[tuple[LayerFile, ...], ...] = ()
-    """For each of `disks`, from the top down. Empty unless the storage is a directory."""
+    """The layers for each of `disks`, from the top down. Empty unless the storage is a directory."""
 
 
 @dataclass(frozen=True)

@@ -9,7 +9,7 @@ from scheduler.libvirt.wire import Call
 
 @dataclass(frozen=True)
 class Counters:
-    """Of a host or a domain. Each counter is by device, since devices come and go. Counters of two `run`s are unrelated."""
+    """A host's or domain's counters, by device, since devices come and go. Counters of two `run`s are unrelated."""
 
     run: str
     memory_bytes: int | None = None

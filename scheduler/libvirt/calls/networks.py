@@ -27,7 +27,7 @@ class NetworkStatus:
     """What a host has made of its plan."""
 
     serial: int = 0
-    """Of its plan."""
+    """The serial of its plan."""
     accepted: bool = True
     """False if `ApplyPlan` was not for the plan that the host has."""
     problems: Mapping[str, str] = field(default_factory=dict)
@@ -36,7 +36,7 @@ class NetworkStatus:
     """The routers and load balancers that run here."""
     balancers: Mapping[str, BalancerStatus] = field(default_factory=dict)
     underlay_mtu: int = 0
-    """Of the device that has the host's tunnel address."""
+    """The MTU of the device that has the host's tunnel address."""
     devices: Mapping[str, int] = field(default_factory=dict)
     """The MTU of each bridge and interface that a provider network could use."""
     makes_vlans: bool = False
@@ -46,7 +46,7 @@ class NetworkStatus:
     pending: tuple[str, ...] = ()
     """The routers and load balancers that it is still setting up or changing. Their problems are not known yet."""
     addresses: tuple[str, ...] = ()
-    """Of the host's own interfaces."""
+    """The addresses of the host's own interfaces."""
     has_node_filter: bool | None = None
     """Whether its plan has one. None: one of its agents is of release 0.3 or earlier, and drops that field."""
 
@@ -67,11 +67,11 @@ class ApplyPlan(Call[NetworkStatus]):
     change: Change | None = None
     base: int = 0
     serial: int = 0
-    """Of the changed plan. It is greater than `base`."""
+    """The serial of the changed plan. It is greater than `base`."""
     whole: bool = False
     identity: Identity = Identity()
     digest: int = 0
-    """Of the changed plan. The host only stores and reports it, so that a controller recognises a plan that another sent."""
+    """The changed plan's digest. The host only stores and reports it, so a controller recognises another's plan."""
 
 
 @dataclass(frozen=True)

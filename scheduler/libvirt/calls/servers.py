@@ -132,7 +132,7 @@ class ReplaceDisk(Call[None]):
     disk_id: str
     by_disk_id: str
     epoch: int = 0
-    """For the new disk, where the old one is on other storage."""
+    """The epoch for the new disk, where the old one is on other storage."""
 
 
 @dataclass(frozen=True)

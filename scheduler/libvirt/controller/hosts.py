@@ -433,7 +433,7 @@ class Hosts:
     # --------------------------------------------------------------------------------------------------------- finding
 
     async def require_live(self, host: str) -> None:
-        """For a host that is to get new work. Raises NextHost, Gone."""
+        """Check a host that is to get new work. Raises NextHost, Gone."""
         if not self.view.is_live(host) and not (await self.refresh([host] if self.view.hosts else None)).is_live(host):
             raise NextHost(self.link(host).problem)
 

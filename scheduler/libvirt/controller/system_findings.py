@@ -16,7 +16,7 @@ _TRUST_COMMANDS: Final = {
     "ufw": "ufw allow from {}",
     "firewalld": "firewall-cmd --permanent --zone=trusted --add-source={} && firewall-cmd --reload",
 }
-"""For the firewalls that close a host's ports by default: how to admit another machine."""
+"""The commands that admit another machine, for firewalls that close a host's ports by default."""
 
 
 def of_system(name: str, seen: Inspection) -> Iterator[Finding]:

@@ -26,7 +26,7 @@ from scheduler.libvirt.network.namespaces import HOST, Namespace
 Links: TypeAlias = Mapping[str, Mapping[str, Any]]
 """Devices by name, as `ip` shows them."""
 GROUP: Final = 1
-"""Of the devices inside our namespaces. The kernel deletes a whole group in the time that one device takes."""
+"""The group of the devices inside our namespaces. The kernel deletes a whole group in the time that one device takes."""
 _DOOMED: Final = 2
 _FLOOD: Final = "00:00:00:00:00:00"
 _NEW_NAMESPACE: Final = {

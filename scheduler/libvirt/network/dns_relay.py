@@ -26,12 +26,12 @@ from scheduler.libvirt.network.parts import Place
 RESOLV_CONF: Final = Path("/etc/resolv.conf")
 DNS_PORT: Final = 53
 QUERIES_MAX: Final = 128
-"""Of one network at a time, over UDP. Others wait in the socket's buffer."""
+"""The queries of one network at a time, over UDP. Others wait in the socket's buffer."""
 QUERY_S_MIN: Final = 0.2
 """A query counts for at least this long, so that a network cannot keep the agent busy with more than 640 a second."""
 CONNECTIONS_MAX: Final = 20
 ANSWER_S_MAX: Final = 2.0
-"""For each forwarder."""
+"""The timeout for each forwarder."""
 CONNECTION_S_MAX: Final = 30.0
 _MESSAGE_BYTES_MAX: Final = 65535
 _HEADER_BYTES: Final = 12

@@ -32,11 +32,11 @@ class LocalNetwork:
     ports: tuple[Port, ...]
     """Those on this host."""
     groups: Mapping[str, Group]
-    """Of these ports. A group that the plan lacks allows nothing."""
+    """The groups of these ports. A group that the plan lacks allows nothing."""
     remotes: Mapping[tuple[str, bool], tuple[str, ...]]
     """The addresses and CIDRs of each remote group of these groups, by its id and `Rule.same_network`."""
     metadata: Mapping[str, Metadata]
-    """Of these ports' servers."""
+    """The metadata of these ports' servers."""
 
 
 def local_network(

@@ -30,7 +30,7 @@ from scheduler.libvirt.network.parts import Place
 
 PORT: Final = 80
 CONNECTIONS_MAX: Final = 32
-"""Of one server at a time. Further ones are closed."""
+"""The connections of one server at a time. Further ones are closed."""
 REQUEST_BYTES_MAX: Final = 8 << 10
 CONNECTION_S_MAX: Final = 30.0
 TOKEN_S_MAX: Final = 21_600

@@ -51,7 +51,7 @@ class Surroundings:
     thing: Router | Balancer
     networks: tuple[Network, ...] = field(compare=False)
     identities: tuple[int, ...]
-    """Of the networks. A plan keeps a network's object until it changes, and comparing its ports would be slow."""
+    """The networks' `id()`. A plan keeps a network's object until it changes, and comparing its ports would be slow."""
     limit: int
 
 

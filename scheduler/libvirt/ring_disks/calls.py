@@ -41,7 +41,7 @@ class Opening:
 
 @dataclass(frozen=True)
 class ReadThere(Call[bytes]):
-    """For a host that does not hold the disk: the target of a migration, or one whose backup has outlasted a migration."""
+    """A read by a host that does not hold the disk: a migration's target, or one whose backup outlasted a migration."""
 
     changes = False
     cancellable = True

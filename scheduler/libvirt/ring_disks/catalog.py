@@ -180,7 +180,7 @@ def catalog_of(config: RingConfig, listings: Iterable[Listing]) -> Catalog:
 
 
 def choose_stores(config: RingConfig, catalog: Catalog, host: str) -> tuple[str, ...]:
-    """For a disk that the controller has not placed: stores that answer, this host's, the least used. Raises NextSr."""
+    """Stores for a disk that the controller has not placed: answering, this host's, least used. Raises NextSr."""
     taken: defaultdict[str, int] = defaultdict(int)
     for group in catalog.groups.values():
         for store in group.record.stores:

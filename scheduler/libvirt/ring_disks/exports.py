@@ -158,7 +158,7 @@ class Export:
                 await self._before_retry(error, deadline_s)
 
     async def next_data(self, start: int, end: int) -> Span | None:
-        """The same, for `Volume.next_data`."""
+        """Like `read`, for `Volume.next_data`."""
         deadline_s = trio.current_time() + TOOL_S_MAX
         while True:
             try:

@@ -18,7 +18,7 @@ from scheduler.libvirt.agent.storage.tracking import Tracking
 from scheduler.libvirt.model import Disk
 
 SNAPSHOTS_MAX: Final = 100
-"""Of one disk. A read looks into the map of each layer."""
+"""The snapshots of one disk. A read looks into the map of each layer."""
 
 
 def data_file(layer: int) -> int:

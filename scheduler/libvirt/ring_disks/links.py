@@ -26,7 +26,7 @@ LAG_S_MAX: Final = 3.0
 """How long a copy may keep the guest waiting while the others are enough."""
 CONNECT_S_MAX: Final = 5.0
 _PATIENCE_S: Final = 10.0, 160.0
-"""For a copy that is needed. Each time that it runs out it doubles, so a slow disk gets through in the end."""
+"""The timeout for a copy that is needed. Each time that it runs out it doubles, so a slow disk gets through in the end."""
 _FORGET_S: Final = 600.0
 """After so long the patience starts again, or the outages of months would add up to a pause of minutes."""
 _REST_S: Final = 1.0, 60.0

@@ -24,7 +24,7 @@ HELLO: Final = 1
 RECORD: Final = 2
 """Sync, and store the record in the body."""
 JOIN: Final = 3
-"""The same, and join the promised epoch."""
+"""Like `RECORD`, and join the promised epoch."""
 ZERO: Final = 4
 FLUSH: Final = 5
 READ: Final = 6

@@ -173,7 +173,7 @@ class Node:
         return self._listing
 
     def listing_since(self, generation: int) -> Listing:
-        """For a host that has that listing of this run. Sending every copy for each change would cost the most."""
+        """The changes since that listing of this run. Sending every copy for each change would cost the most."""
         listing = self.listing
         changed = tuple(each.status for each in self._listed.values() if each.generation > generation)
         unchanged = tuple(key for key, each in self._listed.items() if each.generation <= generation)

@@ -24,7 +24,7 @@ from scheduler.libvirt.ring_disks.spans import Buffer
 _SCRATCH_BYTES: Final = 256 << 10
 _VECTORS_MAX: Final = 512
 _RECORD_BYTES: Final = 16 << 10
-"""Of TLS."""
+"""The record size of TLS."""
 _BLOCKED: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 

@@ -40,7 +40,7 @@ from scheduler.libvirt.ring_disks.upkeep import Upkeep
 from scheduler.libvirt.wire import Access, Call, split_address
 
 STOP_S_MAX: Final = 2.0
-"""For each step of an orderly end: the writers, the announcement, the copies' connections, the stamps."""
+"""The timeout for each step of an orderly end: the writers, the announcement, the copies' connections, the stamps."""
 PEERS_STOP_S: Final = 1.0
 """How long the copies stay for other hosts' writers. Hosts that stop together need them to end their tenures."""
 SWITCH_S: Final = 0.0005

@@ -16,6 +16,6 @@ class DiskServiceSettings:
     listen: str
     """`HOST:PORT` for the other hosts' disk services."""
     nbd_socket: Path
-    """For QEMU, which needs a path of at most 107 bytes. The socket gets the group of `folder`."""
+    """The socket for QEMU, which needs a path of at most 107 bytes. The socket gets the group of `folder`."""
     boot_file: Path | None = None
     """New content in it counts as a new boot."""

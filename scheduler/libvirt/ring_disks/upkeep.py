@@ -34,7 +34,7 @@ log = structlog.get_logger("scheduler.disks")
 
 
 async def maintain_store(node: Node, store: LocalStore) -> None:
-    """For as long as the host has it. Each store has a task of its own, since its disk may hang."""
+    """Maintain a store for as long as the host has it. Each store has a task of its own, since its disk may hang."""
     count = 0
     async with node.store_locks[store.sr]:  # until an earlier object for the same directory has let go
         while node.stores.get(store.sr) is store:

@@ -87,7 +87,7 @@ class Writer:
         self._failures = Failures()
         self._epoch = 0
         self._links: Links | None = None
-        """Of the established epoch."""
+        """The links of the established epoch."""
         self._is_ending = False
         """Whether the epoch is to be followed by another."""
         self._is_working = False

@@ -50,7 +50,7 @@ from scheduler.tasks.task_kinds import TaskKind
 from scheduler.tasks.tools import Change, Job, Outcome
 
 COPY_SHARE: Final = 0.7
-"""Of an export's progress; the rest is verification."""
+"""A share of an export's progress; the rest is verification."""
 PRUNE_AGAIN_S: Final = 3600.0
 FAILURES_KEPT: Final = 3
 """Records of a schedule's failed backups of one source."""

@@ -30,7 +30,7 @@ async def present_guest(job: Job, server: ServerRecord, vm: VmFacts, *, pending:
 
 
 async def refresh_after_move(job: Job, server: ServerRecord) -> None:
-    """For its new zone. The drive of a restored disk stays: it may lack the user data, so that this does not run again."""
+    """Refresh the drive for the new zone. A restored disk's stays: it may lack the user data, lest that run again."""
     earlier = await job.tools.database.transact(lambda c: store.all_of(c, TaskRecord, subject=server.id))
     if all(task.kind != "restore" for task in earlier):
         await refresh_drive(job, server)

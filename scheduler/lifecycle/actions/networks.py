@@ -33,7 +33,7 @@ log = structlog.get_logger("scheduler.networks")
 
 
 async def unfit_for(tools: Tools, server_ids: Iterable[str]) -> dict[str, dict[str, str]]:
-    """For each server, the hosts that cannot take its NICs or provide its hardware, with the reasons."""
+    """The hosts that cannot take each server's NICs or provide its hardware, with the reasons."""
     server_ids = list(server_ids)
     read = tools.database.look_up if len(server_ids) == 1 else tools.database.transact
 

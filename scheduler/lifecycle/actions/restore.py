@@ -119,7 +119,7 @@ async def exchange_disks(job: Job) -> Outcome:
 
 
 async def exchange_server_disks(job: Job) -> Outcome:
-    """The same, in a server that is switched off for it. Its guest is asked first: it may have disks that stay."""
+    """Exchange the disks in a server that is switched off for it. Its guest is asked first: it may have disks that stay."""
     hypervisor, server_id = job.tools.pools.hypervisor(job.task.data.pool), job.task.subject
     await hypervisor.power(server_id, PowerAction.CUT if job.task.attempt else PowerAction.SHUT_DOWN)
     await exchange_disks(job)

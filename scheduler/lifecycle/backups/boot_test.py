@@ -48,7 +48,7 @@ from scheduler.tasks.task_data.common import ScratchData
 from scheduler.tasks.tools import Job
 
 BOOT_S_MAX: Final = 600.0
-"""For a guest that is expected to give a sign. Without a network, many wait two minutes for one."""
+"""The timeout for a guest that is expected to give a sign. Without a network, many wait two minutes for one."""
 SILENT_BOOT_S: Final = 120.0
 """How long any other guest is watched."""
 POLL_S_MAX: Final = 2.0

@@ -126,7 +126,7 @@ def create_backup(
 
 
 def with_free_name(connection: Connection, backup: BackupRecord) -> BackupRecord:
-    """The same, with the end of its id in its name if another backup has that name."""
+    """The backup, with the end of its id in its name if another backup has that name."""
     taken = store.count_of(connection, BackupRecord, project=backup.project, name=backup.name)
     return replace(backup, name=f"{backup.name[:54]}-{backup.id[-8:]}") if taken else backup
 

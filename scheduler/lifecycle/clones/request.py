@@ -32,7 +32,7 @@ class NewClone:
 
     name: str
     snapshot: str = ""
-    """Of the source. Empty: its disks as they are now."""
+    """A snapshot of the source. Empty: its disks as they are now."""
     zone: str = ""
     storage: str = ""
     no_volumes: bool = False

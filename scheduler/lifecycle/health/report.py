@@ -38,9 +38,9 @@ class CloudHealth:
     unknown: tuple[str, ...] = ()
     """The kinds of which there may be more concerns than those listed."""
     counts: Mapping[str, int] = field(default_factory=dict)
-    """Of servers: `running`, `down`, `paused`, `unknown`, `single_copy`, and of the latter `no_backup`."""
+    """Counts of servers: `running`, `down`, `paused`, `unknown`, `single_copy`, and of the latter `no_backup`."""
     totals: Mapping[str, int] = field(default_factory=dict)
-    """Of other things, for metrics: `routers_down`, `balancers_down`, `backups_failing`, `recent_failovers`."""
+    """Counts of other things, for metrics: `routers_down`, `balancers_down`, `backups_failing`, `recent_failovers`."""
     room: str = ""
     """Which loss the remaining hosts have room for; empty if no server would restart."""
     without_room: Mapping[str, int] = field(default_factory=dict)

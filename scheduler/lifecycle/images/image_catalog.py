@@ -18,7 +18,7 @@ from scheduler.references import usable as usable
 
 IMAGE_RAM_MIB_MAX: Final = 1 << 30
 LABELS_MAX: Final = 128
-"""Of properties, and of tags."""
+"""The number of properties, and of tags."""
 KEY_CHARACTERS_MAX: Final = 255
 VALUE_CHARACTERS_MAX: Final = 4096
 FIRMWARE_KEYS: Final = ("hw_firmware_type", "os_secure_boot")

@@ -37,7 +37,7 @@ class ImageTransfers:
         self._tools = tools
         self._own: dict[str, trio.CancelScope] = {}
         self._silent: dict[tuple[str, int], int] = {}
-        """For how many rounds each other transfer has had this heartbeat."""
+        """How many rounds each other transfer has had this heartbeat."""
 
     @asynccontextmanager
     async def running(self, image: ImageRecord) -> AsyncIterator[trio.CancelScope]:

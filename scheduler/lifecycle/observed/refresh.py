@@ -75,7 +75,7 @@ class Refresher:
     enter: Callable[[list[Device]], Mapping[str, int]] | None = None
     """Enters hosts and SRs in the ring's topology; their numbers there by uuid. Blocks; may raise SchedulerError."""
     vcpu_ratio: float = VCPU_RATIO
-    """Of hosts without one of their own."""
+    """The ratio of hosts without one of their own."""
     thin_ratio: float = THIN_RATIO
     _entered: list[Device] = field(default_factory=list)
     _claimed_mib: Mapping[str, int] = field(default_factory=dict)

@@ -138,7 +138,7 @@ async def compare(tools: Tools, *, pause_s: float = PAUSE_S) -> list[Difference]
 
 
 async def compare_all(tools: Tools, *, pause_s: float = PAUSE_S) -> tuple[list[Difference], CloudState]:
-    """The same, with the state that was taken last."""
+    """Like `compare`, with the state that was taken last."""
     state = await read_state(tools)
     first = {difference.key for difference in differences(state)}
     if not first:

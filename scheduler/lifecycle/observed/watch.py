@@ -227,7 +227,7 @@ def _write(connection: Connection, changes: Iterable[Change]) -> None:
 
 
 def _new_device_places(records: Records, pools: Mapping[str, PoolInventory]) -> Iterable[Change]:
-    """For the servers whose tagged devices are not where their records say."""
+    """The changes for the servers whose tagged devices are not where their records say."""
     tagged = {server.id: server for server in records.servers if server.device_tags}
     for pool_id, inventory in pools.items() if tagged else ():
         for vm in inventory.vms:

@@ -39,7 +39,7 @@ log = structlog.get_logger("scheduler.ring")
 
 
 async def keep_ring(tools: Tools, link: PoolLink, every_s: float) -> None:
-    """For as long as the pool has this link. It returns at once for a pool that cannot have the ring."""
+    """Keep the ring for as long as the pool has this link. It returns at once for a pool that cannot have the ring."""
     if (verbs := ring_verbs(link.hypervisor)) is None:
         return
     keeper = _Keeper(tools, link, verbs)

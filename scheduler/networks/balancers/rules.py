@@ -25,7 +25,7 @@ MEMBERS_MAX: Final = 5000
 CERTIFICATES_MAX: Final = 100
 """These four are for one load balancer. A certificate counts once for each listener that has it."""
 CIDRS_MAX: Final = 500
-"""For one listener."""
+"""The CIDRs for one listener."""
 PROVIDERS: Final = ("amphora", "octavia")
 """The names that clients have for Octavia's HAProxy driver. cloud-provider-openstack always sends one."""
 

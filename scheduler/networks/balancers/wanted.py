@@ -43,7 +43,7 @@ class NewMonitor:
     settings: MonitorSettings = MonitorSettings()
 
     def with_http_1_1(self) -> NewMonitor:
-        """For the command line and the console. Envoy and others refuse HTTP/1.0, which is Octavia's default."""
+        """The monitor for the command line and the console. Envoy and others refuse HTTP/1.0, which is Octavia's default."""
         is_http = self.kind.startswith("HTTP") or (not self.kind and self.settings.path)
         return replace(self, settings=replace(self.settings, http_version="1.1")) if is_http else self
 

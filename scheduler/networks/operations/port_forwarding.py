@@ -28,7 +28,7 @@ from scheduler.transactions.operations import InUse
 FORWARDED_PORTS_MAX: Final = 16384
 """On one router. Each is an element of a map there."""
 SHARE_PORTS_MAX: Final = 1024
-"""Of those, for one project that does not own the router. All projects on a shared network use its router."""
+"""The ports of one project that does not own the router. All projects on a shared network use its router."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,7 @@ from scheduler.records.networks import NetworkRecord, PortRecord, Protection
 from scheduler.transactions.operations import InUse
 
 PAIRS_MAX: Final = 100
-"""For one port. Neutron allows 10."""
+"""The address pairs for one port. Neutron allows 10."""
 
 
 @dataclass(frozen=True, slots=True)

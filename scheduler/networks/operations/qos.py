@@ -22,7 +22,7 @@ from scheduler.records.qos import BandwidthLimitRecord, QosPolicyRecord
 from scheduler.transactions.operations import InUse
 
 NUMBER_MAX: Final = (1 << 31) - 1
-"""Of a rate or a burst, as in Neutron."""
+"""The limit of a rate or a burst, as in Neutron."""
 
 
 def require_hosts(connection: Connection) -> None:

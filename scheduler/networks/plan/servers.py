@@ -24,7 +24,7 @@ from scheduler.records.networks import AddressRecord, PortRecord, SubnetRecord
 from scheduler.records.tables import FIRST_BOOTS, REPORTED_ZONES, SERVERS
 
 _USER_DATA: Final[WeakKeyDictionary[Engine, dict[tuple[str, str, int], bytes]]] = WeakKeyDictionary()
-"""Of the last read of each database, by the first boot's id, its instance id and the size."""
+"""The user data of the last read of each database, by the first boot's id, its instance id and the size."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -43,7 +43,7 @@ class HostDetails:
     tags: tuple[str, ...]
     processors: int = 0
     version: str = ""
-    """Of its pool."""
+    """The version of its pool."""
     problem: str = ""
     """Why it or its pool cannot be reached."""
     hypervisor: str = Traits().hypervisor
@@ -214,7 +214,7 @@ class HostMaintenance:
     running: tuple[str, ...]
     """The names of the servers that run on it."""
     router_count: int
-    """Of the routers and load balancers that run on it."""
+    """The number of the routers and load balancers that run on it."""
     away: tuple[str, ...]
     """The names of the servers that are to return to it."""
 

@@ -39,7 +39,7 @@ class ServerDetails:
     instance_id: str = field(default="", compare=False)
     """See `running_instance_id`. Only `ShowServer` has it."""
     disk_safety: tuple[DiskSafety, ...] = field(default=(), compare=False)
-    """Of its disks and volumes; `ListServers` and `ShowServer` have it."""
+    """The safety of its disks and volumes; `ListServers` and `ShowServer` have it."""
     stall: Stall | None = None
     """Why it does not run although it is active. The same two requests have it."""
     load: Load | None = field(default=None, compare=False)

@@ -63,7 +63,7 @@ async def set_flavor_access(request: SetFlavorAccess, context: Context) -> Flavo
 
 
 def withdraw_flavors(connection: Connection, project: str) -> None:
-    """For a project that ends: a later one of its name gets no private flavor."""
+    """Withdraw an ending project's private flavors, so that a later one of its name gets none."""
     for listed in store.all_of(connection, FlavorRecord, private=True):
         flavor = store.find(connection, FlavorRecord, listed.id, lock=True)
         if flavor is not None and project in flavor.projects:

@@ -50,7 +50,7 @@ async def show_cloud_loss(request: ShowCloudLoss, context: Context) -> CloudLoss
 
 
 async def cloud_without(context: Context, host_ids: Set[str]) -> CloudLoss:
-    """For operators only: it names the servers of all projects."""
+    """The loss without these hosts, for operators only: it names the servers of all projects."""
     tools = context.tools
     for pool_id in {host.pool_id for host in context.controller.chooser.hosts() if host.host_id in host_ids}:
         with suppress(HypervisorError), trio.move_on_after(POLL_S_MAX):

@@ -250,4 +250,4 @@ def failure(details: Sequence[object], pool: str) -> HypervisorError:
 
 SESSION = re.compile(r"session_id=[^&\s'\"]*")
 PARAM_CHARS_MAX = 500
-"""Of each parameter: some carry whole logs of a storage plug-in."""
+"""The length of each parameter: some carry whole logs of a storage plug-in."""

@@ -59,11 +59,11 @@ API_VERSION = "2.0"
 ORIGINATOR = "ringstead"
 """Sessions are counted by originator: a runaway of ours throws out no other tool's."""
 TRIES = 3
-"""Of a call that the pool refuses because of its session, or because it has another master."""
+"""The tries of a call that the pool refuses because of its session, or because it has another master."""
 GRACE_S = 1.0
 """What a call gets on top of its deadline before its connection is shut down from outside."""
 ADDRESSES_MAX = 64
-"""Of hosts of one pool that are remembered; XenServer's own limit for a pool."""
+"""The addresses of hosts of one pool that are remembered; XenServer's own limit for a pool."""
 UNPRINTABLE = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
 
 

@@ -86,9 +86,9 @@ class PoolSettings:
     """SHA-256 of the certificates to trust, in hexadecimal; then no authority is asked and no name compared."""
     connect_timeout_s: float = 5.0
     call_timeout_s: float = 60.0
-    """For one call and its answer, all told."""
+    """The timeout for one call and its answer, all told."""
     task_timeout_s: float = 3600.0
-    """For one asynchronous task (a clone, a migration), all told."""
+    """The timeout for one asynchronous task (a clone, a migration), all told."""
     sessions: int = 6
     """How many calls may be under way at once."""
 

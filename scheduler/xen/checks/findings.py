@@ -84,7 +84,7 @@ def roles(session: Record, pool: str) -> Iterator[Finding]:
 
 
 def expiry(host: Record, expires: datetime, now: datetime) -> Finding:
-    """Of a certificate that is trusted. A pinned one is accepted after its end, but other hosts and tools refuse it."""
+    """A trusted certificate's expiry. A pinned one is accepted after its end, but other hosts and tools refuse it."""
     seen = f"{'expired' if expires <= now else 'trusted, expires'} on {expires:%Y-%m-%d}"
     if expires - now > EXPIRY_NOTICE:
         return Finding("certificates", host_name(host), Status.OK, seen)
@@ -133,7 +133,7 @@ def _sr(cache: PoolCache, sr: Record, features: Mapping[str, str] | None) -> Ite
 
 
 def metadata_disks(cache: PoolCache) -> Iterator[Finding]:
-    """Of each disk with Ringstead's keys that passes for the pool's metadata backup. Copies count: a user wrote them too."""
+    """Each disk with Ringstead's keys that passes for the pool's metadata backup. Copies count: a user wrote them too."""
     for vdi in sorted(cache.table("VDI").values(), key=lambda each: text(each, "uuid")):
         if tags.CLUSTER not in mapping(vdi, "other_config"):
             continue

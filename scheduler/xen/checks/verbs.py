@@ -38,7 +38,7 @@ from scheduler.xen.verbs.hardware import check_hardware
 from scheduler.xen.verbs.traffic import Traffic, cookie_prefix
 
 PART_S_MAX: Final = 20.0
-"""For the login with the first read, for learning the hosts' certificates, and for all other parts side by side."""
+"""The timeout of each part: the login with the first read, learning the hosts' certificates, and the rest side by side."""
 VLAN_TAGS: Final = range(4000, 1, -1)
 """Switches often reserve the tags above."""
 _AREAS: Final = (CONNECTION, "versions", "roles", "certificates", "plugins", "storage", "networks")

@@ -20,7 +20,7 @@ Facts = TypeVar("Facts")
 
 
 class FactCache(Generic[Facts]):
-    """For one class of objects. `sources` must list every other record that `compute` reads more of than UUID and name."""
+    """A cache for one class. `sources` must list every other record that `compute` reads more of than UUID and name."""
 
     def __init__(
         self,

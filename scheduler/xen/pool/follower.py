@@ -68,7 +68,7 @@ class Follower:
         self._reading = trio.Lock()
         """Held by whoever asks for events."""
         self._poll: trio.CancelScope | None = None
-        """Of the reader's poll, the one under way or the next one; None without a reader, and while it pauses."""
+        """The scope of the reader's poll, the one under way or the next one; None without a reader, and while it pauses."""
         self._turned = trio.Event()
         """The end of a poll."""
         self._catch_up = Together(self._read_on)

@@ -40,7 +40,7 @@ def disk_label(name: str) -> str:
 
 
 def vm_label(name: str, templates: Collection[str] = ()) -> str:
-    """For a VM or a snapshot. Snapshots have `is_a_template`, so they must not take the name of one of the `templates`."""
+    """A VM's or snapshot's label. Snapshots have `is_a_template`, so they must avoid the names of `templates`."""
     return name + SUFFIX if name in templates or any(each.fullmatch(name) for each in _VMS) else name
 
 

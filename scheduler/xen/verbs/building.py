@@ -35,7 +35,7 @@ from scheduler.xen.verbs.servers import Servers
 from scheduler.xen.verbs.undo import undoing
 
 TEMPLATE_KEYS = frozenset({"disks", "default_template", "xensource_internal", "import_task"})
-"""Of a template's `other_config`: what is about the template, not about what is made of it."""
+"""The keys of a template's `other_config`: what is about the template, not about what is made of it."""
 MAC_SEED = "mac_seed"
 """What the addresses of a VM's interfaces follow from. Each VM gets its own when it is made; without it nobody can add an
 interface that names no address (`xapi_vif_helpers.ml`, `create`)."""

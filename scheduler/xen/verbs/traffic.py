@@ -113,7 +113,7 @@ def _network_if_filtered(vif: Record, _cluster: str) -> str:
 def _nics_by_host(
     cache: PoolCache, network: Record, cluster: str
 ) -> dict[str, tuple[list[Mapping[str, str]], set[str]]]:
-    """For each host: the `other_config` of our filtered NICs on a network, and the MACs of all other NICs on it."""
+    """Each host's NICs: the `other_config` of our filtered NICs on a network, and the MACs of all other NICs on it."""
     found: dict[str, tuple[list[Mapping[str, str]], set[str]]] = {}
     for ref in refs(network, "VIFs"):
         vif = cache.record("VIF", ref)

@@ -170,7 +170,7 @@ class Transfers:
         self._context = context
         self._limit = trio.CapacityLimiter(8)
         self._waiting_limit = trio.CapacityLimiter(64)
-        """For silent exports, which would hold up all other transfers."""
+        """Threads for silent exports, which would hold up all other transfers."""
 
     async def put(self, vdi: str, source: ImageSource, progress: Progress = nothing) -> None:
         """Fill a VDI from an image.

@@ -21,7 +21,7 @@ _OF_CLASS: Final = {
     **dict.fromkeys(("task", "event"), "read-only"),
     "session": "pool-admin",
 }
-"""For changes. Other classes need pool-operator."""
+"""The roles for changes. Other classes need pool-operator."""
 
 _EXCEPTIONS: Final = {
     "read-only": """

@@ -18,7 +18,7 @@ import trio
 
 RECEIVE_BYTES: Final = 256 << 10
 BODY_MAX_BYTES: Final = 16 << 20
-"""Of a call; uploads of disks are streams."""
+"""The size of a call; uploads of disks are streams."""
 LINGER_S: Final = 2.0
 LINGER_BYTES: Final = 64 << 20
 HEAD_TIMEOUT_S: Final = 600.0

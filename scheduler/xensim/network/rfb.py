@@ -17,7 +17,7 @@ from scheduler.xensim.model.screen import HEIGHT, WIDTH, Screen, draw
 PAPER, INK = (16, 24, 32), (208, 224, 216)
 NAME: Final = b"Simulated console"
 TEXT_MAX_BYTES: Final = 1 << 20
-"""Of a clipboard that a client sends."""
+"""The size of a clipboard that a client sends."""
 
 
 class BadClient(ValueError):

@@ -70,7 +70,7 @@ class Resolved:
 
 
 class PendingReader:
-    """For the containers of one cluster, by their keys. The async methods can raise Unavailable."""
+    """A reader for the containers of one cluster, by their keys. The async methods can raise Unavailable."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster

@@ -35,11 +35,11 @@ from storage_node.wire.operations import PENDING_PREFIX, PutRows, Row, Status
 BURST_GAP_S = 0.05
 """A longer pause between two writes to a container ends a burst."""
 ENTRIES_MAX: Final = 128
-"""Of one pending row: a listing may have to ask for each entry's object. Further writes take two rounds."""
+"""The entries of one pending row: a listing may have to ask for each entry's object. Further writes take two rounds."""
 _ENTRY_BYTES: Final = 16
 """An upper bound of what msgpack adds to a name."""
 _PAYLOAD_BYTES_MAX: Final = 4096
-"""Of an object's row, so that ENTRIES_MAX rows fit one frame."""
+"""The size of an object's row, so that ENTRIES_MAX rows fit one frame."""
 _PROTOCOL: Final = SINCE[PutRows]
 _STORED: Final = frozenset((Status.APPLIED,))
 
@@ -56,7 +56,7 @@ class PendingWrites:
         """Proxies set it. A command or a script would exit before the rows of its last writes are sent."""
 
     def begin(self, target: ObjectName) -> PendingWrite | None:
-        """For an unconditional write to a container without versions. None: it has to take two rounds."""
+        """Begin an unconditional write to a container without versions. None: it has to take two rounds."""
         writer = self._writers.get(target[:2])
         return PendingWrite(writer, target.name) if writer is not None and writer.is_usable() else None
 

@@ -62,7 +62,7 @@ class BucketClient:
     name: str
     handle: Handler
     credentials: Callable[[int, str], TemporaryCredentials]
-    """For so many seconds, and for pages of that origin."""
+    """Makes credentials for so many seconds, and for pages of that origin."""
     endpoint: str
     """Where the browser reaches S3."""
     address: str

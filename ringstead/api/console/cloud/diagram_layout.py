@@ -21,7 +21,7 @@ from ringstead.api.console.frame.view import Badge, Link
 
 WIDTH: Final = 1000
 BOXES_MAX: Final = 120
-"""For one set of servers. The page's list has the others."""
+"""The boxes for one set of servers. The page's list has the others."""
 _SIDE_WIDTH: Final = 172
 _SIDE_GAP: Final = 32
 _BOX_WIDTH_MIN: Final = 172
@@ -45,7 +45,7 @@ class Thing:
 
     @property
     def height(self) -> int:
-        """Of its box: the name, the first address with the state, and a line for each floating address and note."""
+        """Its box's height: the name, the first address with the state, and a line for each floating address and note."""
         return _PADDING + _LINE * (2 + len(self.floating) + len(self.notes))
 
 

@@ -79,7 +79,7 @@ def target(visit: Visit) -> tuple[str, str]:
 
 
 def shown(visit: Visit) -> tuple[str, str]:
-    """The same for a page, whose link may leave the project out."""
+    """Like `target`, for a page, whose link may leave the project out."""
     return visit.exact("name"), visit.exact("project", "" if visit.admin else visit.project)
 
 

@@ -32,7 +32,7 @@ from scheduler.requests.stats import ListStorageUsage
 from scheduler.requests.volumes import ListVolumes
 
 FULL_SHARE = 0.9
-"""The same threshold as in the alert RingsteadStorageFull."""
+"""The threshold of the alert RingsteadStorageFull."""
 HOSTS_NAMED_MAX = 3
 
 routes = Routes()

@@ -7,6 +7,7 @@ Idea: `http.client` sends requests and frames bodies, but the head of a response
 text, which is their bytes. Every error becomes a `SwiftFailure`.
 
 Rejected: urllib3, botocore and python-swiftclient, which all use that parser; the last patches it for the whole process.
+`storage_node.http_client` does not fit: it needs trio, while imports run in threads, and llhttp refuses such names.
 
 Invariants: a body that ends early is a failure; no redirect is followed; no message has a header's value.
 """
@@ -28,7 +29,7 @@ from ringstead.commands.imports.endpoints import CONNECT_TIMEOUT_S, READ_TIMEOUT
 from ringstead.errors import UsageError
 
 DOCUMENT_BYTES_MAX: Final = 64 * 1024**2
-"""Of a listing's page, a manifest or a catalog."""
+"""The size of a listing's page, a manifest or a catalog."""
 _HEAD_BYTES_MAX: Final = 1024**2
 _FRAMING: Final = ("connection", "content-length", "transfer-encoding")
 LOGIN: Final = "login"

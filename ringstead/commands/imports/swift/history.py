@@ -79,7 +79,7 @@ class Step:
 
     @property
     def noted_digest(self) -> str:
-        """Of a version's metadata as it was copied."""
+        """The digest of a version's metadata as it was copied."""
         return self.note.etag.partition(" ")[2] if isinstance(self.note, CopiedVersion) else ""
 
 

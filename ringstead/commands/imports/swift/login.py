@@ -26,7 +26,7 @@ class Session:
 
     token: str = field(repr=False)
     storage_url: str
-    """Of the user's own account."""
+    """The URL of the user's own account."""
 
 
 @dataclass(frozen=True)

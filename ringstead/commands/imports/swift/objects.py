@@ -30,7 +30,7 @@ _ITSELF: Final = {"symlink": "get", "multipart-manifest": "get"}
 _TO_VERSION: Final = re.compile(r"^%00|\?version-id=")
 """Both forms of the target of the link that Swift keeps under an object's name. A user's link can have neither."""
 _DEPTH_MAX: Final = 10
-"""Of manifests within manifests, as in Swift."""
+"""The depth of manifests within manifests, as in Swift."""
 Segment = dict[str, Any]
 
 
@@ -54,7 +54,7 @@ class Described:
     metadata: Fields
     """The headers that a POST replaces."""
     etag: str = ""
-    """Of its bytes; empty for a manifest or a symlink."""
+    """The ETag of its bytes; empty for a manifest or a symlink."""
     segments: list[Segment] | None = None
     link: Link | None = None
     state: str = ""
@@ -70,7 +70,7 @@ class Described:
 
     @property
     def digest(self) -> str:
-        """Of the metadata, without the expiry, which a version has only while it is current."""
+        """The digest of the metadata, without the expiry, which a version has only while it is current."""
         items = sorted(item for item in self.metadata.items() if item[0] != DELETE_AT)
         return hashlib.sha256(json.dumps(items).encode()).hexdigest()[:32]
 
@@ -113,7 +113,7 @@ def open_object(
 
 
 def describe(server: Server, place: Place, row: Row, headers: Fields | None = None) -> Described | None:
-    """The same without the bytes, and with retries. Raises SwiftFailure, Stopped."""
+    """Like `open_object`, without the bytes, and with retries. Raises SwiftFailure, Stopped."""
     opened = server.retries.call(lambda: open_object(server, place, row, body=False, headers=headers))
     if opened is None:
         return None

@@ -51,7 +51,7 @@ class ContainerPlan(BucketPlan):
     """The notes are about this pair."""
     source_versioned: bool = False
     policy: str = ""
-    """For a new container; empty for Ringstead's default."""
+    """The policy for a new container; empty for Ringstead's default."""
     containers: list[ContainerPlan] = field(default_factory=list)
 
 
@@ -91,7 +91,7 @@ class Survey:
         return accounts
 
     def steps(self, plan: ContainerPlan) -> Iterator[list[Step]]:
-        """For each name in a container: what to do with its object, or with each of its versions."""
+        """What to do with each name in a container: with its object, or with each of its versions."""
         there = _rows(self._source, plan.source, plan.source_versioned)
         here = _rows(self._target, plan.target, plan.versioned) if plan.exists else ()
         both = heapq.merge(((*pair, 0) for pair in there), ((*pair, 1) for pair in here), key=lambda one: one[0].key)

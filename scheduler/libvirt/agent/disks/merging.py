@@ -197,7 +197,7 @@ class _Survey:
 
     name: str
     layer_count: int
-    """Of the longest chain."""
+    """The layers of the longest chain."""
     in_use: list[str]
     """The disk's own chain."""
     uppers: list[Layer]

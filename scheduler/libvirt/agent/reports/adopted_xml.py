@@ -88,7 +88,7 @@ def check(domain: Element) -> None:
 
 
 def positions(domain: Element, *, runs: bool) -> list[int]:
-    """For `disks_of`. Raises Refused."""
+    """The positions for `disks_of`. Raises Refused."""
     names = [attribute(disk, "target", "dev") for disk in disks_of(domain)]
     known = {device_name(position): position for position in range(SLOTS_MAX)}
     if names[:1] in ([], [device_name(0)]) and all(name in known for name in names):

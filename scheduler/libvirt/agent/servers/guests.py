@@ -36,7 +36,7 @@ ASK_STALLED_EVERY_S: Final = 120.0
 ASKED_AT_ONCE_MAX: Final = 2
 """So that a freeze or a shutdown does not queue behind these questions."""
 ADDRESSES_MAX: Final = 16
-"""Of one NIC."""
+"""The addresses of one NIC."""
 NEIGHBOURS: Final = Path("/proc/net/arp")
 _COMPLETE: Final = 0x2
 _STARTED: Final = "started"

@@ -54,7 +54,7 @@ PLUG_S_MAX: Final = 15.0
 RETRY_S: Final = 0.25
 POLL_EVERY_S: Final = 5.0
 CONNECTIONS_S_MAX: Final = 10.0
-"""For each half of moving a guest's connections. The guest is paused meanwhile."""
+"""The timeout for each half of moving a guest's connections. The guest is paused meanwhile."""
 _ANNOUNCE: Final = {"execute": "announce-self", "arguments": {"initial": 100, "step": 400, "max": 2000, "rounds": 5}}
 """Milliseconds: five frames in three seconds."""
 
@@ -153,7 +153,7 @@ async def export_connections(host: Host, vm: Vm) -> tuple[Connection, ...]:
 
 
 async def import_connections(host: Host, vm: Vm, connections: tuple[Connection, ...]) -> None:
-    """For a guest that has arrived and is still paused. Raises nothing."""
+    """Import connections for a guest that has arrived and is still paused. Raises nothing."""
     if connections:
         await _try(host, vm, ImportConnections(vm.server_id, connections))
 

@@ -32,7 +32,7 @@ from scheduler.libvirt.model import Disk, Slot, Vm, VmSnapshot
 from scheduler.libvirt.nvram import holds_tpm, lost_tpm
 
 NVRAM_BYTES_MAX: Final = 24 << 20
-"""Of all snapshots on a host. Guests can fill their NVRAM, and the report must fit into one frame, also after a failover."""
+"""The NVRAM of a host's snapshots. Guests can fill theirs, and the report must fit one frame, also after a failover."""
 VM_NVRAM_BYTES_MAX: Final = 4 << 20
 """So that one guest cannot take all of that."""
 

@@ -38,7 +38,7 @@ WATCH_S: Final = 5.0
 POLL_S: Final = 0.25
 """While the disks do not answer."""
 ANSWER_S_MAX: Final = 5.0
-"""For the disk service, which waits 3 s for a host that has just fallen silent."""
+"""The timeout for the disk service, which waits 3 s for a host that has just fallen silent."""
 DELAY_S_FIRST: Final = 0.01
 DELAY_S_MAX: Final = 5.0
 CALM_S: Final = 2.0

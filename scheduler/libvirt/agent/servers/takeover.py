@@ -202,7 +202,7 @@ async def _guard(host: Host) -> None:
 
 
 async def cut_dispossessed(host: Host, vm: Vm) -> None:
-    """For a VM of whose disks one was found deleted or with another holder, after `vm` had been read."""
+    """Handle a VM of whose disks one was found deleted or with another holder, after `vm` had been read."""
     # A disk is taken before it enters a record and released after it has left, so the record must not have changed.
     if host.vms.find(vm.server_id) is vm:
         log.error("a running server's disk was taken or deleted; its power is cut", server=vm.name)

@@ -21,7 +21,7 @@ _FORWARD: Final = re.compile(r"\(user(\d+)\):[^(]*?TCP\[HOST_FORWARD\]\s+\d+\s+1
 
 
 def require_pluggable(vm: Vm, nic: Nic) -> None:
-    """For a VM that runs. Raises WrongState."""
+    """A check for a VM that runs. Raises WrongState."""
     if nic.bridge == USER_NETWORK:
         raise WrongState(
             f"stop server {vm.name} first: a NIC on {USER_NETWORK} cannot be added or removed while it runs"

@@ -56,7 +56,7 @@ class QemuImage:
 
 class Storage(Protocol):
     uuid: str
-    """The same on all hosts that share it."""
+    """An id that is the same on all hosts that share it."""
     name: str
     shared: bool
 
@@ -81,7 +81,7 @@ class Storage(Protocol):
         ...
 
     async def image(self, disk: Disk) -> QemuImage:
-        """For reading a snapshot, and for reading or writing a disk that no domain has open. See `opened`."""
+        """The image for reading a snapshot, and for reading or writing a disk that no domain has open. See `opened`."""
         ...
 
     async def grow(self, disk: Disk, size_bytes: int, running: Running | None) -> None:

@@ -125,7 +125,7 @@ class Folder:
         self.host = host
         self.layers = path / "layers"
         self.work = path / "work" / host
-        """For layers that are being made. What is left there is deleted after the agent's next start."""
+        """The folder for layers that are being made. What is left there is deleted after the agent's next start."""
         self._records = path / "records"
         self._hidden = path / "hidden"
         self._sr = sr

@@ -305,7 +305,7 @@ class NetworkStorage(ABC):
             self._login_at = connection
 
     async def forget_login(self) -> None:
-        """For a storage that was removed. A libvirt that does not answer forgets it when it restarts."""
+        """Forget the login for a storage that was removed. A libvirt that does not answer forgets it when it restarts."""
         with suppress(HypervisorError):
             connection = self._host.libvirt.connection
             await self._host.libvirt.call(lambda: connection.secretLookupByUUIDString(self._login_uuid).undefine())

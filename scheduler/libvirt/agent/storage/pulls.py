@@ -50,7 +50,7 @@ class Pace:
     """
 
     top: str = ""
-    """Of the pull that has not ended."""
+    """The top layer of the pull that has not ended."""
     pull_bytes: int = 0
     _bytes_max: int = 0
     _until_s: float = -math.inf

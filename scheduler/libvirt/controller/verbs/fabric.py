@@ -37,7 +37,7 @@ from scheduler.libvirt.view import View, network_uuid
 GRACE_S: Final = 2.0
 """How long a call to a host may hold up a request that does not concern that host."""
 STATUS_S_MAX: Final = 10.0
-"""The same for placement, which otherwise takes the host for unfit."""
+"""Like `GRACE_S`, for placement, which otherwise takes the host for unfit."""
 CALL_S_MAX: Final = 120.0
 QUIET_POLL_S: Final = 20.0
 """Between two reads of a host's status while there is no router, load balancer or problem to follow."""
@@ -45,7 +45,7 @@ PENDING_POLL_S: Final = 0.05
 PENDING_POLL_S_MAX: Final = 0.5
 """The first and the longest pause between two reads of a host's status, for a request whose change is pending there."""
 BUSY_SHARE_MAX: Final = 0.05
-"""Of the time, for the periodic comparison. A large cloud is compared less often, and leaves the database to requests."""
+"""The periodic comparison's share of time. A large cloud is compared less often, and leaves the database to requests."""
 MISMATCHES_MAX: Final = 5
 
 log = structlog.get_logger("scheduler.networks")
@@ -66,7 +66,7 @@ class _Recipient:
     tried_at: int = 0
     """When the last attempt began that has ended."""
     done_at: int = 0
-    """The same for one that succeeded."""
+    """Like `tried_at`, for one that succeeded."""
     problem: str = ""
     """Why the last attempt failed."""
     answered_s: float = -math.inf

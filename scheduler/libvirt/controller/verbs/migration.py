@@ -73,7 +73,7 @@ class Migrations:
         return ()
 
     async def rehome(self, placed: Placed, target: str) -> None:
-        """For a start on another host. Nothing is copied, so that host has to reach the disks. Raises NextHost."""
+        """Prepare for a start on another host. Nothing is copied, so that host has to reach the disks. Raises NextHost."""
         try:
             await self._move(placed, Migration(target), lambda done: None)
         except NextSr as error:

@@ -43,7 +43,7 @@ class TaskMarks:
             return marks.current(self._seen)
 
     async def recent(self, *, fresh: bool) -> tuple[str, ...]:
-        """For the inventory. A task reads the marks by itself, and meets any error then."""
+        """The marks for the inventory. A task reads the marks by itself, and meets any error then."""
         if fresh or trio.current_time() - self._read_at > RECENT_S:
             with suppress(HypervisorError):
                 await self.read()

@@ -28,7 +28,7 @@ from scheduler.libvirt.network.parts import Place
 
 POLL_S: Final = 1.0
 LOAD_S_MAX: Final = 20.0
-"""For HAProxy to take a new configuration."""
+"""The time for HAProxy to take a new configuration."""
 _ABSTRACT_NAME_BYTES: Final = 108
 """HAProxy pads the name of an abstract socket to its full length."""
 
@@ -47,7 +47,7 @@ class LoadBalancer:
         self._loaded_for: set[str] | None = None
         """The members of UDP pools that were down when the rules were loaded."""
         self._description = ""
-        """Of the configuration that HAProxy is known to have. A busy HAProxy may not answer in time to say so again."""
+        """The configuration that HAProxy is known to have. A busy HAProxy may not answer in time to say so again."""
         self._targets: set[tuple[str, int, int]] = set()
         """Address, port and listener's port of each member that may have UDP flows."""
         self._seen = BalancerStatus()

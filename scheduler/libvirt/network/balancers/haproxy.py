@@ -18,7 +18,7 @@ CONFIG_FILE: Final = "haproxy.cfg"
 STATS_SOCKET: Final = "stats"
 """An abstract name, so only processes in the namespace reach it."""
 CONNECTIONS_MAX: Final = 20_000
-"""For one load balancer. Further clients wait."""
+"""The connections for one load balancer. Further clients wait."""
 OLD_WORKERS_MAX: Final = 20
 """An open connection survives this many changes of its load balancer."""
 OWN_CHECKS: Final = ("PING", "UDP-CONNECT")

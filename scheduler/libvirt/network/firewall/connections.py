@@ -28,7 +28,7 @@ from scheduler.libvirt.network.namespaces import Namespace, ProgramFailed
 from scheduler.libvirt.network.parts import Place
 
 CONNECTIONS_MAX: Final = 100_000
-"""Of one server in a migration. So many fit into one call."""
+"""The connections of one server in a migration. So many fit into one call."""
 _ENTRY: Final = re.compile(
     r"-t \d+ -u [A-Z_,]+ (?P<key>(?P<ends>-s (?P<source>[0-9a-f.:]+) -d (?P<destination>[0-9a-f.:]+))"
     r" -r [0-9a-f.:]+ -q [0-9a-f.:]+ -p \w+( --([sd]port|(src|dst)key|reply-(port|key)-(src|dst)|icmp(v6)?-\w+) \w+)*)"

@@ -27,7 +27,7 @@ from scheduler.libvirt.network.local import SERVICE_MAC, UPLINK, LocalNetwork, p
 
 _BEFORE_BR_NETFILTER: Final = -200
 _TARGET: Final = "@th,64,128"
-"""Of a neighbour solicitation or advertisement. nft 1.0.6 has no name for it, and takes it as a number."""
+"""The target of a neighbour solicitation or advertisement. nft 1.0.6 has no name for it, and takes it as a number."""
 _UNICAST: Final = "ether daddr & 01:00:00:00:00:00 == 00:00:00:00:00:00"
 _NOT_ITS_MAC: Final = f"oifname @guarded {_UNICAST} oifname . ether daddr != @macs"
 _ARP: Final = "ether type arp arp htype 1 arp ptype ip arp hlen 6 arp plen 4"

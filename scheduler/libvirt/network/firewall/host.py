@@ -53,7 +53,7 @@ def guest_rules(cluster: Cluster) -> list[str]:
 
 
 def refused_macs(plan: NetworkPlan, host: Peer) -> list[str]:
-    """For a host with stale guests: their MACs, their address pairs', and those of all routers and load balancers."""
+    """The MACs of a host's stale guests, of their address pairs, and of all routers and load balancers."""
     stale, leased = set(host.stale_macs), plan.routers.keys() | plan.balancers.keys()
     ports = [p for network in plan.networks.values() for p in network.ports if p.mac in stale or p.owner_id in leased]
     return sorted({*stale, *(port.mac for port in ports), *(pair.mac for port in ports for pair in port.pairs)})

@@ -43,7 +43,7 @@ class Ask:
     token: int
     """From a recent vote of the recipient. Without it, the message may be a replay."""
     serial: int
-    """Of the host's plan."""
+    """The serial of the host's plan."""
     wanted: Mapping[str, int]
     """The version of each router and load balancer in that plan, by id."""
     ending: frozenset[str] = frozenset()

@@ -39,7 +39,7 @@ from scheduler.libvirt.nvram import holds_tpm, lost_tpm
 from scheduler.libvirt.wire import CONNECT_S, PIECE_BYTES, Agent
 
 PREPARE_SHARE: Final = 0.3
-"""Of the progress of a live move."""
+"""A share of the progress of a live move."""
 NOTIFY_S_MAX: Final = 10.0
 
 

@@ -150,7 +150,7 @@ async def end_move(host: Host, call: EndMove, channel: Channel) -> bool:
 
 
 async def end(host: Host, server_id: str, move_id: str, commit: bool) -> bool:
-    """The same, for a caller that holds the server's lock. After an error, call it again."""
+    """Like `end_move`, for a caller that holds the server's lock. After an error, call it again."""
     vm, decision = host.vms.find(server_id), await _decision(host, move_id)
     if vm is None or vm.move is None or vm.move.move_id != move_id:
         if decision is None:

@@ -42,7 +42,7 @@ from scheduler.libvirt.definitions import Definition
 from scheduler.libvirt.model import Disk, SrReport
 
 ERASE_BYTES_MAX: Final = 1 << 30
-"""Of one extent at a time, so that no call waits for long. `maintain` goes on with the rest."""
+"""The bytes erased of one extent at a time, so that no call waits for long. `maintain` goes on with the rest."""
 _CLUSTER_BYTES: Final = 64 << 10
 _QCOW2_SIZE: Final = struct.Struct(">24xQ")
 
