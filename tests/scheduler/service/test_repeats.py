@@ -47,6 +47,7 @@ from tests.scheduler.service.test_service import REQUESTS, sample
 from tests.scheduler.site import MIB, running_site
 from tests.support.balancers import certificate_pem
 from tests.support.model_hosts import model_cloud, model_hosts
+from tests.support.resources import samples
 
 R = SimpleNamespace(**{each.__name__: each for each in REQUESTS})
 WITHOUT_ID = {
@@ -188,11 +189,12 @@ async def cloud(tmp_path, monkeypatch):
 
 
 async def test_every_other_create_request_repeats(cloud):
-    """A new one is tried here with sample values; if those do not suit it, list it in `on_hosts` or `on_pools`."""
+    """A new one is tried here with its `SAMPLE` or made-up values; if it needs more, list it in `on_hosts` or `on_pools`."""
+    sampled = {type(request): request for request in (each.create("sample", "demo") for each in samples())}
     listed = {*map(type, on_hosts()), *map(type, on_pools())}
     for kind in REQUESTS:
         if kind not in listed and kind.__name__ not in WITHOUT_ID and creates(kind):
-            request = sample(kind)
+            request = sampled.get(kind) or sample(kind)
             await check_repeats(
                 cloud, replace(request, project="demo") if request.resource.project else request, cloud.idle
             )
