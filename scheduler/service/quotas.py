@@ -32,7 +32,7 @@ async def set_quota(request: SetQuota, context: Context) -> QuotaDetails:
     for name in [each.name for each in fields(Quota)]:
         value = getattr(request, name)
         if value is not None and value < -1:
-            raise RequestError(f"{name} {value}: a quota is a number, or -1 for none")
+            raise RequestError(f"{name} {value}: a quota is a number, or -1 for the default")
         if value is not None:
             quota = replace(quota, **{name: None if value == -1 else value})
     tools = context.tools

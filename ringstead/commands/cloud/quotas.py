@@ -41,7 +41,7 @@ def quota(session: Session, project: str, **options: int | None) -> None:
     wanted = {each.name: limits.pop(each.name) // (each.unit_bytes or 1) for each in CLAIMED if each.name in limits}
     for kind, limit in limits.items():
         if limit < -1:  # before the other limits are set
-            raise UsageError(f"{kind} {limit}: a quota is a number, or -1 for none")
+            raise UsageError(f"{kind} {limit}: a quota is a number, or -1 for the default")
     try:
         network = session.send(ShowNetworkQuota(project))
     except OldController:

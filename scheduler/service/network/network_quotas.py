@@ -41,7 +41,7 @@ async def set_network_quota(request: SetNetworkQuota, context: Context) -> Netwo
         before = _quota(transaction.connection, request.project)
         for kind, limit in request.limits.items():
             if kind not in COUNTED or limit < -1:
-                raise RequestError(f"a quota is a number of {', '.join(COUNTED)}, or -1 for none")
+                raise RequestError(f"a quota is a number of {', '.join(COUNTED)}, or -1 for the default")
             if request.check_use and 0 <= limit < before.used[kind]:
                 raise RequestError(f"project {request.project} has {before.used[kind]} {kind}, more than {limit}")
         limits = {kind: limit for kind, limit in {**before.limits, **request.limits}.items() if limit >= 0}
