@@ -13,6 +13,8 @@ import trio
 import trio.testing
 
 from proxy.store.encryption.key_service import KeyService
+from scheduler.errors import SchedulerError
+from scheduler.tasks import executor
 from storage_node.device.files.digest import BUCKET_COUNT, DigestTable
 from tests.sim.areas import all_areas
 from tests.sim.cluster import FINISH_S, whole
@@ -127,3 +129,14 @@ def _imports(path: Path) -> set[str]:
         elif isinstance(node, ast.ImportFrom) and node.module:
             found.add(node.module.partition(".")[0])
     return found
+
+
+@pytest.mark.parametrize("error", [KeyError(), OSError(), SchedulerError("a defect")])
+def test_a_defect_in_a_periodic_job_fails_the_run(error: Exception, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also one that the controller takes for an outage."""
+
+    async def fail(_: object) -> None:
+        raise error
+
+    monkeypatch.setattr(executor, "write_end_marks", fail)
+    assert run_seed(1, RunPlan("failover")).cause is error

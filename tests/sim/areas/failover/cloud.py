@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import uuid
 from collections.abc import AsyncIterator, Callable
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, suppress
 from functools import cache
 from types import SimpleNamespace
 from unittest.mock import patch
@@ -13,6 +13,8 @@ from unittest.mock import patch
 import trio
 
 from scheduler.claims.sql import SqlClaims
+from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.errors import SchedulerError
 from scheduler.libvirt.agent.servers import building, takeover
 from scheduler.libvirt.controller.driver import LibvirtPool
 from scheduler.libvirt.controller.hosts import Member
@@ -37,6 +39,12 @@ from tests.sim.world import Violation, World
 
 SETTINGS = controller.ControllerSettings(look_s=6.0, executor=executor.ExecutorSettings(poll_s=1.0))
 """Looks at the pools cost most of a run."""
+OUTAGES = {
+    **dict.fromkeys(("pools", "housekeeping"), SchedulerError),
+    **dict.fromkeys(("failover", "fencing", "networks"), (SchedulerError, HypervisorError)),
+    **dict.fromkeys(("store-audit", "ring-disks"), HypervisorError),
+}
+"""The errors that a lost host may cause in each periodic job. Any other is a defect, though the runner would retry it."""
 
 
 @cache
@@ -122,11 +130,18 @@ async def model_cloud(world: World, zones: tuple[int, ...], server_count: int) -
     def note(event: str, **fields: object) -> None:
         world.note(f"{event} {fields}")
 
+    def fail_job(job, error: Exception, now_s: float, fail=periodic._PeriodicJob.fail) -> None:
+        if ExceptionGroup(job.name, [error]).split(OUTAGES.get(job.name.partition("/")[0], ()))[1]:
+            world.fail(error)
+        fail(job, error, now_s)
+
     site = Site(world, zones, server_count)
     log = SimpleNamespace(exception=lambda *_, **__: world.fail(sys.exception()), info=note, warning=note)
     with ExitStack() as stack:
         for owner, name, value in (
             (Agent, "call", call),
+            (periodic._PeriodicJob, "fail", fail_job),
+            (controller, "suppress", lambda *kinds: suppress(*{*kinds} - {Exception})),  # around the first poll
             (building, "_cut_unrecorded", lambda *_: trio.lowlevel.checkpoint()),
             *((module, "cut", Host.cut) for module in (building, takeover)),
             *((module, "log", log) for module in (controller, executor, keeper, periodic)),
