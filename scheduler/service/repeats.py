@@ -29,7 +29,7 @@ from scheduler.lifecycle.servers.creation_operations import first_task
 from scheduler.networks.operations import keeper
 from scheduler.records import store
 from scheduler.records.networks import RouterRecord
-from scheduler.records.types import ImageRecord, ServerRecord, SnapshotRecord, TaskRecord, VolumeRecord
+from scheduler.records.types import ImageRecord, ServerRecord, SnapshotRecord, TaskRecord, TaskState, VolumeRecord
 from scheduler.requests.base import InProject, Request
 from scheduler.service.service import Context
 from scheduler.service.tasks import await_claim
@@ -116,6 +116,9 @@ def repeatable(
 ) -> Callable[[H], H]:
     """For a handler that creates a record of this `kind` under the request's id, through `Context.request`.
 
+    After the insert the handler must use `Context.read` or the controller. Another `Context.request` would find the id
+    in use, so the request would pass for a repeat and skip the rest of the handler.
+
     answer    makes a repeat's answer from the record; None if the record is not what this request creates
     find      looks for the record that an earlier request has created
     wait      waits for what the handler waits for; if it returns something, that is the answer
@@ -125,7 +128,11 @@ def repeatable(
 
     def earlier(transaction: TransactionContext, chosen: Chosen) -> list[tuple[R, object]]:
         records = [find(transaction.connection, kind, *each) for each in chosen]
-        found = [(each, made) for each in records if each and (made := answer(transaction, each))]
+        found = [
+            (each, made)
+            for each in records
+            if each and not _is_being_deleted(transaction.connection, each) and (made := answer(transaction, each))
+        ]
         return found if len(found) == len(chosen) else []
 
     def decorate(handler: H) -> H:
@@ -158,6 +165,15 @@ def each_id(request: Any) -> Chosen:
     if hasattr(request, "ids"):
         return [(request, each) for each in request.ids or [""]]
     return [(request, request.id if hasattr(request, "id") else request.wanted.id)]
+
+
+def _is_being_deleted(connection: Connection, record: Any) -> bool:
+    """False for servers and volumes: their repeats are answered until the record is gone, as in earlier releases."""
+    subject = getattr(record, "volume_id", "") or getattr(record, "server_id", "") or record.id
+    return not isinstance(record, ServerRecord | VolumeRecord) and any(
+        task.kind.endswith(("delete", "remove")) and record.id in (subject, *dict(task.data).values())
+        for task in store.all_of(connection, TaskRecord, subject=subject, state=TaskState.OPEN)
+    )
 
 
 def _admit(context: Context, chosen: Chosen) -> None:

@@ -175,15 +175,19 @@ def _captured(
 
 
 @handles(CaptureImage)
+async def capture_image(request: CaptureImage, context: Context) -> ImageWork:
+    context.require("server", request.server, request.project)
+    if request.public:
+        context.require("image", request.name)
+    return await _capture(request, context)  # a repeat needs these rights too
+
+
 @repeatable(
     ImageRecord,
     lambda transaction, image: ImageWork(image, task_id_of(transaction, "", "capture", image=image.id)),
     find=_captured,
 )
-async def capture_image(request: CaptureImage, context: Context) -> ImageWork:
-    context.require("server", request.server, request.project)
-    if request.public:
-        context.require("image", request.name)
+async def _capture(request: CaptureImage, context: Context) -> ImageWork:
     check_labels(request.properties)
     if request.format not in get_args(ImageFormat):
         raise RequestError(

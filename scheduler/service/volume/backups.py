@@ -58,10 +58,10 @@ def _of(project: str) -> dict[str, str]:
     return {"project": project} if project else {}
 
 
-def _backup_work(transaction: TransactionContext, backup: BackupRecord) -> BackupWork:
-    return BackupWork(
-        backup, task_id_of(transaction, operations.queue_of(backup.source_id), "backup", backup=backup.id)
-    )
+def _backup_work(transaction: TransactionContext, backup: BackupRecord) -> BackupWork | None:
+    task_id = task_id_of(transaction, operations.queue_of(backup.source_id), "backup", backup=backup.id)
+    is_deleted = backup.state in (BackupState.DELETING, BackupState.DELETED)
+    return None if is_deleted and not task_id else BackupWork(backup, task_id)
 
 
 @handles(CreateBackup)

@@ -69,7 +69,8 @@ def _own_name(connection: Connection, wanted: str, project: str) -> str:
 
 def _backed_up(transaction: TransactionContext, backup: BackupRecord) -> VolumeBackup | None:
     notes = store.find(transaction.connection, BackupNotesRecord, backup.id)
-    return VolumeBackup(backup, notes) if notes else None
+    is_deleted = backup.state in (BackupState.DELETING, BackupState.DELETED)
+    return VolumeBackup(backup, notes) if notes and not is_deleted else None
 
 
 @handles(BackUpVolume)

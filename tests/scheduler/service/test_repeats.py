@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import fields, replace
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -41,7 +42,8 @@ from scheduler.records.types import GroupRecord, HostRecord, ServerRecord
 from scheduler.requests.qos_policies import Limit
 from scheduler.server_import.machine import Disk, Machine
 from scheduler.service.network import routers
-from scheduler.service.service import handlers
+from scheduler.service.service import Caller, CloudService, handlers
+from scheduler.tasks import tasks
 from tests.scheduler.records.conftest import engine as engine
 from tests.scheduler.service.test_service import REQUESTS, sample
 from tests.scheduler.site import MIB, running_site
@@ -225,6 +227,29 @@ async def test_requests_for_pools_repeat(tmp_path, monkeypatch):
         await site.settle()
         await site.ask(R.DeleteSchedule("old", "demo"))
         assert await refusal(site, replace(old, project="other")) == in_use(old.id), "it would expire the backups"
+
+
+@pytest.mark.slow
+async def test_a_repeat_needs_the_rights_and_a_resource_that_stays(tmp_path):
+    """A member gets no public capture, and nobody gets what is being deleted."""
+    async with running_site(tmp_path) as site:
+        await site.attempt(R.CreateServer(NewServer("web", "demo", "small", "debian", stopped=True)))
+        await site.attempt(capture := R.CaptureImage("all", "demo", "web", "raw", public=True, id=str(uuid.uuid4())))
+        members = CloudService(*site.service._parts[:4], lambda caller, _, resource: resource.project == caller.project)
+        with pytest.raises(ServiceError, match="may not"):
+            await members.ask(Caller("ann", "demo"), capture)
+        await site.attempt(R.CreateVolume("data", "demo", MIB))
+        network, snapshot, backup = (str(uuid.uuid4()) for _ in range(3))
+        for create, delete in (
+            (R.CreateNetwork("lan", "demo", NewNetwork(vlan=7), id=network), R.DeleteNetwork("lan", "demo")),
+            (R.SnapshotServer("web", "demo", "old", id=snapshot), R.DeleteServerSnapshot("web", "demo", "old")),
+            (R.BackUpVolume("data", "demo", id=backup), R.DeleteBackup(backup, "demo")),
+        ):
+            await site.ask(create)
+            await site.settle()
+            with patch.object(tasks, "take", return_value=None):  # the deletion's task stays open
+                await site.ask(delete)
+                assert await refusal(site, create) == in_use(create.id)
 
 
 async def test_a_chosen_id_captures_nothing(cloud):
