@@ -181,7 +181,8 @@ async def _quota_form(visit: Visit) -> Form:
 async def set_quota(visit: Visit) -> Done:
     """Only what was edited is set: the form shows sizes rounded."""
     name = visit.exact("project")
-    edited = [one for one in await _limits(visit) if visit.text(one.name, "") != one.text(one.most)]
+    sent = [one for one in await _limits(visit) if visit.all(one.name)]  # an older node's form has fewer fields
+    edited = [one for one in sent if visit.text(one.name, "") != one.text(one.most)]
     wanted = {one.name: one.wanted(visit) for one in edited}
     items = dict(zip(("size", "objects"), ACCOUNT_QUOTA, strict=True))
     counted = {key: value for key, value in wanted.items() if key in COUNTED}

@@ -102,6 +102,10 @@ async def test_quotas_and_hosts(tmp_path):
         page = (await admin.get("/projects/show", project="demo")).text
         assert "0 B of 2.0 GiB" in page
         assert "0 of 7" in page
+        await admin.do("/projects/quota", project="demo", memory_mib="")
+        page = (await admin.get("/projects/show", project="demo")).text
+        assert "0 B of 2.0 GiB" not in page
+        assert "0 of 7" in page, "a field that is not sent keeps its quota"
 
         await admin.do(
             html.unescape(re.search(r'"/console(/hosts/disable\?[^"]*)', (await admin.get("/hosts")).text)[1])
