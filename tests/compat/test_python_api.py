@@ -51,3 +51,11 @@ def test_the_listed_names_exist_and_cover_the_examples() -> None:
     for module, names in re.findall(r"^from ((?:ring|ringstead|scheduler)\.\S+) import (.*)", PAGE, re.MULTILINE):
         for name in names.split(", "):
             assert any(f"{listed}.".startswith(f"{module}.{name}.") for listed in NAMES), name
+
+
+def test_the_earlier_paths_give_the_same_classes() -> None:
+    """So `except` and `isinstance` work with either path."""
+    moved = re.findall(r"^\| `([\w.]+)\.(\w+)` \| `(scheduler[\w.]+)` \|$", PAGE, re.MULTILINE)
+    assert moved
+    for earlier, name, present in moved:
+        assert pkgutil.resolve_name(f"{earlier}:{name}") is pkgutil.resolve_name(f"{present}:{name}")
