@@ -30,16 +30,12 @@ def test_old_spellings_are_listed_under_present_paths() -> None:
     assert [name for name in RESPELLED if importlib.import_module(name).__name__ != name] == []
 
 
-@pytest.mark.parametrize(("program", "wrapped"), [("theirs.py", True), ("/usr/bin/ringstead", False)])
-def test_only_other_programs_pay_for_old_keywords(program: str, wrapped: bool) -> None:
-    """They get old members and keywords from a module that has not moved, while ours call the function itself."""
-    script = f"""if True:
-        import sys
-        sys.argv[0] = {program!r}
+def test_old_spellings_work_in_a_module_that_has_not_moved() -> None:
+    """Members and keywords alike, in a process that uses no old path."""
+    script = """if True:
         from replicator.comparing.container_watch import ContainerWatch, due_parts
         assert ContainerWatch.look is ContainerWatch.poll
-        assert hasattr(due_parts, "__wrapped__") is {wrapped}
-        assert not {wrapped} or due_parts(looked_s=1, now_s=2, again_s=8) == due_parts(1, 2, 8)"""
+        assert due_parts(looked_s=1, now_s=2, again_s=8) == due_parts(1, 2, 8)"""
     subprocess.run([sys.executable, "-c", script], check=True)
 
 
