@@ -102,7 +102,7 @@ class Operator:
                 return [str(error)]
 
         until(lambda: not faults(), faults, poll_s=0.5)
-        assert self.json("reconcile") == {"differences": [], "silent_pools": [], "foreign": []}
+        assert (found := self.json("reconcile")) == {"differences": [], "silent_pools": [], "foreign": []}, found
 
     def _faults(self) -> Iterator[str]:
         yield from (f"open task: {task}" for task in self.json("task list"))

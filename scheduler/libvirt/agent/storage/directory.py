@@ -129,7 +129,8 @@ class Directory:
         used_bytes = (space.f_blocks - space.f_bfree) * space.f_frsize
         size_bytes = used_bytes + space.f_bavail * space.f_frsize
         facts = self._facts(size_bytes, used_bytes, sum(disk.size_bytes for disk in disks if not disk.snapshot_of))
-        hidden = {f"layers/{name}" for name in self.folder.hidden()}
+        pulled = {entry.pull.backing for entry in entries if entry.pull}  # these have no mark until the pull ends
+        hidden = {f"layers/{name}" for name in self.folder.hidden() | pulled}
         foreign = tuple(self._other(name, found, name in hidden) for name, found in sorted(others))
         broken = self.folder.broken_layers()
         faults = [f"{path} is damaged or missing" for path in broken]
