@@ -219,6 +219,18 @@ async def test_a_merge_waits_for_room(path: Path, tmp_path: Path, monkeypatch: p
     assert len(await storage.chain("d")) == 1
 
 
+async def test_a_layer_that_is_being_pulled_is_not_foreign(path: Path, tmp_path: Path) -> None:
+    """It has no hidden mark meanwhile, but the report still calls it internal."""
+    _, storage = host_at(tmp_path / "a", path)
+    await made(storage)
+    await snapshot(storage, "s")
+    await storage.delete("s")
+    folder, pull = storage.folder, Pull(*(layer.name for layer in await storage.chain("d")))
+    await storage.transact(lambda: folder.commit(replace(folder.get("d"), pull=pull)))
+    assert folder.hidden() == set()
+    assert [each.internal for each in (await storage.report()).foreign] == [True]
+
+
 async def test_a_pull_is_not_undone_onto_a_missing_layer(path: Path, tmp_path: Path) -> None:
     """A host of an earlier release deletes the layers that a pull has skipped."""
     _, storage = host_at(tmp_path / "a", path)
