@@ -18,6 +18,8 @@ from pathlib import Path
 
 import pytest
 
+from old_imports.table import MOVED
+
 ROOT = Path(__file__).resolve().parent.parent
 MAY_IMPORT: dict[str, frozenset[str]] = {
     "old_imports": frozenset(),
@@ -354,6 +356,8 @@ def test_files_and_modules_that_texts_name_exist() -> None:
             text = "\n".join(found for found in PROSE.findall(text) if not found.startswith('"""\n'))  # that is code
         names = [name for name in FILE_NAME.findall(text) if name not in file_names() and not FOREIGN.fullmatch(name)]
         names += [name for name in MODULE_NAME.findall(text) if not (NO_MODULES.fullmatch(name) or module_exists(name))]
+        if path.name == "python.md":  # it also lists the earlier paths that still work
+            names = [name for name in names if name.rpartition(".")[0] not in MOVED]
         wrong += [f"{path.relative_to(ROOT)}: {name}" for name in names]
     assert not wrong
 
