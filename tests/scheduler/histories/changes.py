@@ -56,7 +56,7 @@ class Changes(World):
         self.read(reader)
 
     @rule(which=WHICH, looks=SELDOM)
-    def poll(self, which, looks):
+    def load_cache(self, which, looks):
         """A scheduler looks again, now and then."""
         if looks:
             self.read(which)
