@@ -20,7 +20,7 @@ from typing import Final
 
 LIST_TARGET_S: Final = 0.4
 COMPLETION_TARGET_S: Final = 0.2
-LISTS: Final = ("server list", "user list", "volume list", "image list", "network list", "host list")
+LISTS: Final = tuple(f"{noun} list" for noun in ("server", "user", "volume", "image", "network", "host", "certificate"))
 COMPLETIONS: Final = ("", "server ", "ring ", "node ", "server show ", "server create web --flavor ", "user show ")
 
 

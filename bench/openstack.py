@@ -11,7 +11,8 @@ rows, but there is less background work, because the copies have no VMs.
 
 `--against` runs a second cluster from another commit or checkout. The two take turns in each round, and a ratio is the
 median of the rounds' ratios. `--growth` adds copies up to that many servers and measures again. Both exit with 1 if a
-target is missed.
+target is missed. Beside any version but 3757f56, the target is that no case is worse in significantly more than half of the
+rounds. Five rounds show only large differences; use 40 for small ones.
 """
 
 from __future__ import annotations
@@ -62,8 +63,8 @@ ONE_CHANGED = "list with details, one changed, ms of CPU"
 NONE_CHANGED = "list with details, none changed, ms of CPU"
 MIXED = "mixed read, ms of CPU"
 MEMORY = "controller's memory, MB"
-TARGETS = {ALL_CHANGED: 1 / 5, MIXED: 1 / 3, CREATE: 1 / 3}
-"""Shares of what commit 3757f56 takes."""
+TARGETS = {"3757f56": {ALL_CHANGED: 1 / 5, MIXED: 1 / 3, CREATE: 1 / 3}}
+"""Shares of what that commit takes."""
 GROWTH_NOISE = 1.25
 """Growth counts as linear up to this factor above the growth of the number of servers."""
 
@@ -230,7 +231,7 @@ def measure(clouds: Sequence[Cloud], servers: int, builds: int, rounds: int) -> 
 
 
 def compare(ours: Figures, theirs: Figures, limits: dict[str, float]) -> bool:
-    """Print both and their ratios; whether all ratios are within their limits."""
+    """Print both and their ratios; whether all are within their limits or, without limits, none is worse."""
     missed = []
     for case, values in ours.items():
         ratios = [one / other for one, other in zip(values, theirs[case], strict=True)]
@@ -240,6 +241,10 @@ def compare(ours: Figures, theirs: Figures, limits: dict[str, float]) -> bool:
         if case in limits:
             missed.append(ratio > limits[case])
             line += f"; target {limits[case]:.2f}: {'MISSED' if missed[-1] else 'reached'}"
+        elif not limits:
+            losses = sum(each > 1 for each in ratios)
+            missed.append(losses > len(ratios) / 2 + len(ratios) ** 0.5)  # a sign test, at two standard deviations
+            line += f"; higher in {losses} of {len(ratios)} rounds{': WORSE' if missed[-1] else ''}"
         say(line)
     return not any(missed)
 
@@ -298,7 +303,7 @@ def main() -> int:
         measure(clouds, arguments.servers, builds, arguments.rounds)
         if arguments.against:
             say(f"this version beside {arguments.against}")
-            return 0 if compare(clouds[0].figures, clouds[1].figures, TARGETS) else 1
+            return 0 if compare(clouds[0].figures, clouds[1].figures, TARGETS.get(arguments.against[:7], {})) else 1
         if arguments.growth:
             return 0 if grow(clouds[0], arguments.servers, arguments.growth, builds, arguments.rounds) else 1
         for case, values in clouds[0].figures.items():
