@@ -68,7 +68,7 @@ def definitions() -> Iterator[tuple[str, str, Any]]:
         try:
             members = vars(importlib.import_module(module))
         except ModuleNotFoundError as error:
-            if error.name != "libvirt":  # optional; only the hosts' agent needs it
+            if error.name not in ("libvirt", "libvirt_qemu"):  # optional; only the hosts' agent needs them
                 raise
             continue
         for name, value in sorted(members.items()):
