@@ -1,0 +1,1 @@
+"""The Heat Orchestration Template language: files, parameters, functions and dependencies. Pure."""

@@ -1,0 +1,115 @@
+"""What the template language knows of a resource type: its properties, attributes and hidden dependencies."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, Literal
+
+Values = Mapping[str, Any]
+"""Properties or attributes by name, as JSON values."""
+
+
+@dataclass(frozen=True, slots=True)
+class Unknown:
+    """A value that exists only once the stack is applied. Validation and plans meet it at any depth.
+
+    resource       the resource that it comes from, if that is known
+    is_reference   it is exactly that resource's `get_resource`
+    """
+
+    resource: str = ""
+    is_reference: bool = False
+
+
+UNKNOWN: Final = Unknown()
+
+
+def first_unknown(value: object) -> Unknown | None:
+    """None if the whole value is known."""
+    if isinstance(value, dict | list):
+        return next(filter(None, map(first_unknown, value.values() if isinstance(value, dict) else value)), None)
+    return value if isinstance(value, Unknown) else None
+
+
+@dataclass(frozen=True, slots=True)
+class Property:
+    """Checked properties are converted to their type. They have every key, with its default or None if it is unset.
+
+    on_change   what an update does if the value differs
+    fields      the keys of a map; None takes any
+    items       the items of a list; None takes any
+    old_names   other names that templates use for it
+    refers_to   a custom constraint such as `nova.flavor`: the value is the name or id of such a resource
+    secret      plans, events and answers hide the value
+    """
+
+    type: Literal["string", "integer", "number", "boolean", "list", "map", "any"] = "string"
+    description: str = ""
+    required: bool = False
+    default: Any = None
+    on_change: Literal["update", "replace", "refuse"] = "replace"
+    allowed: tuple[Any, ...] = ()
+    minimum: float | None = None
+    maximum: float | None = None
+    fields: Mapping[str, Property] | None = None
+    items: Property | None = None
+    old_names: tuple[str, ...] = ()
+    refers_to: str = ""
+    secret: bool = False
+
+
+class BadProperty(ValueError):
+    """The template's: a value that can't work. `path` leads from the properties to it, which gives the line."""
+
+    def __init__(self, message: str, *path: str | int) -> None:
+        super().__init__(message)
+        self.path = path
+
+
+def follow(value: Any, path: Sequence[Any]) -> Any:
+    """The part of an attribute that keys and indexes lead to. None if there is none, as in Heat."""
+    for key in path:
+        if isinstance(value, Unknown):
+            return Unknown(value.resource)
+        try:
+            value = value[int(key)] if isinstance(value, list) else value[key]
+        except (LookupError, TypeError, ValueError):
+            return None
+    return value
+
+
+class Schema:
+    """The pure half of a resource type. Properties may hold `Unknown`."""
+
+    name: str
+    old_names: tuple[str, ...] = ()
+    properties: Mapping[str, Property] | None = {}
+    """None takes any property."""
+    attributes: Mapping[str, str] = {}
+    """Descriptions by name. Every type also has `show`, a map of all that are not secret."""
+    secret_attributes: tuple[str, ...] = ()
+    update_policy: Mapping[str, Property] = {}
+    deletion_policies: tuple[str, ...] = ("Delete", "Retain")
+    member_property: str = ""
+    """For groups: the property with the definition of a member, which is validated like a resource."""
+
+    def validate(self, properties: Values) -> None:
+        """Check what concerns several properties. Raises BadProperty."""
+
+    def provides(self, properties: Values) -> Iterable[Hashable]:
+        """Keys that others wait for without naming this resource, such as `("subnet on", network)`."""
+        return ()
+
+    def waits_for(self, properties: Values) -> Iterable[Hashable]:
+        """It depends on the resources of its template that provide one of these keys, unless that makes a cycle."""
+        return ()
+
+    def has_attribute(self, name: str) -> bool:
+        return name == "show" or name in self.attributes
+
+    def attribute(self, values: Values, path: Sequence[Any]) -> Any:
+        """`get_attr` on the attributes that the type has reported. An empty path gives all."""
+        if path and path[0] == "show":
+            return follow({key: each for key, each in values.items() if key not in self.secret_attributes}, path[1:])
+        return follow(dict(values), path)

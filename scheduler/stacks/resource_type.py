@@ -1,0 +1,204 @@
+"""What a resource type does, and what it is given to do it with.
+
+Problem: the controller can die between any two requests of a step, and the next one starts that step again.
+
+Idea: the engine commits a resource's id before the first request. Types create under that id, and derive the ids of
+parts from it. So every method can be repeated, and `delete` finds whatever an unfinished `create` has left.
+
+Invariants:
+- A type reaches the cloud only through `ask`, which has the present rights of the stack's user.
+- A type deletes by its own ids, never by name. A link between other resources is undone only if the type has made it.
+- A request that destroys data, such as a rebuild, is noted with `save` first, and is not sent twice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Set
+from dataclasses import dataclass, field
+from typing import Any, Protocol, TypeVar
+
+from scheduler.errors import RequestError, SchedulerError
+from scheduler.requests.base import Request
+from scheduler.stacks.hot.schema import Schema, Values
+
+T = TypeVar("T")
+
+
+class ResourceFailed(SchedulerError):
+    """A step cannot succeed. The message becomes the resource's status reason."""
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """A resource as it is now.
+
+    physical_id   what the API shows; empty for the step's id
+    reference     what `get_resource` gives; None for the physical id
+    differences   from `observe`: by property, a sentence on how the resource differs from it
+    fault         from `observe`: why the resource is broken, so that an update must replace it
+    """
+
+    attributes: Values = field(default_factory=dict)
+    physical_id: str = ""
+    reference: Any = None
+    differences: Mapping[str, str] = field(default_factory=dict)
+    fault: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Demand:
+    """What a change adds to a project. `counts` is by the names of quotas."""
+
+    counts: Mapping[str, int] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """A resource of a group's nested stack. Its values are final: no function in them is evaluated."""
+
+    type: str
+    properties: Values
+    metadata: Values = field(default_factory=dict)
+
+
+class Cloud(Protocol):
+    """The project of a stack, as its user may use it."""
+
+    @property
+    def project(self) -> str: ...
+
+    async def ask(self, request: Request[T]) -> T:
+        """Raises ServiceError. In a step, the engine repeats the whole method after BUSY and UNAVAILABLE."""
+
+
+class Preview(Cloud, Protocol):
+    """The cloud during a plan. It takes only requests that read, and answers equal ones from a cache."""
+
+    def planned(self, reference: object) -> tuple[Schema, Values] | None:
+        """The type and properties of the resource to be created, if `reference` is its `Unknown`."""
+
+
+class Resource(Cloud, Protocol):
+    """One creation of a resource. A replacement is another one, with another id."""
+
+    id: str
+    """A UUID; for an external resource, its `external_id`."""
+    name: str
+    stack_id: str
+    default_name: str
+    """`STACK-RESOURCE-SUFFIX`, for what the template does not name. Valid as the name of a host or bucket."""
+    properties: Values
+    data: Values
+    """What the type has saved."""
+
+    def part_id(self, key: str) -> str:
+        """A UUID that follows from `id` and the key."""
+
+    def signal_url(self, *, for_guest: bool = False) -> str:
+        """A URL with a secret that works for this resource alone."""
+
+
+class Step(Resource, Protocol):
+    """A resource while the engine changes it. `properties` are the wanted ones, and hold no `Unknown`."""
+
+    update_policy: Values
+    deletion_policy: str
+    may_destroy_data: bool
+    """The user has agreed to lose this resource's data, or deletes the whole stack."""
+    group_id: str
+    """The id of the nearest scaling group above it, or empty."""
+
+    def now_s(self) -> float: ...
+
+    def random_bytes(self, count: int) -> bytes: ...
+
+    async def save(self, **data: Any) -> None:
+        """Commit these keys of `data`, sealed. They are JSON values."""
+
+    async def until(self, poll: Callable[[], Awaitable[T | None]]) -> T:
+        """Poll with growing pauses until the result is not None. The stack's timeout ends it."""
+
+    async def data_of(self, reference: str) -> Values:
+        """The present `data` of the project's stack resource that has this reference. Raises ResourceFailed."""
+
+    async def apply_members(self, members: Mapping[str, Member]) -> Mapping[str, tuple[Schema, Outcome]]:
+        """Make the nested stack, which has this resource's id, consist of these members. Raises ResourceFailed."""
+
+
+class Signalled(Protocol):
+    """A resource within the one transaction of a signal."""
+
+    type: Schema
+    properties: Values
+    data: Values
+    now_s: float
+    is_busy: bool
+    """It is being changed, or waits for that."""
+
+    def save(self, **data: Any) -> None: ...
+
+    def other(self, reference: str) -> Signalled:
+        """The project's stack resource that has this reference. Raises RequestError."""
+
+    def request_update(self) -> None:
+        """Have the engine call `update` on this resource alone, with unchanged properties."""
+
+
+class ResourceType(Schema):
+    """A type has no state: one instance serves all stacks. Its docstring is its description for users."""
+
+    changes_attributes: Mapping[str, tuple[str, ...]] = {}
+    """By property: the attributes that its update in place can change, besides the one of its own name.
+
+    A plan takes these as unknown, and all others as unchanged.
+    """
+
+    def replacing(self, old: Values, new: Values, changed: Set[str]) -> Set[str]:
+        """The properties that force a replacement. Raises BadProperty for a change that can't be made."""
+        known = self.properties or {}
+        return {name for name in changed if name in known and known[name].on_change == "replace"}
+
+    def predict(self, properties: Values) -> Outcome | None:
+        """The outcome, if it follows from the properties alone."""
+        return None
+
+    def members(self, properties: Values, data: Values, update_policy: Values) -> Mapping[str, Member] | None:
+        """For groups: the members at the end of a creation or update. None if an `Unknown` decides it."""
+        return None
+
+    async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
+        """What a creation takes, or an update of `old` in place. Raises BadProperty if the cloud would refuse it."""
+        return Demand()
+
+    async def data_at_risk(self, resource: Resource) -> str:
+        """The data that deleting it would destroy, such as `volume db of 20 GiB`. Empty if there is none."""
+        return ""
+
+    async def create(self, step: Step) -> Outcome:
+        """Return once the resource is usable."""
+        return self.predict(step.properties) or Outcome()
+
+    async def update(self, step: Step, old: Values, changed: Set[str]) -> Outcome:
+        """Set the `changed` properties. After a failure or an outside change, the resource may differ from `old`."""
+        return await self.create(step)
+
+    async def delete(self, step: Step) -> None:
+        """Return once it is gone, also if it never existed. The engine deletes a nested stack."""
+
+    async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
+        """Read it from the cloud. None if it is gone."""
+        return last
+
+    async def release(self, step: Step, successor: Values) -> None:
+        """Before a replacement is created, give up what both can't have: a port, an address, an attachment."""
+
+    async def reclaim(self, step: Step) -> None:
+        """Undo `release`, because the resource stays after all. Its replacement has released them by now."""
+
+    async def suspend(self, step: Step) -> None: ...
+
+    async def resume(self, step: Step) -> None: ...
+
+    def signal(self, resource: Signalled, body: Values) -> str:
+        """Take a signal, and return the text of its event. Raises RequestError."""
+        raise RequestError(f"a resource of type {self.name} takes no signals")

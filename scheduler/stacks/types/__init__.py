@@ -1,0 +1,1 @@
+"""The resource types. Each module lists its own in `TYPES`, where `scheduler.stacks.catalog` finds them."""
