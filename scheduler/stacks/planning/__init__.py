@@ -1,0 +1,1 @@
+"""What applying a template would do, and whether the cloud would allow it. Changes nothing."""
