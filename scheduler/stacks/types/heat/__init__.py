@@ -1,0 +1,1 @@
+"""The types named `OS::Heat::*`. They exist in their stack alone."""
