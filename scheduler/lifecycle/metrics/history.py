@@ -93,6 +93,17 @@ class _Ring:
         last = max(self._newest, int(now_s // self._step_s) - 1)
         return Series(self._step_s, tuple(self._load(slot) for slot in range(last - self._count + 1, last + 1)))
 
+    def recent(self, column: int, period_s: int, count: int, now_s: float) -> list[list[float]]:
+        end, size = max(self._newest + 1, int(now_s // self._step_s)), max(1, period_s // self._step_s)
+        return [
+            [
+                value
+                for slot in range(first, min(first + size, self._newest + 1))
+                if not math.isnan(value := self._values[slot % self._count * _WIDTH + column])
+            ]
+            for first in range(end - size * count, end, size)
+        ]
+
     def _load(self, slot: int) -> Load:
         if slot > self._newest:
             return Load()
@@ -125,3 +136,8 @@ class History:
     def series(self, period: Period, now_s: float) -> Series:
         """The whole period, with gaps where nothing was measured."""
         return self._rings[period].series(now_s)
+
+    def recent(self, field: str, period_s: int, count: int, now_s: float) -> list[list[float]]:
+        """The values of one field in each of the last periods, from the finest ring that has them all."""
+        ring = self._rings[Period.HOUR if period_s * count <= 3600 else Period.DAY]
+        return ring.recent(LOAD_FIELDS.index(field), period_s, count, now_s)

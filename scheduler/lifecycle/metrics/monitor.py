@@ -66,6 +66,15 @@ class Histories:
         now_s = trio.current_time()
         return (self._by_id.get(key) or History(now_s)).series(period, now_s)
 
+    def recent(self, server: ServerRecord, field: str, period_s: int, count: int) -> list[list[float]]:
+        """The measured values of a field of Load in each of the last periods, oldest first. A gap is an empty list."""
+        found = self._by_id.get(server.id)
+        return found.recent(field, period_s, count, self._now_s()) if found else [[] for _ in range(count)]
+
+    def means(self, server: ServerRecord, field: str, period_s: int, count: int) -> list[float | None]:
+        """The average in each of the last periods, oldest first. A gap is None."""
+        return [sum(each) / len(each) if each else None for each in self.recent(server, field, period_s, count)]
+
     def expire(self) -> None:
         """Forget what was not measured for a whole retention period."""
         oldest_s = trio.current_time() - RETENTION_S
