@@ -95,7 +95,7 @@ from storage_node.wire.operations import (
     UpdateObject,
     Written,
 )
-from storage_node.wire.remembered import Remembered, is_old_copy, is_replacement
+from storage_node.wire.remembered import FIRST, Remembered, is_old_copy, is_replacement
 from storage_node.wire.settings import ClientSettings
 from storage_node.wire.sockets import parse_address
 
@@ -188,6 +188,8 @@ class DeviceClient:
         """Whether what the device has may have been deleted: its directory was put back to an older state."""
         self.replacement = False
         """Whether the device is being filled in the place of one that held data. False while it is not connected."""
+        self.first_filling = False
+        """Whether the device is new, and has lost nothing since it was made. False while it is not connected."""
         self.takes_writes = True
         """False if the device was full or fenced when it last reported its state."""
         self.remembered = remembered or Remembered()
@@ -503,7 +505,7 @@ class DeviceClient:
     def _end(self, reason: str) -> None:
         """The connection is gone: answer all that waits."""
         self._connection = self._usable = None
-        self.replacement = False
+        self.replacement = self.first_filling = False
         self._on_change()
         self.last_error = reason
         waiting, self._waiting = self._waiting, {}
@@ -566,7 +568,7 @@ class DeviceClient:
             if connection is self._connection and answer.status != Status.UNREACHABLE:
                 self._checked = True
                 if answer.status == Status.NEWER:
-                    self.filled, self.old_copy = False, True
+                    self.filled, self.old_copy, self.first_filling = False, True, False
 
         timeout_ticks = int(self._settings.ping_timeout_s / TICK_S) + 1
         if known:
@@ -579,6 +581,7 @@ class DeviceClient:
         self._poll_tick = self._hub.ticks
         self.filled = not statistics.filling
         self.old_copy = is_old_copy(statistics.filling)
+        self.first_filling = statistics.filling.startswith(FIRST)
         self._replacement_known = True
         if self.replacement != is_replacement(statistics.filling):
             self.replacement = not self.replacement

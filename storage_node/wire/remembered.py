@@ -13,6 +13,8 @@ OLD_COPY: Final = "old copy "
 """How the name of a filling begins whose device was put back to an older state: it may hold what was deleted since."""
 REPLACEMENT: Final = "replacement "
 """In the name of a filling whose device was made empty in the place of one that held data. It follows OLD_COPY."""
+FIRST: Final = "first "
+"""How the name of a filling begins whose device replaces none, and has lost nothing since it was made."""
 ACCEPTED: Final = "accepted "
 """Before the name of a filling in MarkFilled: the operator accepts the loss of what the former device held."""
 UUIDS_MAX: Final = 16

@@ -11,7 +11,7 @@ import trio
 from proxy.monitoring.health.availability import DOWN, DeviceState
 from proxy.store.replicas.cluster import Cluster, Replica
 from storage_node.wire.operations import FoundStatistics, GetStatistics, Statistics, Status
-from storage_node.wire.remembered import is_replacement
+from storage_node.wire.remembered import FIRST, is_replacement
 
 ASK_TIMEOUT_S: Final = 5.0
 
@@ -69,6 +69,7 @@ def _state_of(figures: Statistics | None, replica: Replica | None, all_local: bo
         full=figures.full,
         filling=bool(figures.filling),
         replacement=is_replacement(figures.filling),
+        first_filling=figures.filling.startswith(FIRST),
         total_bytes=figures.total_bytes,
         free_bytes=figures.free_bytes,
         disk=_disk_of(replica),

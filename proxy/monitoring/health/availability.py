@@ -55,6 +55,8 @@ class DeviceState:
     """An id common to devices that share a file system; empty if that is not known."""
     replacement: bool = False
     """It is being filled in the place of a device that held data."""
+    first_filling: bool = False
+    """It is new, and has lost nothing since it was made."""
 
     @property
     def takes_data(self) -> bool:
@@ -108,14 +110,16 @@ class Tables:
         self._tables = [_table(ring, finest, self._id_count) for ring in rings]
         self._newest = {device.id for device in rings[0].devices if device is not None and device.kind == "disk"}
         self._first_seen = _first_seen(self._tables)
+        self._moved_in = [_first_seen((self._tables[-1], table))[1] for table in self._tables]
 
     def service(self, devices: Mapping[int, DeviceState], without: Collection[int] = ()) -> Service:
         """What clients experience with devices in these states; one that is not named, or is in `without`, is down."""
-        up, read, sure, locks, takes = (np.zeros(self._id_count + 1, dtype=np.bool_) for _ in range(5))
+        up, read, sure, new, locks, takes = (np.zeros(self._id_count + 1, dtype=np.bool_) for _ in range(6))
         for number, device in devices.items():
             if number < self._id_count and number not in without:
                 up[number], read[number] = device.up, device.up or device.readable
                 sure[number] = read[number] and not device.filling
+                new[number] = device.up and device.first_filling
                 locks[number], takes[number] = device.up and not device.fenced, device.takes_data
         present = np.ones_like(up)
         present[-1] = False
@@ -126,14 +130,15 @@ class Tables:
         lost = lost_partitions(self._rings, [number for number, device in devices.items() if device.replacement])
         unwritable = undecided = lost = np.repeat(lost, self._tables[0].shape[1] // len(lost))
         fewest = len(self._tables[0])
-        for table in self._tables:
+        for table, moved_in in zip(self._tables, self._moved_in, strict=True):
+            counting = sure[table] | (new[table] & moved_in)
             members, answering, taking = (_count(flags, table) for flags in (present, read, takes))
             need = members // 2 + 1
             stand_ins = np.minimum(spare, members - taking)
             fewest = min(fewest, int((taking + stand_ins).min()))
-            certain = _informed(members, answering, _count(sure, table))
+            certain = _informed(members, answering, counting.sum(axis=0))
             unwritable = unwritable | (taking + stand_ins < need) | ~certain
-            held = _informed(members, _count(locks, table), _count(locks & sure, table))
+            held = _informed(members, _count(locks, table), (locks[table] & counting).sum(axis=0))
             undecided = undecided | ~certain | ~held | (taking < need)
         oldest = self._tables[-1]
         wanted, answering, known = (_count(flags, oldest) for flags in (present, read, sure))

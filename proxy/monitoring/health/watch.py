@@ -231,7 +231,15 @@ def _layout_families(layouts: Sequence[LayoutHealth]) -> list[Family]:
 
 def _condition(state: DeviceState) -> tuple[bool, ...]:
     """What of a device's state the verdict depends on; its room is looked up each time."""
-    return state.up, state.readable, bool(state.fenced), bool(state.full), state.filling, state.replacement
+    return (
+        state.up,
+        state.readable,
+        bool(state.fenced),
+        bool(state.full),
+        state.filling,
+        state.replacement,
+        state.first_filling,
+    )
 
 
 def replicator_backlog(folder: Path, now_s: Callable[[], float]) -> int:

@@ -226,9 +226,14 @@ class MovingPlacement(Placement):
         return not tally.lacking
 
     def informed(self, answered: Collection[Replica], filling: Collection[Replica]) -> bool:
-        """As `Placement.informed`, in each ring."""
+        """As `Placement.informed`, in each ring.
+
+        A new device that the move brings counts: it forgot nothing, and the oldest ring covers the writes before it.
+        """
         if filling and self._is_majority({replica for replica in filling if replica.replacement}):
             return False
+        oldest = len(self._needs) - 1
+        filling = [one for one in filling if not one.client.first_filling or self._votes.get(one, 0) >> oldest & 1]
         for index in range(len(self._needs)):
             members = {replica for replica, rings in self._votes.items() if rings >> index & 1}
             known = members.intersection(answered)

@@ -26,7 +26,7 @@ from xxhash import xxh3_64_hexdigest
 from storage_node.device.files.disk import WRITE, WRITE_NEW, Disk, read_file, write_file
 from storage_node.device.files.log import Position
 from storage_node.errors import DeviceDamaged, DeviceInUse, NotADevice
-from storage_node.wire.remembered import REPLACEMENT
+from storage_node.wire.remembered import FIRST, REPLACEMENT
 
 MAGIC = "ringstead-device"
 VERSION = 4
@@ -194,7 +194,7 @@ def create_directories(
     disk.close(disk.open(f"{path}/lock", WRITE_NEW))
     uuid = random_bytes(16)
     if filling or replacement:
-        write_filling(disk, path, REPLACEMENT * replacement + random_bytes(FILLING_BYTES).hex())
+        write_filling(disk, path, (REPLACEMENT if replacement else FIRST) + random_bytes(FILLING_BYTES).hex())
     # Last: a directory with an identity is a whole device.
     write_identity(disk, path, Identity(uuid, name))
     disk.sync_directory(str(Path(path).absolute().parent))

@@ -286,3 +286,26 @@ async def test_only_what_must_not_be_stopped_is_named(ill: Mapping[int, str]) ->
                 wrong.append(f"{verdict.text!r}, but without {zone} {after.text!r} and {then}")
     assert (verdict.level, found) == (Level.FEWER_COPIES, Experience(0, 0, 0))
     assert wrong == []
+
+
+async def test_a_growing_cluster_works_without_one_device() -> None:
+    """A new device counts where a move brings it, but not once it has been replaced; the verdict says the same."""
+    table = OLD.table.copy()
+    table[table == 0] = 6
+    rings = (Ring(part_power=PART_POWER, seed=OLD.seed, devices=ring_devices(7), table=table, epoch=2), OLD)
+    down = next(
+        one.id for part in range(OLD.part_count) if 0 in OLD.table[:, part] for one in OLD.primaries(part) if one.id
+    )
+    states = [DOWN if number == down else FILLING if number == 6 else WELL for number in range(9)]
+    async with stage() as made:
+        verdict, found = await observe(made, states, rings)
+        assert found == Experience(0, 0, 0)
+        assert agree(verdict, found), verdict.text
+        new = made.nodes[6]
+        await new.stop()
+        shutil.rmtree(new.path)
+        Device.create(new.path, new.ring_device.name, replacement=True)
+        await new.start()
+        verdict, found = await observe(made, states, rings)
+        assert found.others > 0
+        assert agree(verdict, found), verdict.text
