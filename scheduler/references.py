@@ -328,7 +328,9 @@ def is_in_use(connection: Connection, kind: type, chosen: str, project: str) -> 
 @cache
 def _uses(kind: type) -> Select[tuple[bool]]:
     chosen, project = bindparam("chosen", type_=String), bindparam("project", type_=String)
-    keys = [table.c.id for table in METADATA.tables.values() if "id" in table.c and isinstance(table.c.id.type, String)]
+    # A stack records an id before it creates something under it.
+    tables = [table for name, table in METADATA.tables.items() if name != "stack_resources"]
+    keys = [table.c.id for table in tables if "id" in table.c and isinstance(table.c.id.type, String)]
     # An id comes before a name, so it would catch the references to that name.
     names = [column for column in store.TABLES[kind].c if column.name == "name"]
     is_open = TASKS.c.state == TaskState.OPEN.value

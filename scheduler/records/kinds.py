@@ -302,7 +302,36 @@ KINDS: Final = (
             "Inspect and drain a zone, or preview and rehearse its loss.",
         ),
     ),
+    Kind(
+        "stack",
+        Stored(
+            "scheduler.records.stacks.StackRecord",
+            "stacks",
+            NAME_IN_PROJECT,
+            indexed="is_due",
+            wide="reason description user_created_us api_url event_count",
+        ),
+        name="stack",
+        owner=Owner.PROJECT,
+        quota=Quota("stacks", 1000),
+        listing=Listing("ListStacks"),
+    ),
     # Parts of resources, and internal records.
+    Kind("stack source", Stored("scheduler.records.stacks.StackSourceRecord", "stack_sources", indexed="root_id")),
+    Kind(
+        "stack resource",
+        Stored(
+            "scheduler.records.stacks.StackResourceRecord",
+            "stack_resources",
+            indexed="root_id stack_id kind nested_name reference_digest",
+            wide="type reason",
+        ),
+    ),
+    Kind(
+        "stack event",
+        Stored("scheduler.records.stacks.StackEventRecord", "stack_events", wide="resource_type physical_id reason"),
+    ),
+    Kind("deleted stack", Stored("scheduler.records.stacks.DeletedStackRecord", "deleted_stacks", indexed="owner")),
     Kind("BMC", Stored("scheduler.records.bmcs.BmcRecord", "host_bmcs", wide="url verify")),
     Kind("list of failures", Stored("scheduler.records.host_failures.HostFailuresRecord", "host_failures")),
     Kind("record of guest services", Stored("scheduler.records.guest_services.GuestServicesRecord", "guest_services")),

@@ -1,0 +1,155 @@
+"""Requests about stacks. `name` is a stack's name or id. A change is answered once it is recorded and in progress.
+
+Nested stacks can be read, and their resources take signals and marks. A deleted stack can be read by its id for a day.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final
+
+from scheduler.requests.base import A, InProject, Request
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from scheduler.records.stack_source import StackSource
+    from scheduler.records.stacks import StackEventRecord
+    from scheduler.requests.answers.stacks import StackDetails, StackDocuments, StackResource, StackSummary
+
+CONSENT_TAG: Final = "destroy-data:"
+"""With a resource's path after it, a tag that acts like `UpdateStack.destroy_data`. It is not stored."""
+
+
+class CreateStack(InProject["StackSummary"], action="stack.create"):
+    """`timeout_s` 0 is an hour. `api_url` begins the signal URLs: `https://HOST:PORT/orchestration`."""
+
+    source: StackSource = field(repr=False)
+    tags: tuple[str, ...] = ()
+    timeout_s: float = 0.0
+    rolls_back: bool = False
+    api_url: str = ""
+    id: str = field(default="", kw_only=True)
+
+
+class UpdateStack(InProject["StackSummary"], action="stack.update"):
+    """Replaces a creation or update that is in progress. None keeps a setting.
+
+    patch          lay `source` over the stack's present one, without the parameters in `clear_parameters`
+    converge       read each resource first, and undo changes that were made outside the stack
+    destroy_data   the paths of the resources whose data this update may destroy; a nested stack's covers all in it
+    revision       refuse unless the stack is still at this revision
+    """
+
+    source: StackSource = field(repr=False)
+    patch: bool = False
+    clear_parameters: tuple[str, ...] = ()
+    converge: bool = False
+    destroy_data: tuple[str, ...] = ()
+    revision: int | None = None
+    tags: tuple[str, ...] | None = None
+    timeout_s: float | None = None
+    rolls_back: bool | None = None
+    api_url: str = ""
+
+
+class DeleteStack(InProject["StackSummary"], action="stack.delete"):
+    """Delete a stack in any state, with all that it has created."""
+
+
+class CancelStack(InProject["StackSummary"], action="stack.cancel"):
+    """Stop the operation in progress. Only a creation or an update can be rolled back."""
+
+    roll_back: bool = True
+
+
+class CheckStack(InProject["StackSummary"], action="stack.check"):
+    """Resources that were changed outside the stack become `CHECK_FAILED`. The next update repairs them."""
+
+
+class SuspendStack(InProject["StackSummary"], action="stack.suspend"):
+    """Suspend the stack's servers and alarms."""
+
+
+class ResumeStack(InProject["StackSummary"], action="stack.resume"):
+    """Undo `SuspendStack`."""
+
+
+class ListStacks(Request["tuple[StackSummary, ...]"], action="stack.list"):
+    """List all stacks, or those of a project, by name."""
+
+    project: str = ""
+    with_nested: bool = False
+    with_deleted: bool = False
+
+
+@dataclass(frozen=True)
+class StackQuery(Request[A]):
+    """A request that reads one stack, and may leave its project out."""
+
+    name: str
+    project: str = ""
+
+
+class FindStack(StackQuery["StackSummary"], action="stack.show"):
+    """The cheap way to poll a stack: it loads no template."""
+
+
+class ShowStack(StackQuery["StackDetails"], action="stack.show"):
+    """Without `resolve_outputs`, outputs have only their keys and descriptions."""
+
+    resolve_outputs: bool = True
+
+
+class ShowStackDocuments(StackQuery["StackDocuments"], action="stack.template-show"):
+    """The stack's template, environment and files."""
+
+
+class ListStackResources(StackQuery["tuple[StackResource, ...]"], action="stack.resource-list"):
+    """`with_attributes` reads each resource from the cloud."""
+
+    nested_depth: int = 0
+    with_attributes: bool = False
+
+
+class ShowStackResource(StackQuery["StackResource"], action="stack.resource-show"):
+    """A resource, by its name or path, with its metadata and present attributes. `with_attributes` names further ones."""
+
+    resource_name: str = ""
+    with_attributes: tuple[str, ...] = ()
+
+
+class ListStackEvents(StackQuery["tuple[StackEventRecord, ...]"], action="stack.event-list"):
+    """The events that follow the one whose id is `marker`, in the chosen order. `limit` 0 gives all."""
+
+    resource_name: str = ""
+    nested_depth: int = 0
+    marker: str = ""
+    limit: int = 0
+    newest_first: bool = False
+
+
+class MarkStackResource(InProject[None], action="stack.mark"):
+    """The next update replaces an unhealthy resource. `resource_name` may be a path or a physical id."""
+
+    resource_name: str
+    is_unhealthy: bool = True
+    reason: str = ""
+
+
+class SignalStackResource(InProject[None], action="stack.signal"):
+    """The body `{"unset_hook": "pre-create"}` clears a hook. Any other goes to the resource's type."""
+
+    resource_name: str
+    body: Mapping[str, Any] = field(default_factory=dict, repr=False)
+
+
+class SignalWithSecret(Request[None], action="stack.signal"):
+    """A signal to `API_URL/signal/RESOURCE_ID/SECRET`. A wrong secret is NOT_FOUND.
+
+    The secret is the only credential, so the front end asks as an administrator.
+    """
+
+    resource_id: str
+    secret: str = field(repr=False)
+    body: Mapping[str, Any] = field(default_factory=dict, repr=False)
