@@ -19,6 +19,7 @@ from typing import Any, Protocol, TypeVar
 
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.requests.base import Request
+from scheduler.stacks.hot.schema import Member as Member
 from scheduler.stacks.hot.schema import Schema, Values
 
 T = TypeVar("T")
@@ -50,15 +51,6 @@ class Demand:
     """What a change adds to a project. `counts` is by the names of quotas."""
 
     counts: Mapping[str, int] = field(default_factory=dict)
-
-
-@dataclass(frozen=True, slots=True)
-class Member:
-    """A resource of a group's nested stack. Its values are final: no function in them is evaluated."""
-
-    type: str
-    properties: Values
-    metadata: Values = field(default_factory=dict)
 
 
 class Cloud(Protocol):
@@ -160,10 +152,6 @@ class ResourceType(Schema):
 
     def predict(self, properties: Values) -> Outcome | None:
         """The outcome, if it follows from the properties alone."""
-        return None
-
-    def members(self, properties: Values, data: Values, update_policy: Values) -> Mapping[str, Member] | None:
-        """For groups: the members at the end of a creation or update. None if an `Unknown` decides it."""
         return None
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:

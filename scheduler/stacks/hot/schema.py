@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 Values = Mapping[str, Any]
@@ -59,6 +59,15 @@ class Property:
     secret: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class Member:
+    """A resource of a group's nested stack. Its values are final: no function in them is evaluated."""
+
+    type: str
+    properties: Values
+    metadata: Values = field(default_factory=dict)
+
+
 class BadProperty(ValueError):
     """The template's: a value that can't work. `path` leads from the properties to it, which gives the line."""
 
@@ -89,6 +98,8 @@ class Schema:
     attributes: Mapping[str, str] = {}
     """Descriptions by name. Every type also has `show`, a map of all that are not secret."""
     secret_attributes: tuple[str, ...] = ()
+    reveals_properties: bool = False
+    """All attributes are secret once a property is. Otherwise only the attribute of that property's name is."""
     update_policy: Mapping[str, Property] = {}
     deletion_policies: tuple[str, ...] = ("Delete", "Retain")
     member_property: str = ""
@@ -104,6 +115,10 @@ class Schema:
     def waits_for(self, properties: Values) -> Iterable[Hashable]:
         """It depends on the resources of its template that provide one of these keys, unless that makes a cycle."""
         return ()
+
+    def members(self, properties: Values, data: Values, update_policy: Values) -> Mapping[str, Member] | None:
+        """For groups: the members at the end of a creation or update. None if an `Unknown` decides it."""
+        return None
 
     def has_attribute(self, name: str) -> bool:
         return name == "show" or name in self.attributes
