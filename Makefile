@@ -241,6 +241,14 @@ build/%/installed:
 	$(@D)/bin/pip install --quiet $(WANTED)
 	@touch $@
 
+# Heat is the peer of bench.stacks. Its wheel also holds its own integration tests, which we do not use.
+build/orchestration/installed:
+	$(PYTHON) -m venv $(@D)
+	$(@D)/bin/pip install --quiet tempest==47.0.0 heat-tempest-plugin==3.0.0 telemetry-tempest-plugin==2.11.0 \
+		python-openstackclient python-heatclient==5.3.0 aodhclient==3.12.0 openstack-heat==27.0.1 psycopg2-binary
+	rm -rf $(@D)/lib/*/site-packages/heat_integrationtests
+	@touch $@
+
 swift: build/swift/installed
 	@command -v memcached >/dev/null || apt-get install -y --no-install-recommends memcached
 
