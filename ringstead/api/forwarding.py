@@ -24,7 +24,9 @@ from ringstead.processes.control_client import LOST
 from ringstead.processes.relay import Link, LinkBroken, open_link
 
 WAIT_S: Final = 20.0
-CLOUD_APIS: Final = frozenset({"compute", "volume", "image", "network", "placement", "balancer", "keymanager", "ec2"})
+CLOUD_APIS: Final = frozenset(
+    {"compute", "volume", "image", "network", "placement", "balancer", "keymanager", "orchestration", "ec2"}
+)
 """The first segments of the paths that can't be served without a controller."""
 LOCAL_PAGES: Final = ("/console/buckets", "/console/devices", "/console/services")
 NO_CONTROLLER: Final = (

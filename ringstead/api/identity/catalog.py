@@ -22,6 +22,8 @@ class Service(NamedTuple):
     type: str
     name: str
     url: str
+    yields: bool = False
+    """An operator's own service of this type replaces it, such as a real Heat."""
 
 
 def _services(call: Call) -> list[Service]:
@@ -36,6 +38,7 @@ def _services(call: Call) -> list[Service]:
         Service("placement", "placement", f"{call.url}/placement"),
         Service("load-balancer", "octavia", f"{call.url}/balancer"),
         Service("key-manager", "barbican", f"{call.url}/keymanager"),
+        Service("orchestration", "heat", f"{call.url}/orchestration/v1/{project}", yields=True),
     ]
     return [
         Service("identity", "keystone", f"{call.url}/identity"),
@@ -46,7 +49,12 @@ def _services(call: Call) -> list[Service]:
 
 def built_in(call: Call) -> stored.BuiltIn:
     """What stored entries must leave alone."""
-    return stored.BuiltIn(call.backend.config.region, frozenset(one.type for one in _services(call)))
+    return stored.BuiltIn(call.backend.config.region, frozenset(one.type for one in _services(call) if not one.yields))
+
+
+def own_types(call: Call) -> set[str]:
+    """They are also the IDs of the cluster's own services."""
+    return {one.type for one in _services(call)}
 
 
 def _whole(call: Call, entries: stored.Catalog) -> stored.Catalog:
@@ -54,7 +62,8 @@ def _whole(call: Call, entries: stored.Catalog) -> stored.Catalog:
 
     Its own services have one URL for all interfaces, because clients differ in which they ask for by default.
     """
-    region, own = call.backend.config.region, _services(call)
+    region = call.backend.config.region
+    own = [one for one in _services(call) if not (one.yields and _is_replaced(one, entries, region))]
     endpoints = (
         stored.Endpoint(f"{one.type}-{kind}", one.type, kind, one.url, region)
         for one in own
@@ -65,6 +74,16 @@ def _whole(call: Call, entries: stored.Catalog) -> stored.Catalog:
         {**{one.id: one for one in endpoints}, **entries.endpoints},
         {region: stored.Region(region), **entries.regions},
     )
+
+
+def _is_replaced(own: Service, entries: stored.Catalog, region: str) -> bool:
+    """A service without endpoints counts too: while the operator adds the first, its name and type must be unique."""
+    for service in entries.services.values():
+        if service.enabled and service.type == own.type:
+            regions = {one.region_id or region for one in entries.endpoints.values() if one.service_id == service.id}
+            if not regions or region in regions:
+                return True
+    return False
 
 
 async def _current(call: Call) -> stored.Catalog:

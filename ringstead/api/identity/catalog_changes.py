@@ -12,7 +12,7 @@ from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
-from ringstead.api.identity.catalog import built_in, shown_endpoint, shown_region, shown_service
+from ringstead.api.identity.catalog import built_in, own_types, shown_endpoint, shown_region, shown_service
 from ringstead.api.identity.forms import LONG_TEXT_CHARS_MAX, common_fields, unchanged
 
 routes = Routes("/v3")
@@ -37,7 +37,7 @@ def _new_id(call: Call) -> str:
 def _refuse_built_in(call: Call, key: str) -> str:
     """The ID of a service or an endpoint, unless it is one of the cluster's own."""
     kind, _, interface = key.rpartition("-")
-    if (kind if interface in INTERFACES else key) in built_in(call).types:
+    if (kind if interface in INTERFACES else key) in own_types(call):
         raise ApiError(403, f"{key} is built in and follows from the settings; it can't be changed")
     return key
 
