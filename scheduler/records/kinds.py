@@ -309,7 +309,7 @@ KINDS: Final = (
             "stacks",
             NAME_IN_PROJECT,
             indexed="is_due",
-            wide="reason description user_created_us api_url event_count",
+            wide="reason description api_url event_count",
         ),
         name="stack",
         owner=Owner.PROJECT,

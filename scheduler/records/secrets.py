@@ -15,8 +15,10 @@ Invariant: no password is in any record type, log line or answer; `open` is the 
 from __future__ import annotations
 
 import base64
+import hmac
+import json
 import os
-from typing import Final
+from typing import Any, Final
 
 from sqlalchemy import Connection, delete, insert, select
 
@@ -52,6 +54,7 @@ class PoolSecrets:
 
         derived = HKDF(SHA256(), 32, None, b"ringstead pool passwords").derive(cluster_key)
         self._cipher = AESGCM(derived)
+        self._digest_key = HKDF(SHA256(), 32, None, b"ringstead keyed digests").derive(cluster_key)
 
     def seal(self, connection: Connection, pool_id: str, password: str) -> None:
         """Keep the password of a pool, in place of an earlier one."""
@@ -126,6 +129,24 @@ class PoolSecrets:
             return self._cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], _GUEST).decode() if text else ""
         except InvalidTag:
             return ""
+
+    def seal_json(self, place: str, value: object) -> bytes:
+        """For a column of the caller's. `place` names the column and the row, and is needed to open it."""
+        nonce = os.urandom(_NONCE_BYTES)
+        return nonce + self._cipher.encrypt(nonce, json.dumps(value).encode(), place.encode())
+
+    def open_json(self, place: str, sealed: bytes) -> Any:
+        """What `seal_json` sealed. Raises SecretUnreadable."""
+        from cryptography.exceptions import InvalidTag
+
+        try:
+            return json.loads(self._cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], place.encode()))
+        except InvalidTag:
+            raise SecretUnreadable(f"the {place} is damaged, or was encrypted with another cluster key") from None
+
+    def digest(self, text: str) -> str:
+        """160 bits in hexadecimal that only the cluster's key can derive from the text."""
+        return hmac.digest(self._digest_key, text.encode(errors="replace"), "sha256").hex()[:40]
 
     def forget(self, connection: Connection, pool_id: str) -> None:
         connection.execute(delete(POOL_SECRETS).where(POOL_SECRETS.c.pool_id.in_((pool_id, pool_id + _HOSTS))))

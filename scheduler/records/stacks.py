@@ -10,6 +10,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
+from scheduler.records.json_fields import JsonFields
+
 INIT, CREATE, UPDATE, DELETE, ROLLBACK = "INIT", "CREATE", "UPDATE", "DELETE", "ROLLBACK"
 CHECK, SUSPEND, RESUME, SIGNAL = "CHECK", "SUSPEND", "RESUME", "SIGNAL"
 """Actions, as the Orchestration API names them."""
@@ -18,19 +20,29 @@ STACK_TYPE: Final = "OS::Heat::Stack"
 """The type in a stack's own events, and the `kind` of a nested template."""
 
 
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Actor(JsonFields):
+    """Who has asked, in which project's login. `created_us` tells them from a later user of the same name."""
+
+    user: str = ""
+    project: str = ""
+    created_us: int = 0
+    is_admin: bool = False
+
+
 @dataclass(frozen=True, slots=True)
 class StackRecord:
     """A root stack, with its last operation.
 
     operation        counts the operations that users have started; a rollback keeps its operation's number
-    version          rises with everything that can change a plan
+    version          rises with everything that can change a plan; a request thereby stops the work in progress
     source_id        the wanted state; empty while a failed creation is rolled back
     good_source_id   the source of the last creation or update that succeeded
-    user             whose rights the steps have. `user_created_us` tells them from a later user of that name
-    as_admin         the request had an administrator's rights
+    author           who last created or updated it; signals act in that name
+    actor            who started the last operation
     consent          the paths of the resources whose data this operation may destroy
     is_due           a controller has work to do
-    fence            rises to stop the controller that works on it
+    fence            rises whenever a controller takes the lease
     """
 
     id: str
@@ -50,9 +62,8 @@ class StackRecord:
     version: int = 0
     source_id: str = ""
     good_source_id: str = ""
-    user: str = ""
-    user_created_us: int = 0
-    as_admin: bool = False
+    author: Actor = field(default_factory=Actor)
+    actor: Actor = field(default_factory=Actor)
     api_url: str = ""
     consent: tuple[str, ...] = ()
     converges: bool = False

@@ -1,0 +1,56 @@
+"""Chooses which creation of a resource an update goes on with. Pure.
+
+After a failed update a name can have several: the old one, and its replacement. Going back to the old template must find
+the old one again, with its data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from scheduler.stacks.hot.schema import BadProperty, Values
+from scheduler.stacks.planning.changes import Decision, Existing, decide
+from scheduler.stacks.resource_type import ResourceType
+from scheduler.stacks.state import Node
+
+
+def choose(
+    kind: ResourceType, creations: Sequence[Node], wanted: Values, external_id: str = "", *, undone: int | None = None
+) -> tuple[Node, Decision] | None:
+    """None if nothing was created yet. Raises BadProperty.
+
+    A node in the phase `creating` that is not to be replaced has its creation finished. A rollback gives the number of
+    the operation that is `undone`, whose creations come last.
+    """
+    options, refusal = [], None
+    for node in (each for each in creations if each.state.phase != "new"):
+        try:
+            options.append((node, _decide(kind, node, wanted, external_id)))
+        except BadProperty as error:
+            refusal = error if node.record.is_current else refusal
+
+    def rank(option: tuple[Node, Decision]) -> tuple[bool, ...]:
+        node, action = option[0], option[1].action
+        is_unfinished, is_undone = node.state.phase != "created", node.state.created_by == undone
+        return action == "replace", is_undone, is_unfinished, action != "keep", not node.record.is_current
+
+    if refusal and all(decision.action == "replace" for _, decision in options):
+        raise refusal
+    return min(options, key=rank, default=None)
+
+
+def _decide(kind: ResourceType, node: Node, wanted: Values, external_id: str) -> Decision:
+    state = node.state
+    if external_id and not state.external_id and state.phase == "created":
+        raise BadProperty("the stack has created this resource, so it can't take an external_id; give it another name")
+    if external_id or state.external_id:
+        is_same = (external_id, kind.name) == (state.external_id, node.record.kind) and not state.fault
+        return Decision("keep") if is_same else Decision("replace", reason=state.fault or "its external_id changes")
+    fault = "its deletion has begun" if state.phase == "deleting" else state.fault
+    existing = Existing(node.record.kind, state.properties, fault, frozenset(state.stale))
+    if state.phase == "creating" and not node.is_nested and not fault:
+        if (node.record.kind, state.properties) == (kind.name, wanted):
+            return Decision("keep")
+        existing = replace(existing, fault="its creation was interrupted")
+    return decide(kind, existing, wanted)

@@ -1,0 +1,252 @@
+"""A stack's rows, unsealed: what the planner compares a template with, and what the engine changes."""
+
+from __future__ import annotations
+
+import re
+import uuid
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass, field, replace
+from typing import Any, Literal, TypeVar
+
+from sqlalchemy import Connection
+
+from scheduler.records import store
+from scheduler.records.secrets import PoolSecrets
+from scheduler.records.stack_source import StackSource
+from scheduler.records.stacks import STACK_TYPE, StackRecord, StackResourceRecord, StackSourceRecord
+from scheduler.requests.base import Request
+from scheduler.stacks.catalog import resource_types
+from scheduler.stacks.hot.definition import Identity
+from scheduler.stacks.hot.schema import Values
+from scheduler.stacks.resource_type import Outcome, ResourceFailed, ResourceType
+
+T = TypeVar("T")
+Ask = Callable[[Request[Any]], Awaitable[Any]]
+
+
+@dataclass(frozen=True)
+class State:
+    """The sealed part of a resource's row.
+
+    phase           `new` until its first request may have been sent
+    properties      those of its creation, or of the last update that succeeded
+    secret          the names of the properties to hide
+    fault, stale    see `planning.changes.Existing`
+    output_errors   of a nested template, by output
+    created_by      the number of the operation that created it; 0 for a signal
+    requires        the names that it depends on
+    needs           the ids that it uses, which are deleted after it
+    needed          the ids that the leftovers in its nested stack may still use
+    hooks_reached   as `OPERATION HOOK`, so that a restart does not pause at a cleared hook again
+    is_released     `release` may have run, and `reclaim` has not
+    """
+
+    phase: Literal["new", "creating", "created", "deleting"] = "new"
+    properties: Values = field(default_factory=dict, repr=False)
+    metadata: Values = field(default_factory=dict, repr=False)
+    update_policy: Values = field(default_factory=dict)
+    deletion_policy: str = "Delete"
+    external_id: str = ""
+    secret: Sequence[str] = ()
+    fault: str = ""
+    stale: Sequence[str] = ()
+    attributes: Values = field(default_factory=dict, repr=False)
+    output_errors: Mapping[str, str] = field(default_factory=dict)
+    physical_id: str = ""
+    reference: Any = field(default=None, repr=False)
+    created_by: int = 0
+    requires: Sequence[str] = ()
+    needs: Sequence[str] = ()
+    needed: Sequence[str] = ()
+    hooks: Sequence[str] = ()
+    hooks_reached: Sequence[str] = ()
+    is_released: bool = False
+
+
+class _NestedTemplate(ResourceType):
+    name = STACK_TYPE
+    properties = None
+
+
+NESTED_TEMPLATE: ResourceType = _NestedTemplate()
+"""Stands for the type of a nested template. It does nothing itself."""
+
+
+@dataclass(eq=False)
+class Node:
+    """One creation of a resource. The engine replaces its parts, and never changes one in place."""
+
+    record: StackResourceRecord
+    state: State = field(default_factory=State)
+    data: Values = field(default_factory=dict, repr=False)
+
+    @classmethod
+    def open(cls, secrets: PoolSecrets, record: StackResourceRecord) -> Node:
+        stored = secrets.open_json(f"state of resource {record.id}", record.sealed) if record.sealed else {}
+        state = State(**{key: each for key, each in stored.items() if key in State.__dataclass_fields__})
+        return cls(replace(record, sealed=None, sealed_data=None), state, open_data(secrets, record))
+
+    @property
+    def id(self) -> str:
+        return self.record.id
+
+    @property
+    def name(self) -> str:
+        return self.record.name
+
+    @property
+    def is_nested(self) -> bool:
+        """Whether it is a nested template or a group."""
+        return bool(self.record.nested_name)
+
+    @property
+    def is_own(self) -> bool:
+        """Whether taking it out of the stack deletes it."""
+        return self.state.phase != "new" and not self.state.external_id and self.state.deletion_policy != "Retain"
+
+    @property
+    def type(self) -> ResourceType:
+        kind = self.record.kind
+        if (found := NESTED_TEMPLATE if kind == STACK_TYPE else resource_types().get(kind)) is None:
+            raise ResourceFailed(f"this controller's release has no type {kind}; upgrade it")
+        return found
+
+    @property
+    def outcome(self) -> Outcome:
+        """As of its last creation or update."""
+        return Outcome(self.state.attributes, self.state.physical_id, self.state.reference)
+
+
+class Tree:
+    """A root stack with the resources of all its nested stacks."""
+
+    def __init__(self, stack: StackRecord, secrets: PoolSecrets, nodes: Iterable[Node] = ()) -> None:
+        self.stack, self.secrets = stack, secrets
+        self.nodes: dict[str, Node] = {}
+        self._names: dict[str, dict[str, list[Node]]] = defaultdict(dict)
+        for node in nodes:
+            self.add(node)
+
+    @classmethod
+    def read(cls, connection: Connection, secrets: PoolSecrets, stack: StackRecord) -> Tree:
+        records = store.all_of(connection, StackResourceRecord, root_id=stack.id)
+        return cls(stack, secrets, (Node.open(secrets, each) for each in records))
+
+    @classmethod
+    def read_above(cls, connection: Connection, secrets: PoolSecrets, stack: StackRecord, node_id: str) -> Tree:
+        """Only one resource and the nested stacks around it."""
+        tree = cls(stack, secrets)
+        while node_id != stack.id:
+            tree.add(node := Node.open(secrets, store.get(connection, StackResourceRecord, node_id)))
+            node_id = node.record.stack_id
+        return tree
+
+    def add(self, node: Node) -> None:
+        self.nodes[node.id] = node
+        self._names[node.record.stack_id].setdefault(node.name, []).append(node)
+
+    def remove(self, node: Node) -> None:
+        del self.nodes[node.id]
+        self._names[node.record.stack_id][node.name].remove(node)
+
+    def creations(self, stack_id: str, name: str) -> list[Node]:
+        """The current one of that name, and those that it has replaced and that are not deleted yet."""
+        return list(self._names[stack_id].get(name, ()))
+
+    def current(self, stack_id: str, name: str) -> Node | None:
+        return next((each for each in self.creations(stack_id, name) if each.record.is_current), None)
+
+    def children(self, stack_id: str) -> list[Node]:
+        """All creations in one root or nested stack."""
+        return [node for nodes in self._names.get(stack_id, {}).values() for node in nodes]
+
+    def deleted_with(self, node: Node) -> Iterator[Node]:
+        """What taking it out of its stack would delete."""
+        if node.is_own:
+            yield node
+            for child in self.children(node.id):
+                yield from self.deleted_with(child)
+
+    def lineage(self, node_id: str) -> list[Node]:
+        """The nested stacks around a resource from the outside in, and then the resource. Empty for the root."""
+        node = self.nodes.get(node_id)
+        return [*self.lineage(node.record.stack_id), node] if node else []
+
+    def path(self, node: Node) -> str:
+        return "/".join(each.name for each in self.lineage(node.id))
+
+    def stack_name(self, stack_id: str) -> str:
+        return self.stack.name if stack_id == self.stack.id else self.nodes[stack_id].record.nested_name
+
+    def identity(self, stack_id: str) -> Identity:
+        return Identity(stack_id, self.stack_name(stack_id), self.stack.project)
+
+    def default_name(self, record: StackResourceRecord) -> str:
+        """At most 63 characters, in lower case."""
+        names = [self.stack.name, *(each.name for each in self.lineage(record.stack_id)), record.name]
+        words = "-".join(re.findall("[a-z0-9]+", " ".join(names).lower()))
+        short = words if len(words) <= 50 else f"{words[:20].rstrip('-')}-{words[-29:].lstrip('-')}"
+        return f"{short}-{record.id[-12:]}"
+
+
+class RecordedResource:
+    """The `Resource` of a node, for `observe`, `demand` and `data_at_risk`."""
+
+    def __init__(self, tree: Tree, node: Node, ask: Ask, properties: Values | None = None) -> None:
+        self.tree, self.node, self._ask = tree, node, ask
+        self.id, self.name, self.stack_id = node.state.external_id or node.id, node.name, node.record.stack_id
+        self.project, self.default_name, self.data = tree.stack.project, tree.default_name(node.record), node.data
+        # A later release may have added properties.
+        defaults = {name: each.default for name, each in (node.type.properties or {}).items()}
+        self.properties: Values = {**defaults, **node.state.properties} if properties is None else properties
+
+    async def ask(self, request: Request[T]) -> T:
+        answer: T = await self._ask(request)
+        return answer
+
+    def part_id(self, key: str) -> str:
+        return str(uuid.uuid5(uuid.NAMESPACE_OID, f"{self.id} {key}"))
+
+    def signal_url(self) -> str:
+        return f"{self.tree.stack.api_url}/signal/{self.node.id}/{signal_secret(self.tree.secrets, self.node.id)}"
+
+
+def signal_secret(secrets: PoolSecrets, resource_id: str) -> str:
+    return secrets.digest(f"signal {resource_id}")
+
+
+def reference_digest(secrets: PoolSecrets, project: str, reference: object) -> str:
+    """It includes the project, so a lookup can't find another project's resource."""
+    return secrets.digest(f"reference {project}/{reference}")
+
+
+def seal_state(secrets: PoolSecrets, resource_id: str, state: State) -> bytes:
+    return secrets.seal_json(f"state of resource {resource_id}", vars(state))
+
+
+def open_data(secrets: PoolSecrets, record: StackResourceRecord) -> Values:
+    return secrets.open_json(f"data of resource {record.id}", record.sealed_data) if record.sealed_data else {}
+
+
+def merge_data(connection: Connection, secrets: PoolSecrets, resource_id: str, changes: Values) -> Values:
+    """Store these keys of a resource's data, and return all of it."""
+    data = {**open_data(secrets, store.get(connection, StackResourceRecord, resource_id)), **changes}
+    sealed = secrets.seal_json(f"data of resource {resource_id}", data)
+    store.change(connection, StackResourceRecord, resource_id, sealed_data=sealed)
+    return data
+
+
+def add_source(connection: Connection, secrets: PoolSecrets, root_id: str, source_id: str, source: StackSource) -> None:
+    sealed = secrets.seal_json(f"stack source {source_id}", asdict(source))
+    store.add(connection, StackSourceRecord(source_id, root_id, sealed))
+
+
+def read_source(connection: Connection, secrets: PoolSecrets, source_id: str) -> StackSource:
+    stored = secrets.open_json(f"stack source {source_id}", store.get(connection, StackSourceRecord, source_id).sealed)
+    return StackSource(**stored | {"environments": tuple(stored["environments"])})
+
+
+def has_consent(path: str, consent: Iterable[str]) -> bool:
+    """Consent for a nested stack covers all that is in it."""
+    return any(f"{path}/".startswith(f"{each}/") for each in consent)
