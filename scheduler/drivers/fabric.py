@@ -52,6 +52,27 @@ class BuiltPlan:
     """Whose each part is, by its kind and id. Metadata is missing: it has a limit of its own."""
 
 
+@dataclass(frozen=True, slots=True)
+class GuestSignal:
+    """What a guest has posted for a wait condition. It may be delivered several times, always with the same `id`."""
+
+    id: str
+    resource_id: str
+    secret: str = field(repr=False)
+    body: bytes = field(repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class SignalAnswer:
+    """An HTTP status and one line of text, for the guest."""
+
+    status: int
+    text: str
+
+
+Deliver = Callable[[GuestSignal], Awaitable[SignalAnswer]]
+
+
 class PlanSource(Protocol):
     """The records. Each answer includes all that was committed before the call. Raises HypervisorError."""
 
@@ -81,6 +102,10 @@ class Fabric(Protocol):
         Raises Unreachable if that fails on a host that runs one of these servers, routers or load balancers. Other hosts
         are waited for only briefly, and those that are known to be silent not at all. All catch up by themselves.
         """
+        ...
+
+    async def fetch_signals(self, deliver: Deliver, for_s: float) -> None:
+        """Deliver the guests' signals for about this long. If `deliver` raises, its signal stays on the host."""
         ...
 
     def status(self) -> FabricStatus:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from scheduler.drivers.fabric import BalancerStatus as BalancerStatus
+from scheduler.drivers.fabric import GuestSignal, SignalAnswer
 from scheduler.drivers.network_plan import Change
 from scheduler.libvirt.wire import Call
 
@@ -151,6 +152,17 @@ class CheckTunnels(Call[TunnelFaults]):
 
     mtu: int
     wait_s: float = 15.0
+
+
+@dataclass(frozen=True)
+class ExchangeSignals(Call[tuple[GuestSignal, ...]]):
+    """Answer guests' signals by their ids, and get unanswered ones. If there is none, wait up to `wait_s` for one."""
+
+    changes = False
+    cancellable = True
+
+    answers: Mapping[str, SignalAnswer] = field(default_factory=dict)
+    wait_s: float = 0.0
 
 
 def tap_name(mac: str) -> str:

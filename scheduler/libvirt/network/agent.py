@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import trio
 
+from scheduler.drivers.fabric import GuestSignal
 from scheduler.drivers.hypervisor import HypervisorError, NextHost, Refused, TryAgain
 from scheduler.drivers.network_plan import Change, NetworkPlan, Port, check_ids, check_macs, difference
 from scheduler.libvirt.agent.channel import Channel, Handler
@@ -20,6 +21,7 @@ from scheduler.libvirt.calls.networks import (
     CheckMultiqueue,
     CheckTunnels,
     Connection,
+    ExchangeSignals,
     ExportConnections,
     ImportConnections,
     ListPlugged,
@@ -188,6 +190,10 @@ async def import_connections(agent: NetworkAgent, call: ImportConnections, chann
         )
 
 
+async def exchange_signals(agent: NetworkAgent, call: ExchangeSignals, channel: Channel) -> tuple[GuestSignal, ...]:
+    return await agent.switch.signals.exchange(call.answers, call.wait_s)
+
+
 def _filtered_ports(switch: Switch, server_id: str) -> list[tuple[Namespace, Port]]:
     plugged = filter(None, (switch.port_of(mac, server_id) for mac in switch.taps))
     return [(switch.sites[net.id].namespace, port) for net, port in plugged if port.filtered and net.id in switch.sites]
@@ -202,6 +208,7 @@ HANDLERS: Final[Mapping[type[Call[Any]], Handler[NetworkAgent]]] = {
     CheckFirewall: check_firewall,
     ExportConnections: export_connections,
     ImportConnections: import_connections,
+    ExchangeSignals: exchange_signals,
     HoldAddress: cluster_address.hold_address,
     ProbeAddress: cluster_address.probe_address,
     CutOff: drill.cut_off,

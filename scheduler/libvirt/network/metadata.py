@@ -1,7 +1,7 @@
 """The metadata service of one network: HTTP on port 80 of its namespace, in OpenStack's and EC2's forms.
 
 The controller writes each server's documents under the version `latest`. This adds the other versions, the listings of
-folders, and IMDSv2's token request.
+folders, and IMDSv2's token request. It also takes signals for wait conditions; see `signals`.
 
 Invariant: a guest is known by the source address of its connection, which must be that of a port on this host. The firewall
 lets a port reach the bridge only from its own address. Nothing in a request selects the server, so a token is not checked.
@@ -23,6 +23,7 @@ import h11
 import trio
 
 from scheduler.drivers.network_plan import Metadata
+from scheduler.libvirt.network import signals
 from scheduler.libvirt.network.dnsmasq import served_subnets
 from scheduler.libvirt.network.listening import accept_all, bound_socket
 from scheduler.libvirt.network.local import LocalNetwork
@@ -32,6 +33,9 @@ PORT: Final = 80
 CONNECTIONS_MAX: Final = 32
 """The connections of one server at a time. Further ones are closed."""
 REQUEST_BYTES_MAX: Final = 8 << 10
+SIGNAL_BYTES_MAX: Final = 64 << 10
+PIECE_S_MIN: Final = 0.02
+"""A body in thousands of tiny chunks must not keep the agent busy."""
 CONNECTION_S_MAX: Final = 30.0
 TOKEN_S_MAX: Final = 21_600
 OPENSTACK_VERSIONS: Final = (
@@ -48,6 +52,7 @@ EC2_VERSIONS: Final = (
     "2021-03-23",
     "latest",
 )
+_SIGNAL_PATH: Final = re.compile(r"/signal/([0-9a-f-]{36})/([0-9A-Za-z_-]{1,128})")
 _TOKEN_TIME: Final = "x-aws-ec2-metadata-token-ttl-seconds"
 
 
@@ -127,24 +132,52 @@ class MetadataService:
             return
         self._connections[server.id] += 1
         try:
-            with trio.move_on_after(CONNECTION_S_MAX):
-                await _serve_one_request(stream, server.documents)
+            with trio.move_on_after(CONNECTION_S_MAX) as timeout:
+                await self._serve_one_request(stream, server, timeout)
         finally:
             self._connections -= Counter([server.id])
 
+    async def _serve_one_request(self, stream: trio.SocketStream, server: Metadata, timeout: trio.CancelScope) -> None:
+        connection = h11.Connection(h11.SERVER, max_incomplete_event_size=REQUEST_BYTES_MAX)
+        method = ""
+        try:
+            if not isinstance(request := await _next_event(stream, connection), h11.Request):
+                return
+            method, target = request.method.decode(), request.target.decode("latin-1")
+            if method not in ("POST", "PUT") or not (signal := _SIGNAL_PATH.fullmatch(target)):
+                token_time = dict(request.headers).get(_TOKEN_TIME.encode(), b"")
+                given = answer(server.documents, method, target, token_time.decode("latin-1"))
+            elif (body := await _read_signal(stream, connection)) is None:
+                given = Answer(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, b"a signal can have at most 64 KiB\n")
+            else:
+                timeout.deadline += signals.WAIT_S_MAX
+                taken = await self._place.signals.send(server.id, signal[1], signal[2], body)
+                given = Answer(HTTPStatus(taken.status), f"{taken.text}\n".encode())
+        except h11.RemoteProtocolError as error:
+            given = Answer(HTTPStatus(error.error_status_hint))
+        await _respond(stream, connection, method, given)
 
-async def _serve_one_request(stream: trio.SocketStream, documents: Mapping[str, bytes]) -> None:
-    connection = h11.Connection(h11.SERVER, max_incomplete_event_size=REQUEST_BYTES_MAX)
-    method = ""
-    try:
-        while (request := connection.next_event()) is h11.NEED_DATA:
-            connection.receive_data(await stream.receive_some(REQUEST_BYTES_MAX))
-        if not isinstance(request, h11.Request):
-            return
-        method, token_time = request.method.decode(), dict(request.headers).get(_TOKEN_TIME.encode(), b"")
-        given = answer(documents, method, request.target.decode("latin-1"), token_time.decode("latin-1"))
-    except h11.RemoteProtocolError as error:
-        given = Answer(HTTPStatus(error.error_status_hint))
+
+async def _next_event(stream: trio.SocketStream, connection: h11.Connection) -> object:
+    while (event := connection.next_event()) is h11.NEED_DATA:
+        connection.receive_data(await stream.receive_some(REQUEST_BYTES_MAX))
+    return event
+
+
+async def _read_signal(stream: trio.SocketStream, connection: h11.Connection) -> bytes | None:
+    """None if the body is too large."""
+    if connection.they_are_waiting_for_100_continue:
+        await stream.send_all(connection.send(h11.InformationalResponse(status_code=100, headers=[])) or b"")
+    body = bytearray()
+    while isinstance(event := await _next_event(stream, connection), h11.Data):
+        body += event.data
+        if len(body) > SIGNAL_BYTES_MAX:
+            return None
+        await trio.sleep(PIECE_S_MIN)
+    return bytes(body)
+
+
+async def _respond(stream: trio.SocketStream, connection: h11.Connection, method: str, given: Answer) -> None:
     body = f"{given.status.phrase}\n".encode() if given.body is None else given.body
     headers = [("content-type", "text/plain"), ("content-length", str(len(body))), ("connection", "close")]
     head = h11.Response(status_code=given.status, reason=given.status.phrase, headers=[*headers, *given.headers])

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol, TypeVar
 
 import trio
 
 from scheduler.libvirt.network.namespaces import Namespace
+from scheduler.libvirt.network.signals import SignalQueue
 
 W_contra = TypeVar("W_contra", contravariant=True)
 
@@ -20,6 +21,7 @@ class Place:
     namespace: Namespace
     folder: Path
     nursery: trio.Nursery
+    signals: SignalQueue = field(default_factory=SignalQueue)
 
     @property
     def has_ended(self) -> bool:

@@ -35,13 +35,13 @@ from scheduler.libvirt.calls.networks import (
     CheckMultiqueue,
     CheckTunnels,
     Connection,
+    ExchangeSignals,
     ExportConnections,
     Identity,
     ImportConnections,
     ListPlugged,
     NetworkStatus,
     PlugPorts,
-    TunnelFaults,
     tap_name,
 )
 from scheduler.libvirt.model import Vm
@@ -78,7 +78,7 @@ async def apply_plan(host: Host, call: ApplyPlan, channel: Channel) -> NetworkSt
     return await ask(host, replace(call, identity=identity))
 
 
-async def check_tunnels(host: Host, call: CheckTunnels, channel: Channel) -> TunnelFaults:
+async def pass_on(host: Host, call: Call[A], channel: Channel) -> A:
     return await ask(host, call)
 
 
@@ -224,4 +224,4 @@ def _devices_in_use(connection: Any) -> set[str]:
     return {target.get("dev", "") for target in targets}
 
 
-HANDLERS: Final[Handlers] = {ApplyPlan: apply_plan, CheckTunnels: check_tunnels}
+HANDLERS: Final[Handlers] = {ApplyPlan: apply_plan, CheckTunnels: pass_on, ExchangeSignals: pass_on}

@@ -24,12 +24,13 @@ from typing import Final
 import structlog
 import trio
 
-from scheduler.drivers.fabric import BalancerStatus, Fabric, FabricStatus, PlanSource, Repeat
+from scheduler.drivers.fabric import BalancerStatus, Deliver, Fabric, FabricStatus, PlanSource, Repeat
 from scheduler.drivers.hypervisor import HypervisorError, NetworkFacts, PowerState, TryAgain, Unreachable
 from scheduler.drivers.network_plan import NetworkPlan, Peer, difference
 from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, NetworkStatus
 from scheduler.libvirt.controller.carriers import is_switched, largest_mtu, peer_of, stale_macs, why_not_carried
 from scheduler.libvirt.controller.hosts import Hosts
+from scheduler.libvirt.controller.signals import fetch_signals
 from scheduler.libvirt.controller.wanted_plan import WantedPlan
 from scheduler.libvirt.model import Vm
 from scheduler.libvirt.view import View, network_uuid
@@ -127,6 +128,11 @@ class HostFabric(Fabric):
                 self._require_done(each, demanded_at)
                 self._require_finished(each, owner_ids)
                 self._require_no_problem(each, owner_ids)
+
+    async def fetch_signals(self, deliver: Deliver, for_s: float) -> None:
+        async with trio.open_nursery() as nursery:
+            for each in self._members():
+                nursery.start_soon(fetch_signals, self._hosts, each.id, deliver, for_s)
 
     def _hosts_of(self, owner_ids: Collection[str]) -> set[str]:
         """A halted server on a live host counts, since it may be starting. So does the target of a migration."""
