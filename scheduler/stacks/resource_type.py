@@ -13,9 +13,9 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Set
+from collections.abc import Awaitable, Callable, Collection, Mapping, Set
 from dataclasses import dataclass, field
-from typing import Any, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.requests.base import Request
@@ -23,6 +23,9 @@ from scheduler.stacks.hot.schema import Member as Member
 from scheduler.stacks.hot.schema import Schema, Values
 
 T = TypeVar("T")
+
+DELIVERY: Final = "delivery"
+"""The key in a guest's signal by which a second delivery is recognized."""
 
 
 class ResourceFailed(SchedulerError):
@@ -51,6 +54,22 @@ class Demand:
     """What a change adds to a project. `counts` is by the names of quotas."""
 
     counts: Mapping[str, int] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class MemberState:
+    """A member of a group as the cloud shows it now, with all that is nested in it.
+
+    fault   why it is known to be broken
+    doubt   why it is not known to be healthy, such as a health check without a result
+    ids     the ids of its resources
+    """
+
+    is_created: bool = True
+    fault: str = ""
+    doubt: str = ""
+    zone: str = ""
+    ids: Set[str] = frozenset()
 
 
 class Cloud(Protocol):
@@ -99,6 +118,15 @@ class Step(Resource, Protocol):
     """The user has agreed to lose this resource's data, or deletes the whole stack."""
     group_id: str
     """The id of the nearest scaling group above it, or empty."""
+
+    is_unattended: bool
+    """`request_update` has started it, and no user."""
+
+    def digest_of(self, type_name: str) -> str:
+        """It changes with the files and the environment that decide what a member of this type is."""
+
+    async def read_members(self, names: Collection[str] | None = None) -> Mapping[str, MemberState]:
+        """These members of the nested stack, or all."""
 
     def now_s(self) -> float: ...
 

@@ -28,6 +28,7 @@ _GROUP: Final = Property("string", "A label. It does not change the text.", defa
 
 class _Config(ResourceType):
     attributes: Mapping[str, str] = {"config": "The text."}
+    reveals_properties = True
 
     async def text(self, step: Step) -> str:
         return step.properties["config"] or ""

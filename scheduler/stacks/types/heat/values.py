@@ -53,6 +53,7 @@ class Value(ResourceType):
         "type": Property("string", "The type that it must have.", allowed=tuple(_VALUE_TYPES), on_change="update"),
     }
     attributes = {"value": "The value."}
+    reveals_properties = True
     changes_attributes = {"type": ("value",)}
 
     def validate(self, properties: Values) -> None:
@@ -144,6 +145,7 @@ class Trial(ResourceType):
         ),
     }
     attributes = {"output": "The string."}
+    reveals_properties = True
     changes_attributes = {"value": ("output",)}
 
     def replacing(self, old: Values, new: Values, changed: Set[str]) -> Set[str]:

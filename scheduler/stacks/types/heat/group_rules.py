@@ -1,0 +1,75 @@
+"""What groups decide: their size, which members go, and the batches of a rolling update. Pure."""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import islice
+
+from scheduler.stacks.hot.schema import Values
+
+
+def adjusted_size(size: int, policy: Values) -> int:
+    """The size that a scaling policy asks for. A percentage is rounded towards zero, but moves at least one member."""
+    amount = policy["scaling_adjustment"]
+    if policy["adjustment_type"] == "exact_capacity":
+        return int(amount)
+    if policy["adjustment_type"] == "change_in_capacity" or not amount:
+        return size + int(amount)
+    step = max(int(abs(size * amount) / 100), policy["min_adjustment_step"] or 1)
+    return size + int(math.copysign(step, amount))
+
+
+def cooldown_left_s(now_s: float, scaled_s: float, cooldown_s: float) -> float:
+    """A time of scaling that lies far in the future comes from a wrong clock, and blocks nothing."""
+    return scaled_s + cooldown_s - now_s if abs(now_s - scaled_s) < cooldown_s else 0.0
+
+
+def survivors(names: Sequence[str], size: int, unhealthy: Collection[str], zones: Mapping[str, str]) -> list[str]:
+    """`names` has the oldest first. Unhealthy members go first, and then the oldest of the fullest zones."""
+    gone = set(islice((name for name in names if name in unhealthy), max(len(names) - size, 0)))
+    by_zone: dict[str, deque[int]] = {}
+    for index, name in enumerate(names):
+        if name not in gone:
+            by_zone.setdefault(zones.get(name, ""), deque()).append(index)
+    while len(names) - len(gone) > size:
+        fullest = max(filter(None, by_zone.values()), key=lambda indexes: (len(indexes), -indexes[0]))
+        gone.add(names[fullest.popleft()])
+    return [name for name in names if name not in gone]
+
+
+@dataclass(frozen=True, slots=True)
+class Batch:
+    """`changed` are created or updated. They and `kept` are the whole group."""
+
+    changed: Sequence[str]
+    kept: Collection[str]
+
+
+def batches(
+    wanted: Sequence[str],
+    is_current: Mapping[str, bool],
+    unhealthy: Collection[str],
+    spare_names: Iterator[str],
+    policy: Values,
+) -> Iterator[Batch]:
+    """The steps that give all `wanted` members the new definition. `is_current` has each member that exists.
+
+    Members that serve nobody come first. If a batch would leave fewer than `min_in_service`, spare members are added
+    before it. Those and the members that are no longer wanted serve until the end, and the caller deletes them.
+    """
+    size = policy["max_batch_size"]
+    outdated = [name for name in wanted if not is_current.get(name, True)]
+    serving = [name for name in outdated if name not in unhealthy]
+    idle = [name for name in outdated if name in unhealthy] + [name for name in wanted if name not in is_current]
+    present = is_current.keys() - (set(unhealthy) - set(wanted))
+    if serving:
+        needed = min(policy.get("min_in_service", 0), len(wanted)) + min(size, len(serving))
+        idle += islice(spare_names, max(needed - len((present - set(unhealthy)) | set(idle)), 0))
+    for names in (idle, serving):
+        for start in range(0, len(names), size):
+            changed = names[start : start + size]
+            yield Batch(changed, present - set(changed))
+            present |= set(changed)

@@ -1,0 +1,254 @@
+"""Groups of like resources, and their rolling updates.
+
+Problem: a rolling update can take hours, and may be interrupted, rolled back or overtaken by another update.
+
+Idea: it keeps no position. A group saves a digest of each member's definition, and derives the remaining batches from
+those. It also saves the batch that it is working on, until those members are healthy.
+
+Invariant: no batch begins before the members of the previous one are healthy.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import json
+import math
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Any, Final
+
+import trio
+
+from scheduler.stacks.hot.schema import BadProperty, Member, Property, Schema, Unknown, Values, first_unknown, follow
+from scheduler.stacks.resource_type import Outcome, ResourceFailed, ResourceType, Step
+from scheduler.stacks.types.heat.group_rules import batches
+
+MEMBER_COUNT_MAX: Final = 5000
+DEFINITION: Final = Property(
+    "map",
+    "What each member is.",
+    required=True,
+    on_change="update",
+    fields={
+        "type": Property("string", "A resource type or a template.", required=True),
+        "properties": Property("map", "The member's properties."),
+        "metadata": Property("map", "The member's metadata."),
+    },
+)
+_BATCHES: Final = {
+    "max_batch_size": Property("integer", "The members that change at a time.", default=1, minimum=1),
+    "pause_time": Property("number", "The seconds between two batches.", default=0, minimum=0),
+}
+ROLLING: Final = {
+    **_BATCHES,
+    "min_in_service": Property(
+        "integer", "The members that keep serving, with spares if needed.", default=0, minimum=0
+    ),
+}
+
+
+class Group(ResourceType):
+    """Its outcome has all that its members have reported, under `members`. The attributes are derived from that."""
+
+    secret_attributes = ("members",)
+    counts_by_position = False
+    """Whether the N in `resource.N` is a position instead of a name."""
+
+    def member(self, properties: Values, name: str) -> Member:
+        given = properties[self.member_property]
+        values = {key: each for key, each in (given["properties"] or {}).items() if each is not None}
+        return Member(given["type"], values, given["metadata"] or {})
+
+    def is_defined(self, properties: Values) -> bool:
+        """Whether `member` can tell. Single properties may still be unknown."""
+        given = properties[self.member_property]
+        return isinstance(given, dict) and not any(isinstance(each, Unknown) for each in given.values())
+
+    def outcome(self, members: Mapping[str, tuple[Schema, Outcome]], data: Values) -> Outcome:
+        listed = [
+            {"name": name, "ref": each.reference, "values": dict(each.attributes), "is_group": isinstance(kind, Group)}
+            for name, (kind, each) in sorted(members.items(), key=lambda item: (len(item[0]), item[0]))
+        ]
+        return Outcome({"members": listed, "by_position": self.counts_by_position, "removed": data.get("removed", [])})
+
+    def attribute(self, values: Values, path: Sequence[Any]) -> Any:
+        if not path or path[0] == "show":
+            return follow({name: _attribute(values, [name]) for name in self.attributes}, path[1:])
+        return _attribute(values, path)
+
+    def digest(self, step: Step, name: str) -> str:
+        member = self.member(step.properties, name)
+        text = json.dumps([step.digest_of(member.type), member.properties, member.metadata], sort_keys=True)
+        return hashlib.sha256(text.encode()).hexdigest()[:16]
+
+    async def apply(self, step: Step, changed: Collection[str], kept: Collection[str] = ()) -> Outcome:
+        """Give the `changed` members the present definition, and delete all others that are not `kept`."""
+        digests = step.data.get("digests", {})
+        await step.save(digests=digests | {name: self.digest(step, name) for name in changed})
+        wanted = {**dict.fromkeys(sorted(kept)), **{name: self.member(step.properties, name) for name in changed}}
+        members = await step.apply_members(wanted)
+        if step.data["digests"].keys() - wanted.keys():
+            await step.save(digests={name: each for name, each in step.data["digests"].items() if name in wanted})
+        return self.outcome(members, step.data)
+
+    async def roll(
+        self, step: Step, names: Sequence[str], spare_names: Iterator[str], policy: Values, healthy_s: float = math.inf
+    ) -> None:
+        """Bring these members about in batches. Each batch has `healthy_s` to become healthy."""
+        states, digests, unfinished = (
+            await step.read_members(),
+            step.data.get("digests", {}),
+            step.data.get("batch", ()),
+        )
+        is_current = {name: name not in unfinished and digests.get(name) == self.digest(step, name) for name in states}
+        unhealthy = {name for name, each in states.items() if each.fault or name in unfinished}
+        unused = (name for name in spare_names if name not in names and (name not in states or name in unhealthy))
+        for index, batch in enumerate(batches(names, is_current, unhealthy, unused, policy)):
+            await trio.sleep(policy["pause_time"] if index else 0)
+            await step.save(batch=list(batch.changed))
+            await self.apply(step, batch.changed, batch.kept)
+            await _until_healthy(step, batch.changed, healthy_s)
+        await step.save(batch=[])
+
+    def must_roll(self, step: Step, names: Sequence[str]) -> bool:
+        digests = step.data.get("digests", {})
+        outdated = (name for name in names if name in digests and digests[name] != self.digest(step, name))
+        return bool(step.data.get("batch")) or any(outdated)
+
+
+async def _until_healthy(step: Step, names: Sequence[str], timeout_s: float) -> None:
+    problems = ["its state could not be read"]
+
+    async def poll() -> bool | None:
+        states = (await step.read_members(names)).items()
+        problems[:] = (f"{name}: {each.fault or each.doubt}" for name, each in states if each.fault or each.doubt)
+        return None if problems else True
+
+    with trio.move_on_after(timeout_s):
+        await step.until(poll)
+    if problems:
+        raise ResourceFailed(
+            f"the update has stopped at a member that is not healthy after {timeout_s:g} s: {problems[0]}"
+        )
+
+
+def _attribute(values: Values, path: Sequence[Any]) -> Any:
+    members, key, rest = values.get("members", []), str(path[0]), path[1:]
+    is_scaling = values.get("by_position")
+    if key.startswith("resource."):
+        _, name, *inner = key.split(".", 2)
+        found = follow(members, [name]) if is_scaling else next((m for m in members if m["name"] == name), None)
+        if found is None:
+            raise BadProperty(f"Member '{name}' not found in the group, which has {len(members)}")
+        return _of_member(found, [*inner, *rest]) if inner or rest else found["ref"]
+    match key:
+        case "refs":
+            whole: Any = [each["ref"] for each in members]
+        case "refs_map":
+            whole = {each["name"]: each["ref"] for each in members}
+        case "removed_rsrc_list":
+            whole = values.get("removed", [])
+        case "current_size" if is_scaling:
+            whole = len(members)
+        case _ if key == ("outputs" if is_scaling else "attributes"):
+            return {each["name"]: _of_member(each, rest) for each in members} if rest else None
+        case _:
+            asked = rest if is_scaling else path
+            return [_of_member(each, asked) for each in members] if asked else None
+    return follow(whole, rest)
+
+
+def _of_member(member: Values, path: Sequence[Any]) -> Any:
+    return (_attribute if member["is_group"] else Schema().attribute)(member["values"], path)
+
+
+class ResourceGroup(Group):
+    """A number of like resources, named 0, 1, 2 and so on.
+
+    A member's attribute gives a list with each member's value. `resource.N` and `resource.N.ATTRIBUTE` read one member.
+    """
+
+    name = "OS::Heat::ResourceGroup"
+    member_property = "resource_def"
+    properties = {
+        "count": Property("integer", "How many.", default=1, minimum=0, maximum=MEMBER_COUNT_MAX, on_change="update"),
+        "resource_def": DEFINITION,
+        "index_var": Property("string", "In properties, the member's name replaces this text.", default="%index%"),
+        "removal_policies": Property(
+            "list",
+            "Members to delete. Their names are not used again.",
+            items=Property("map", fields={"resource_list": Property("list", "Their names or references.")}),
+            on_change="update",
+        ),
+        "removal_policies_mode": Property(
+            "string",
+            "With `update`, names that are no longer listed are used again.",
+            default="append",
+            allowed=("append", "update"),
+            on_change="update",
+        ),
+    }
+    update_policy = {
+        "rolling_update": Property("map", "Change the members in batches.", fields=ROLLING),
+        "batch_create": Property("map", "Create the group in batches.", fields=_BATCHES),
+    }
+    attributes = {
+        "refs": "The members' references.",
+        "refs_map": "The members' references by name.",
+        "attributes": "Followed by an attribute's name: its values by member.",
+        "removed_rsrc_list": "The names that `removal_policies` has removed.",
+    }
+
+    def has_attribute(self, name: str) -> bool:
+        return True
+
+    def validate(self, properties: Values) -> None:
+        if isinstance(properties["index_var"], str) and len(properties["index_var"]) < len("%i%"):
+            raise BadProperty("index_var needs at least 3 characters, such as %i%", "index_var")
+
+    def member(self, properties: Values, name: str) -> Member:
+        plain = super().member(properties, name)
+        return Member(plain.type, _indexed(plain.properties, properties["index_var"], name), plain.metadata)
+
+    def members(self, properties: Values, data: Values, update_policy: Values) -> Mapping[str, Member] | None:
+        if first_unknown({**properties, "resource_def": None}) or not self.is_defined(properties):
+            return None
+        names = itertools.islice(_names(_removed(properties, data)), properties["count"])
+        return {name: self.member(properties, name) for name in names}
+
+    async def create(self, step: Step) -> Outcome:
+        await step.save(removed=(removed := _removed(step.properties, step.data)))
+        names, is_new = list(itertools.islice(_names(removed), step.properties["count"])), "refs" not in step.data
+        policy = step.update_policy.get("batch_create" if is_new else "rolling_update")
+        if policy and (is_new or self.must_roll(step, names)):
+            await self.roll(step, names, _names(removed), policy)
+        outcome = await self.apply(step, names)
+        # A removed member's reference stays known, because the template may go on listing it.
+        earlier = {name: ref for name, ref in step.data.get("refs", {}).items() if name in removed}
+        await step.save(refs=earlier | _attribute(outcome.attributes, ["refs_map"]), batch=[])
+        return outcome
+
+
+def _names(removed: Collection[str]) -> Iterator[str]:
+    return itertools.filterfalse(set(removed).__contains__, map(str, itertools.count()))
+
+
+def _removed(properties: Values, data: Values) -> list[str]:
+    """As in Heat, an update skips an entry that names no member."""
+    listed = {str(each) for policy in properties["removal_policies"] or () for each in policy["resource_list"] or ()}
+    earlier, refs = set(data.get("removed", ())), data.get("refs")
+    if refs is not None:
+        known = {*earlier, *data.get("digests", ())}
+        listed = {name for name in known if name in listed or str(refs.get(name, name)) in listed}
+    return sorted(listed | earlier if properties["removal_policies_mode"] == "append" else listed)
+
+
+def _indexed(value: Any, variable: str, name: str) -> Any:
+    if isinstance(value, dict):
+        return {key: _indexed(each, variable, name) for key, each in value.items()}
+    if isinstance(value, list):
+        return [_indexed(each, variable, name) for each in value]
+    return value.replace(variable, name) if isinstance(value, str) else value
+
+
+TYPES: Final = (ResourceGroup(),)

@@ -1,0 +1,220 @@
+"""Scaling groups, and the policies that change their size.
+
+Idea: a signal only writes the wanted size and the cooldown into the group's data, in its own transaction. The engine then
+updates the group. That update first saves the names of the wanted members, so a repetition makes no further ones.
+
+A group's data:
+    names, serial          the wanted members, oldest first, and the number of the newest
+    size, desired          the wanted size, and the `desired_capacity` that it was last set from
+    reached                the size before the present scaling, to which a failure falls back
+    scaled_s, cooldown_s   the last scaling, and how long it blocks the next
+    zones, unhealthy       what decides who goes first. A plan reads them too, so it names the same members
+    reported               the ids of the balancer members that an alarm has found down
+    replace                a member that `engine.healing` has given up on
+
+Invariant: scaling and healing only add and delete members. They never change one, and leave no failed one behind.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Mapping
+from typing import Any, Final
+
+from scheduler.errors import RequestError
+from scheduler.stacks.hot.schema import BadProperty, Member, Property, Values, first_unknown, follow
+from scheduler.stacks.resource_type import Outcome, ResourceFailed, ResourceType, Signalled, Step
+from scheduler.stacks.types.heat.group_rules import adjusted_size, cooldown_left_s, survivors
+from scheduler.stacks.types.heat.groups import DEFINITION, MEMBER_COUNT_MAX, ROLLING, Group
+
+_SIZES: Final = ("min_size", "max_size", "desired_capacity")
+_PERCENT: Final = "percent_change_in_capacity"
+_COOLDOWN: Final = Property(
+    "number",
+    "The seconds after a scaling in which signals are ignored. The longer of the group's and the policy's counts.",
+    minimum=0,
+    on_change="update",
+)
+_HEALTH: Final = {
+    "replace": Property("boolean", "Whether unhealthy members are replaced.", default=True),
+    "grace_period": Property(
+        "number", "The seconds that a member may be unhealthy, also in a rolling update.", default=300, minimum=10
+    ),
+}
+
+
+def _size(description: str, *, required: bool = True) -> Property:
+    return Property("integer", description, required=required, minimum=0, maximum=MEMBER_COUNT_MAX, on_change="update")
+
+
+def _settings(description: str, fields: Mapping[str, Property]) -> Property:
+    default = {name: each.default for name, each in fields.items()}
+    return Property("map", description, default=default, fields=fields, on_change="update")
+
+
+class AutoScalingGroup(Group):
+    """Like resources whose number scaling policies change. It spreads servers over zones, and replaces unhealthy members.
+
+    `resource.N` and `resource.N.ATTRIBUTE` read one member. The oldest is 0.
+    """
+
+    name = "OS::Heat::AutoScalingGroup"
+    member_property = "resource"
+    counts_by_position = True
+    properties = {
+        "resource": DEFINITION,
+        "min_size": _size("The fewest members."),
+        "max_size": _size("The most members."),
+        "desired_capacity": _size("Sets the size at the start, and whenever this value changes.", required=False),
+        "cooldown": _COOLDOWN,
+        "rolling_updates": _settings("How a new definition reaches the members.", ROLLING),
+        "health_check": _settings("What happens to unhealthy members. Heat lacks this property.", _HEALTH),
+    }
+    attributes = {
+        "current_size": "The number of members.",
+        "refs": "The members' references, oldest first.",
+        "refs_map": "The members' references by name.",
+        "outputs": "Followed by an attribute's name: its values by member.",
+        "outputs_list": "Followed by an attribute's name: its values, oldest member first.",
+    }
+
+    def has_attribute(self, name: str) -> bool:
+        return super().has_attribute(name) or name.startswith("resource.")
+
+    def validate(self, properties: Values) -> None:
+        least, most, desired = sizes = [properties[key] for key in _SIZES]
+        if first_unknown(sizes):
+            return
+        if least > most:
+            raise BadProperty(f"min_size is {least}: make it at most max_size, which is {most}", "min_size")
+        if desired is not None and not least <= desired <= most:
+            raise BadProperty(f"desired_capacity is {desired}: give {least} to {most}", "desired_capacity")
+
+    def members(self, properties: Values, data: Values, update_policy: Values) -> Mapping[str, Member] | None:
+        if first_unknown([properties[key] for key in _SIZES]) or not self.is_defined(properties):
+            return None
+        return {name: self.member(properties, name) for name in _resized(properties, data)["names"]}
+
+    async def create(self, step: Step) -> Outcome:
+        outcome = await (self._scale if step.is_unattended else self._converge)(step)
+        await _note_members(step, reached=step.data["size"])
+        return outcome
+
+    async def _converge(self, step: Step) -> Outcome:
+        await step.save(**_resized(step.properties, step.data))
+        if self.must_roll(step, names := step.data["names"]):
+            spares = (f"spare-{number}" for number in itertools.count(1))
+            grace_s = step.properties["health_check"]["grace_period"]
+            await self.roll(step, names, spares, step.properties["rolling_updates"], grace_s)
+        return await self.apply(step, names)
+
+    async def _scale(self, step: Step) -> Outcome:
+        complete = await _note_members(step)
+        await step.save(**_resized(step.properties, step.data))
+        names = step.data["names"]
+        try:
+            outcome = await self.apply(step, [name for name in names if name not in complete], complete & set(names))
+        except ResourceFailed:
+            complete = await _note_members(step)
+            names = [name for name in names if name in complete]
+            size = max(len(names), min(step.data["size"], step.data.get("reached", 0)))
+            await step.save(names=names, size=size, reached=size, scaled_s=step.now_s())
+            await self.apply(step, (), names)
+            raise
+        await step.save(scaled_s=step.now_s())
+        return outcome
+
+    def signal(self, resource: Signalled, body: Values) -> str:
+        """From a member-health alarm. `engine.healing` checks the report, and then grants no grace period."""
+        listed = follow(body, ["reason_data", "unhealthy_members"])
+        if not isinstance(listed, list):
+            raise RequestError("a scaling group takes signals only from a member-health alarm; signal a scaling policy")
+        resource.save(reported=[str(follow(each, ["id"])) for each in listed[:MEMBER_COUNT_MAX]])
+        return f"An alarm reports unhealthy members: {len(listed)}"
+
+
+async def _note_members(step: Step, **more: Any) -> set[str]:
+    """Save what decides who goes first. Returns the members whose creation has succeeded."""
+    states = (await step.read_members()).items()
+    zones = {name: each.zone for name, each in states}
+    await step.save(zones=zones, unhealthy=sorted(name for name, each in states if each.fault), **more)
+    return {name for name, each in states if each.is_created}
+
+
+def _within(properties: Values, size: int) -> int:
+    return int(max(properties["min_size"], min(properties["max_size"], size)))
+
+
+def _resized(properties: Values, data: Values) -> dict[str, Any]:
+    """The data with the wanted members. Applied to its own result, it changes nothing."""
+    desired, serial = properties["desired_capacity"], data.get("serial", 0)
+    size = _within(properties, data.get("size", 0) if desired in (None, data.get("desired")) else desired)
+    names = [name for name in data.get("names", ()) if name != data.get("replace")]
+    names = survivors(names, size, set(data.get("unhealthy", ())), data.get("zones", {}))
+    new = [f"member-{serial + 1 + index}" for index in range(size - len(names))]
+    return {"names": names + new, "serial": serial + len(new), "size": size, "desired": desired}
+
+
+class ScalingPolicy(ResourceType):
+    """Changes the size of a scaling group whenever it gets a signal, as from an alarm."""
+
+    name = "OS::Heat::ScalingPolicy"
+    properties = {
+        "auto_scaling_group_id": Property("string", "The group's reference.", required=True),
+        "adjustment_type": Property(
+            "string",
+            "What the adjustment means.",
+            required=True,
+            allowed=("change_in_capacity", "exact_capacity", _PERCENT),
+            on_change="update",
+        ),
+        "scaling_adjustment": Property(
+            "number",
+            "Members or percent; negative to shrink.",
+            required=True,
+            minimum=-1e6,
+            maximum=1e6,
+            on_change="update",
+        ),
+        "min_adjustment_step": _size("The fewest members that a percentage adds or removes.", required=False),
+        "cooldown": _COOLDOWN,
+    }
+    attributes = {
+        "alarm_url": "A POST to this URL runs the policy. It includes a secret, and needs no token.",
+        "signal_url": "The same URL.",
+    }
+    secret_attributes = tuple(attributes)
+
+    def validate(self, properties: Values) -> None:
+        kind, amount = properties["adjustment_type"], properties["scaling_adjustment"]
+        if first_unknown([kind, amount, properties["min_adjustment_step"]]) or kind == _PERCENT:
+            return
+        if properties["min_adjustment_step"] is not None:
+            raise BadProperty(f"min_adjustment_step needs the adjustment_type {_PERCENT}", "min_adjustment_step")
+        if amount != int(amount):
+            raise BadProperty(f"{amount} is not a number of members: give a whole number", "scaling_adjustment")
+
+    async def create(self, step: Step) -> Outcome:
+        if "serial" not in await step.data_of(step.properties["auto_scaling_group_id"]):
+            raise ResourceFailed(f"auto_scaling_group_id must be `get_resource` of an {AutoScalingGroup.name}")
+        return Outcome(dict.fromkeys(self.attributes, step.signal_url()))
+
+    def signal(self, resource: Signalled, body: Values) -> str:
+        group = resource.other(resource.properties["auto_scaling_group_id"])
+        if group.is_busy:
+            return "Not scaled: the group or its stack is being changed, or is suspended"
+        if "serial" not in group.data:
+            raise RequestError("the policy has no scaling group; update its stack")
+        if left_s := cooldown_left_s(group.now_s, group.data.get("scaled_s", 0), group.data.get("cooldown_s", 0)):
+            return f"Not scaled: the cooldown ends in {math.ceil(left_s)} s"
+        old = len(group.data["names"])
+        if (new := _within(group.properties, adjusted_size(old, resource.properties))) == old:
+            return f"Not scaled: the size stays {old}"
+        cooldown_s = max(each.properties["cooldown"] or 0 for each in (resource, group))
+        group.save(size=new, scaled_s=group.now_s, cooldown_s=cooldown_s)
+        group.request_update()
+        return f"Scaling from {old} to {new}"
+
+
+TYPES: Final = (AutoScalingGroup(), ScalingPolicy())

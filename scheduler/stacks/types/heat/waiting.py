@@ -1,0 +1,132 @@
+"""Wait conditions: a stack waits until its guests report that they are ready.
+
+A handle keeps its signals in its data, where the condition polls for them. So a signal may come before the condition
+exists, and a restart loses none.
+
+Invariants: a signal that is delivered twice counts once. A handle's signals are bounded in number and size.
+"""
+
+from __future__ import annotations
+
+import json
+import shlex
+from typing import Final
+
+import trio
+
+from scheduler.errors import RequestError
+from scheduler.stacks.hot.schema import Property, Values
+from scheduler.stacks.resource_type import DELIVERY, Outcome, ResourceFailed, ResourceType, Signalled, Step
+
+SIGNAL_COUNT_MAX: Final = 1000
+SIGNALS_BYTES_MAX: Final = 1 << 20
+REASON_CHARS_MAX: Final = 255
+_KEYS: Final = ("status", "reason", "data", "id")
+
+
+class WaitConditionHandle(ResourceType):
+    """A URL at which servers report to a wait condition. Put `curl_cli` or `endpoint` into their user data."""
+
+    name = "OS::Heat::WaitConditionHandle"
+    properties = {
+        "signal_transport": Property(
+            "string",
+            "`METADATA_SIGNAL` goes through the metadata service and needs no router. `HEAT_SIGNAL` and `CFN_SIGNAL` go "
+            "to the API. `TOKEN_SIGNAL` is the first if the cloud has only libvirt hosts. `NO_SIGNAL` gives no URL.",
+            default="TOKEN_SIGNAL",
+            allowed=("TOKEN_SIGNAL", "METADATA_SIGNAL", "HEAT_SIGNAL", "CFN_SIGNAL", "NO_SIGNAL"),
+        )
+    }
+    attributes = {
+        "curl_cli": "A command that signals success. Append `--data-binary JSON` to say more.",
+        "endpoint": "The URL to post to. It includes the secret.",
+        "token": "The secret. It works for this handle alone, and need not be sent as a header.",
+        "signal": "JSON with the URL as `alarm_url`.",
+    }
+    secret_attributes = tuple(attributes)
+
+    async def create(self, step: Step) -> Outcome:
+        await step.save(is_handle=True)
+        if step.properties["signal_transport"] == "NO_SIGNAL":
+            return Outcome({"signal": "{}"})
+        url = await _url(step)
+        return Outcome(
+            {
+                "curl_cli": f"curl -i -X POST --retry 10 -H 'Content-Type: application/json' {shlex.quote(url)}",
+                "endpoint": url,
+                "token": url.rpartition("/")[2],
+                "signal": json.dumps({"alarm_url": url}),
+            }
+        )
+
+    def signal(self, resource: Signalled, body: Values) -> str:
+        signals = dict(resource.data.get("signals", {}))
+        if DELIVERY in body and any(each.get(DELIVERY) == body[DELIVERY] for each in signals.values()):
+            return "The signal has arrived before"
+        number = next(each for each in range(len(signals) + 1, 2 * len(signals) + 2) if str(each) not in signals)
+        signal = signals[str(body.get("id", number))] = _checked(body, number)
+        if len(signals) > SIGNAL_COUNT_MAX or len(json.dumps(signals)) > SIGNALS_BYTES_MAX:
+            raise RequestError(
+                f"a handle keeps at most {SIGNAL_COUNT_MAX} signals and 1 MiB; send fewer or smaller ones"
+            )
+        resource.save(signals=signals)
+        return f"status:{signal['status']} reason:{signal['reason']}"
+
+
+async def _url(step: Step) -> str:
+    return step.signal_url()
+
+
+def _checked(body: Values, number: int) -> Values:
+    if unknown := body.keys() - {*_KEYS, DELIVERY}:
+        raise RequestError(f"a signal has no key {min(unknown)[:40]!r}; use {', '.join(_KEYS)}")
+    signal = {"status": "SUCCESS", "reason": f"Signal {number} received", "data": None, **body}
+    if signal["status"] not in ("SUCCESS", "FAILURE"):
+        raise RequestError("a signal's status must be SUCCESS or FAILURE")
+    # A guest wrote the reason, and it reaches terminals.
+    reason = "".join(each if each.isprintable() else " " for each in str(signal["reason"])[:REASON_CHARS_MAX])
+    return {**signal, "reason": reason}
+
+
+class WaitCondition(ResourceType):
+    """Is complete once its handle has enough signals of success. One signal of failure fails it."""
+
+    name = "OS::Heat::WaitCondition"
+    properties = {
+        "handle": Property("string", "The handle's reference.", required=True),
+        "timeout": Property("number", "The seconds to wait.", required=True, minimum=1, maximum=43200),
+        "count": Property(
+            "integer", "The signals to wait for.", default=1, minimum=1, maximum=SIGNAL_COUNT_MAX, on_change="update"
+        ),
+    }
+    attributes = {"data": "JSON with the `data` of each signal, by the signal's id."}
+    changes_attributes = {"count": ("data",)}
+
+    async def create(self, step: Step) -> Outcome:
+        """The timeout starts again with the controller: guests could not signal while it was away."""
+        count, timeout_s = step.properties["count"], step.properties["timeout"]
+
+        async def poll() -> Values | None:
+            return signals if len(signals := await _successes(step)) >= count else None
+
+        with trio.move_on_after(timeout_s):
+            await step.until(poll)
+        if len(signals := await _successes(step)) < count:
+            raise ResourceFailed(
+                f"WaitConditionTimeout: {len(signals)} of {count} received in {timeout_s:g} s; see the server's console log"
+            )
+        return Outcome({"data": json.dumps({key: each["data"] for key, each in signals.items()})})
+
+
+async def _successes(step: Step) -> Values:
+    """Raises ResourceFailed if a signal reports a failure."""
+    data = await step.data_of(step.properties["handle"])
+    if not data.get("is_handle"):
+        raise ResourceFailed("handle is not a wait condition handle: give `get_resource` of one")
+    signals: Values = data.get("signals", {})
+    if reasons := [each["reason"] for each in signals.values() if each["status"] == "FAILURE"]:
+        raise ResourceFailed(f"WaitConditionFailure: {';'.join(reasons[:5])}")
+    return signals
+
+
+TYPES: Final = (WaitConditionHandle(), WaitCondition())
