@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Final
+
+DEFAULT_TYPE: Final = "__DEFAULT__"
+"""Name and ID of the type of volumes that may lie on any storage. In Cinder every volume has a type."""
+
 
 def ec2_id(prefix: str, record_id: str) -> str:
     """Empty for no record."""

@@ -48,17 +48,27 @@ def count(connection: Connection, project: str, kind: str) -> int:
 
 def check(connection: Connection, project: str, kind: str, *, added: int = 1) -> None:
     """QuotaExceeded if the records that were just `added` are too many. With 0, if there is no room for another."""
-    quota, own = COUNTED[kind], limits_of(connection, project).get(kind)
-    limit = quota.default if own is None else own
-    if limit is None or (own is None and quota.only_on_libvirt and not _has_libvirt(connection)):
+    own = limits_of(connection, project).get(kind)
+    if (limit := limit_in_force(connection, kind, own)) is None:
         return
     store.lock_name(connection, f"{kind} of {project}")
-    if own is None and quota.default_counts:
-        used = store.count_of(connection, KINDS[kind], project=project, **{quota.default_counts: True}) - added
-    else:
-        used = count(connection, project, kind) - added
+    used = count_in_force(connection, project, kind, own) - added
     if used + max(added, 1) > limit:
         raise _refusal(project, kind, limit, max(used, limit), is_default=own is None)
+
+
+def limit_in_force(connection: Connection, kind: str, own: int | None) -> int | None:
+    """A project's `own` limit, or else the default if that holds in this cluster."""
+    if own is not None or (COUNTED[kind].only_on_libvirt and not _has_libvirt(connection)):
+        return own
+    return COUNTED[kind].default
+
+
+def count_in_force(connection: Connection, project: str, kind: str, own: int | None) -> int:
+    """The number of records that `limit_in_force` applies to."""
+    if own is None and (column := COUNTED[kind].default_counts):
+        return store.count_of(connection, KINDS[kind], project=project, **{column: True})
+    return count(connection, project, kind)
 
 
 def _has_libvirt(connection: Connection) -> bool:

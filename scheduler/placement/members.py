@@ -60,9 +60,10 @@ class Members:
         if request.membership is None:
             return {}
         members = self.groups.get(request.membership.group_id, {})
-        if request.server_id not in members:
+        left_out = (request.server_id, "" if request.membership.policy.hard else request.replaces)
+        if members.keys().isdisjoint(left_out):
             return members
-        return {server_id: member for server_id, member in members.items() if server_id != request.server_id}
+        return {server_id: member for server_id, member in members.items() if server_id not in left_out}
 
     def load(self, claims: Iterable[Claim]) -> None:
         """Forget all, and take it from here."""

@@ -182,6 +182,8 @@ class ServerRequest:
     leaves_zone: bool = False
     qemu_overhead_mib: int = 0
     """What it takes on a QEMU host beyond its claim and `Host.extra_overhead_mib`."""
+    replaces: str = field(default="", kw_only=True)
+    """A server that is about to be deleted. A soft policy does not count it."""
 
     def __post_init__(self) -> None:
         if not self.server_id:

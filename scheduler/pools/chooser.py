@@ -39,11 +39,12 @@ from scheduler.placement.moves import Move, MovePlan, PlacedServer
 from scheduler.placement.place import explain, place_volume
 from scheduler.placement.placement import Explanation, VolumePlacement
 from scheduler.placement.rebalance import plan_rebalance
-from scheduler.placement.request import ServerRequest, VolumeRequest
+from scheduler.placement.request import Policy, ServerRequest, VolumeRequest
 from scheduler.placement.reserve import Domains, domains_around
 from scheduler.placement.resources import Host, Sr
 from scheduler.placement.restarts import plan_restarts
 from scheduler.placement.settings import PlacementSettings
+from scheduler.placement.trial import Trial
 
 RELOAD_S: Final = 15.0
 """How often all claims are read anew: what others claim in between is found when a claim is committed."""
@@ -69,6 +70,7 @@ class RingChooser:
         self._draw_seed = draw_seed
         self._settings = settings or PlacementSettings()
         self._lock = threading.RLock()
+        self._spreading = threading.Lock()
         self._booking = Booking(
             Inventory((), (), seed=ring_seed), claims, self._settings, seed=draw_seed, lock=self._lock
         )
@@ -116,7 +118,12 @@ class RingChooser:
 
     def book(self, request: ServerRequest, key: str, role: Role = Role.HELD, *, guard: Guard | None = None) -> Booked:
         """Choose where a server goes and claim it. See `Booking.book`."""
-        return self._booking.book(request, key, role, guard=guard)
+        if request.membership is None or request.membership.policy is not Policy.SOFT_ANTI_AFFINITY:
+            return self._booking.book(request, key, role, guard=guard)
+        with self._spreading:  # no commit checks a soft policy, so each choice must see the claims before it
+            with self._lock:
+                self._refresh_group(request)
+            return self._booking.book(request, key, role, guard=guard)
 
     def book_volume(self, request: VolumeRequest, key: str, *, guard: Guard | None = None) -> Booked:
         """Choose where a volume goes and claim it. See `Booking.book_volume`."""
@@ -136,6 +143,14 @@ class RingChooser:
         """Where a volume would go; nothing is claimed. NoValidSr."""
         with self._lock:
             return place_volume(self._booking.inventory, request, self._settings)
+
+    def trial(self) -> Trial:
+        """A copy of the inventory with the present claims, in which to try new servers and volumes."""
+        claims, usage = list(self._claims.all()), self._claims.usage()
+        with self._lock:
+            inventory = self._booking.inventory.copy()
+        inventory.load(claims, *usage)
+        return Trial(inventory, claims, self._settings)
 
     def place_copy(
         self,

@@ -179,6 +179,13 @@ def volume_request_of(
     return VolumeRequest(disk, volume.project, parse_zone(volume.zone), host_id or None, frozenset(excluded))
 
 
+def membership_of(server: ServerRecord, group: GroupRecord | None) -> Membership | None:
+    """The server's part in its server group, or else among the servers that it is spread with."""
+    if group is not None:
+        return Membership(group.id, Policy(group.policy), server.member_index)
+    return Membership(server.options.spread_group, Policy.SOFT_ANTI_AFFINITY) if server.options.spread_group else None
+
+
 def _request(
     server: ServerRecord,
     disks: tuple[Disk, ...],
@@ -189,9 +196,6 @@ def _request(
     zone: Zone | None = None,
 ) -> ServerRequest:
     options = server.options
-    member = None
-    if group is not None:
-        member = Membership(group.id, Policy(group.policy), server.member_index)
     claim_mib = memory_claim_mib(server.memory_mib, server.vcpus)
     growth_mib = qemu_growth_mib(server.memory_mib, server.vcpus, has_tpm=options.hardware.has_tpm)
     return ServerRequest(
@@ -199,7 +203,7 @@ def _request(
         server.project,
         Flavor(server.flavor, claim_mib, server.vcpus),
         zone=zone,
-        membership=member,
+        membership=membership_of(server, group),
         same_host_as=options.same_host_as,
         different_host_from=options.different_host_from,
         required_traits=frozenset(options.required_traits),

@@ -299,6 +299,8 @@ class ServerOptions(JsonFields):
     """What its owner has asked for."""
     drivers_iso: str = field(default="", metadata=OMIT_DEFAULT)
     """The name of the image in its second CD drive."""
+    spread_group: str = field(default="", metadata=OMIT_DEFAULT)
+    """Without a server group: the id of a soft anti-affinity group that has no record, and ends with its last member."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import field
 from typing import TYPE_CHECKING
 
@@ -12,6 +13,7 @@ if TYPE_CHECKING:
     from scheduler.lifecycle.clones.request import NewClone
     from scheduler.lifecycle.servers.labels import Labels
     from scheduler.lifecycle.servers.migrations import ServerMigration
+    from scheduler.lifecycle.servers.needs import Need, Shortage
     from scheduler.lifecycle.servers.new_server import NewServer
     from scheduler.lifecycle.servers.server_notes import ServerNotes
     from scheduler.lifecycle.servers.summaries import ServerSummary
@@ -76,6 +78,9 @@ class FindConsole(InProject[str], action="server.console", reads=True):
 
 class DeleteServer(InProject["ServerWork"], action="server.delete"):
     """Whatever is being done with it is given up first."""
+
+    keep_volumes: bool = field(default=False, kw_only=True)
+    """Also those that were to be deleted with it."""
 
 
 class SetServer(InProject["ServerDetails"], action="server.set"):
@@ -207,3 +212,18 @@ class PreviewVolume(InProject["Preview"], action="volume.preview"):
     type: str = ""
     near: str = ""
     storage: str = ""
+
+
+class CheckRoom(Request["tuple[Shortage, ...]"], action="server.check-room", reads=True):
+    """Whether quotas and hosts have room for all of this together. `counts` is by the names of counted quotas."""
+
+    project: str
+    needs: tuple[Need, ...] = ()
+    counts: Mapping[str, int] = field(default_factory=dict, hash=False)
+
+
+class CheckNeed(Request[None], action="server.check-need", reads=True):
+    """Fail as the real request would, except for quotas and room."""
+
+    project: str
+    need: Need

@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Protocol, TypeVar
 
 from scheduler.errors import RequestError, SchedulerError
+from scheduler.lifecycle.servers.needs import Need
 from scheduler.requests.base import Request
 from scheduler.stacks.hot.schema import Member as Member
 from scheduler.stacks.hot.schema import Schema, Values
@@ -54,6 +55,8 @@ class Demand:
     """What a change adds to a project. `counts` is by the names of quotas."""
 
     counts: Mapping[str, int] = field(default_factory=dict)
+    needs: tuple[Need, ...] = ()
+    """The servers and volumes that need a place, or grow."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +121,9 @@ class Step(Resource, Protocol):
     """The user has agreed to lose this resource's data, or deletes the whole stack."""
     group_id: str
     """The id of the nearest scaling group above it, or empty."""
+    predecessor_id: str
+    """During a creation: the id of the resource that it replaces, or empty."""
+    is_rollback: bool
 
     is_unattended: bool
     """`request_update` has started it, and no user."""

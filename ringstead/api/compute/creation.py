@@ -28,7 +28,7 @@ from scheduler.drivers.traits import Traits
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.servers.labels import Labels
-from scheduler.lifecycle.servers.new_server import BlockDevice, DefaultNetwork, NewServer
+from scheduler.lifecycle.servers.new_server import BlockDevice, DefaultNetwork, NewServer, is_root_device
 from scheduler.lifecycle.servers.server_notes import ServerNotes
 from scheduler.networks.ports import DEFAULT_GROUP, NewNic
 from scheduler.requests.hosts import ListZones
@@ -52,6 +52,7 @@ _FIELDS: Final = (
     "availability_zone",
     "networks",
     "security_groups",
+    "block_device_mapping",
     "block_device_mapping_v2",
     "min_count",
     "max_count",
@@ -68,7 +69,7 @@ async def _create(call: Call) -> Response:
     whole = (await call.body()).only("server", "os:scheduler_hints", "OS-SCH-HNT:scheduler_hints")
     body = whole.part("server")
     later = offered(call, body, description=19, tags=52, host=74, hypervisor_hostname=74)
-    body.only(*_FIELDS, *later, **UNUSED, block_device_mapping=[])
+    body.only(*_FIELDS, *later, **UNUSED)
     least = body.integer("min_count", 1, minimum=1, maximum=COUNT_MAX)
     most = body.integer("max_count", least, minimum=least, maximum=COUNT_MAX)
     wanted = _with_hints(whole, _new_server(call, body))
@@ -183,7 +184,10 @@ async def _check_buses(call: Call, body: Fields, zone: str) -> None:
 
 def _disks(call: Call, body: Fields) -> tuple[str, str, list[BlockDevice]]:
     """The image and the tag of the root disk, unless that is a volume, and the volumes."""
-    image, root_tag, devices = body.text("imageRef", ""), "", []
+    image, root_tag = body.text("imageRef", ""), ""
+    devices = [_older_volume(entry) for entry in body.parts("block_device_mapping")]
+    if devices and body.parts("block_device_mapping_v2"):
+        raise body.wrong("block_device_mapping", "can't be combined with block_device_mapping_v2; use one of them")
     for entry in body.parts("block_device_mapping_v2"):
         known = ("source_type", "destination_type", "uuid", "boot_index", "volume_size", "delete_on_termination")
         # The pool chooses device names, as Nova's libvirt driver does.
@@ -214,6 +218,21 @@ def _volume(entry: Fields, source: str, *, boot: bool) -> BlockDevice:
         size_bytes=entry.integer("volume_size") * GIB if entry.values.get("volume_size") else 0,
         type=stored_type(entry.text("volume_type", "")),
         boot=boot,
+        delete_with_server=entry.flag("delete_on_termination", False),
+    )
+
+
+def _older_volume(entry: Fields) -> BlockDevice:
+    """An entry of `block_device_mapping`. The device's name only says whether the server boots from it."""
+    entry.only("device_name", "volume_id", "snapshot_id", "volume_size", "delete_on_termination")
+    volume, snapshot = entry.text("volume_id", ""), entry.text("snapshot_id", "")
+    if bool(volume) == bool(snapshot):
+        raise entry.wrong("volume_id", "or snapshot_id is required, but not both")
+    return BlockDevice(
+        volume=volume,
+        snapshot=snapshot,
+        size_bytes=entry.integer("volume_size") * GIB if entry.values.get("volume_size") else 0,
+        boot=is_root_device(entry.text("device_name", "")),
         delete_with_server=entry.flag("delete_on_termination", False),
     )
 

@@ -14,13 +14,12 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered, listing, ordered
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.forms import FILTERS, since
+from scheduler.public_names import DEFAULT_TYPE as DEFAULT_TYPE
 from scheduler.requests.answers.storage import VolumeDetails, VolumeTypeDetails
 from scheduler.requests.hosts import ListHosts
 from scheduler.requests.storage import ListVolumeTypes
 from scheduler.requests.volumes import ListVolumes
 
-DEFAULT_TYPE: Final = "__DEFAULT__"
-"""Name and ID of the type of volumes that may lie on any storage. In Cinder every volume has a type."""
 BACKEND: Final = "volume_backend_name"
 """The extra spec of a type that is made of the SRs with one tag."""
 _EXTENSIONS: Final = {

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Any
 
 import click
 
-from ring.messages import short
-
-_UNITS_S: Final = {"w": 7 * 86400, "d": 86400, "h": 3600, "m": 60, "s": 1}
-_WORDS_S: Final = {"hourly": 3600, "daily": 86400, "weekly": 7 * 86400, "never": 0, "0": 0}
+from scheduler.durations import UNITS_S, parse_duration_s
 
 
 def when_text(time_s: float) -> str:
@@ -25,19 +21,16 @@ class Duration(click.ParamType[int]):
     name = "duration"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        text = str(value).strip()
-        if text.lower() in _WORDS_S:
-            return _WORDS_S[text.lower()]
-        match = re.fullmatch(r"([0-9]{1,9}) ?(m|(?i:[wdhs]|weeks?|days?|hours?|min|minutes?))", text, re.ASCII)
-        if match is None:
-            self.fail(f"{short(text)!r} is not a duration: write 30m, 6h, 1d or 2w", param, ctx)
-        return int(match[1]) * _UNITS_S[match[2][0].lower()]
+        try:
+            return parse_duration_s(str(value))
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
 
 
 def duration_text(seconds: float) -> str:
     """Its two largest units: 1d 2h."""
     parts, left = [], int(seconds)
     for unit in "dhms":
-        count, left = divmod(left, _UNITS_S[unit])
+        count, left = divmod(left, UNITS_S[unit])
         parts += [f"{count}{unit}"] if count else []
     return " ".join(parts[:2]) or "0s"

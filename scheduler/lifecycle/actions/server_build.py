@@ -85,7 +85,7 @@ async def claim_server(job: Job) -> Outcome:
         if copies := [volume for volume in volumes if volume.source_snapshot_id or volume.source_volume_id]:
             copied = await job.tools.database.look_up(lambda c: {each.id: storage_of_copy(c, each) for each in copies})
         request = request_of(server, volumes, group, excluded=excluded, hosts=offering, copied=copied)
-        await _book_new(job, server, request)
+        await _book_new(job, server, replace(request, replaces=job.data(BuildData).replaces))
         held, _ = await job.holds(server.id)
     if held is None or held.host is None:
         return Outcome(Event.AGAIN, "the claim was released by somebody else")

@@ -111,7 +111,13 @@ def describe(connection: Connection, server: ServerRecord, inventory: PoolInvent
     before_drive = takewhile(lambda each: each.disk_id != config_drive_id(server), vm.disks)
     # These options name other servers, or disks that a restore arranges differently.
     options = replace(
-        server.options, same_host_as=(), different_host_from=(), data_disk_bytes=(), boot_volume="", drivers_iso=""
+        server.options,
+        same_host_as=(),
+        different_host_from=(),
+        data_disk_bytes=(),
+        boot_volume="",
+        drivers_iso="",
+        spread_group="",
     )
     options = replace(
         options, hardware=options.hardware.unversioned(), chosen_hardware=options.chosen_hardware.unversioned()

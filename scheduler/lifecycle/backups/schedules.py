@@ -62,7 +62,7 @@ def set_schedule(transaction: TransactionContext, name: str, project: str, wante
 
 def _changed(connection: Connection, schedule: ScheduleRecord, wanted: ScheduleSettings) -> ScheduleRecord:
     after = replace(schedule, **{name: value for name, value in asdict(wanted).items() if value is not None})
-    _check(after)
+    check_schedule(after)
     if wanted.servers is not None:
         ids = {references.owned(connection, ServerRecord, name, schedule.project).id for name in wanted.servers}
         after = replace(after, servers=tuple(sorted(ids)))
@@ -72,7 +72,8 @@ def _changed(connection: Connection, schedule: ScheduleRecord, wanted: ScheduleS
     return after
 
 
-def _check(schedule: ScheduleRecord) -> None:
+def check_schedule(schedule: ScheduleRecord) -> None:
+    """Raises RequestError."""
     if not 1 <= len(schedule.servers) + len(schedule.volumes) + len(schedule.tags) <= SOURCES_MAX:
         raise RequestError(
             f"a backup schedule needs at least one server, volume or tag, and takes {SOURCES_MAX} at most"

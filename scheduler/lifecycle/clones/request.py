@@ -119,6 +119,7 @@ def _add_server(
     options = replace(
         source.options,
         drivers_iso="",
+        spread_group="",
         same_host_as=(),
         different_host_from=(),
         boot_volume=boot.name if boot else "",

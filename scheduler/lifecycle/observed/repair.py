@@ -33,8 +33,7 @@ from scheduler.lifecycle.observed.reconcile import (
 from scheduler.lifecycle.observed.recorded import identities, read_records
 from scheduler.lifecycle.servers.offloading import claim_host
 from scheduler.placement.claim import Batch, Claim, DiskShare, HostShare, Role
-from scheduler.placement.request import Membership, Policy
-from scheduler.pools.placement_requests import memory_claim_mib
+from scheduler.pools.placement_requests import membership_of, memory_claim_mib
 from scheduler.records import store, tables
 from scheduler.records.types import (
     GroupRecord,
@@ -307,7 +306,7 @@ async def _claim_of(tools: Tools, state: CloudState, subject: str, held: Claim |
     group = None
     if server.group_id:
         group = await tools.database.transact(lambda c: store.find(c, GroupRecord, server.group_id))
-    member = None if group is None else Membership(group.id, Policy(group.policy), server.member_index)
+    member = membership_of(server, group)
     root = None if server.boots_from_volume else lies.get(server.disk_id)
     disks = () if root is None else (DiskShare(server.disk_id, root.sr, server.disk_bytes, root.stores),)
     further = [each for each in (held.disks if held else ()) if each.disk_id != server.disk_id and each.disk_id in lies]

@@ -75,7 +75,7 @@ def resize_server(
     check_not_offloaded(server)
     if not flavor_name and not disk_bytes:
         raise RequestError("a resize needs a flavor or a disk size")
-    wanted = _of_flavor(transaction, server, flavor_name) if flavor_name else ServerSize()
+    wanted = size_of_flavor(transaction, server, flavor_name) if flavor_name else ServerSize()
     if disk_bytes:
         check_own_root(server, "delete the server, extend the volume, and create the server again")
         if check_disk_bytes(disk_bytes) < server.disk_bytes:
@@ -148,7 +148,7 @@ def unshelve_server(transaction: TransactionContext, name: str, project: str, zo
     return power(transaction, server.id, project, PowerAction.START)
 
 
-def _of_flavor(transaction: TransactionContext, server: ServerRecord, name: str) -> ServerSize:
+def size_of_flavor(transaction: TransactionContext, server: ServerRecord, name: str) -> ServerSize:
     """The fields of a server that a flavor sets. Traits that did not come from its old flavor stay."""
     flavor = references.find_flavor(transaction.connection, name, None if transaction.by_admin else server.project)
     old = next(iter(store.all_of(transaction.connection, FlavorRecord, name=server.flavor)), None)
@@ -225,15 +225,7 @@ def rebuild_server(
             raise RequestError(f"{server.name} is a router, whose user data installs its agent; leave out --user-data")
         first_boot = replace(first_boot, user_data=router_config.user_data().encode())  # the agent of this version
     image = _image_for(transaction, server, image_name)
-    if not image.is_iso and image.disk_bytes > server.disk_bytes:
-        raise RequestError(
-            f"image {image.name} needs a root disk of {-(-image.disk_bytes >> 20):,} MiB; resize {server.name} first"
-        )
-    check_minimums(image, server.disk_bytes, server.memory_mib)
-    if data_images(image) and image.id != server.image_id:
-        raise RequestError(f"template {image.name} has several disks, and a rebuild replaces one; create a new server")
-    if store.count_of(transaction.connection, SnapshotRecord, server_id=server.id):
-        raise InUse(f"server {server.name} has snapshots of the disk that a rebuild deletes; delete them first")
+    check_rebuild(transaction, server, image)
     record = first_boot_with(transaction.connection, server, first_boot, transaction.secrets)
     record_pending(transaction.connection, replace(record, instance_id=transaction.new_id()))
     # Secure boot is never switched off because an image merely needs UEFI.
@@ -243,6 +235,19 @@ def rebuild_server(
         raise RequestError(conflict)
     data = RebuildData(start=_runs(server), image=image.id, firmware=chosen, drive=first_boot != FirstBoot())
     return _submit(transaction, "rebuild", server, data)
+
+
+def check_rebuild(transaction: TransactionContext, server: ServerRecord, image: ImageRecord) -> None:
+    """RequestError or InUse unless the image can replace the root disk."""
+    if not image.is_iso and image.disk_bytes > server.disk_bytes:
+        raise RequestError(
+            f"image {image.name} needs a root disk of {-(-image.disk_bytes >> 20):,} MiB; resize {server.name} first"
+        )
+    check_minimums(image, server.disk_bytes, server.memory_mib)
+    if data_images(image) and image.id != server.image_id:
+        raise RequestError(f"template {image.name} has several disks, and a rebuild replaces one; create a new server")
+    if store.count_of(transaction.connection, SnapshotRecord, server_id=server.id):
+        raise InUse(f"server {server.name} has snapshots of the disk that a rebuild deletes; delete them first")
 
 
 def rescue_server(

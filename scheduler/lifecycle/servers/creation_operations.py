@@ -6,6 +6,7 @@ and so is that of a new volume.
 
 from __future__ import annotations
 
+import uuid
 from dataclasses import replace
 from typing import Any
 
@@ -45,20 +46,21 @@ from scheduler.transactions.display_names import names_for
 from scheduler.transactions.operations import (
     TransactionContext,
     WrongStateForThis,
+    check_id,
     check_name,
     check_zone,
     ready_image,
 )
 
 
-def new_server(transaction: TransactionContext, wanted: NewServer) -> ServerRecord:
+def new_server(transaction: TransactionContext, wanted: NewServer, boot: VolumeRecord | None = None) -> ServerRecord:
     """The record that the server would have; nothing is written. RequestError, NoSuchRecord."""
     connection = transaction.connection
     check_name("server", wanted.name)
     check_name("project", wanted.project)
     flavor = references.find_flavor(connection, wanted.flavor, None if transaction.by_admin else wanted.project)
     image = ready_image(connection, wanted.image, wanted.project) if wanted.image else None
-    boot = _boot_volume(connection, wanted)
+    boot = boot or _boot_volume(connection, wanted)
     if boot is None and (image is None) == (not wanted.template):
         raise RequestError("a server is made from an image or from a template: name one of the two")
     disk_bytes = wanted.disk_bytes or max(flavor.disk_bytes, image.disk_bytes if image and not image.is_iso else 0)
@@ -87,6 +89,7 @@ def new_server(transaction: TransactionContext, wanted: NewServer) -> ServerReco
         hardware=wanted.hardware,
         chosen_hardware=wanted.hardware,
         drivers_iso=wanted.drivers_iso and ready_iso(connection, wanted.drivers_iso, wanted.project).name,
+        spread_group=wanted.spread_key and str(uuid.uuid5(uuid.NAMESPACE_OID, f"{wanted.project}/{wanted.spread_key}")),
     )
     if both := {*options.required_traits} & {*options.forbidden_traits}:
         raise RequestError(f"trait {min(both)} is both required and forbidden")
@@ -196,6 +199,7 @@ def create_server(transaction: TransactionContext, wanted: NewServer) -> tuple[S
     )
     data = BuildData(
         stopped=wanted.stopped,
+        replaces=check_id(wanted.replaces),
         volume_order=tuple(devices),
         image_hardware=_image_hardware(transaction.connection, server),
         drivers_image=wanted.drivers_iso and ready_iso(transaction.connection, wanted.drivers_iso, wanted.project).id,
@@ -216,7 +220,7 @@ def _block_devices(transaction: TransactionContext, wanted: NewServer) -> dict[s
         if device.volume:
             volume = references.owned(transaction.connection, VolumeRecord, device.volume, wanted.project)
         else:
-            volume = _new_volume(
+            volume = new_volume(
                 transaction, f"{wanted.name}-{'root' if device.boot else index}", wanted.project, device
             )
             store.add(transaction.connection, volume)
@@ -224,7 +228,8 @@ def _block_devices(transaction: TransactionContext, wanted: NewServer) -> dict[s
     return found
 
 
-def _new_volume(transaction: TransactionContext, name: str, project: str, device: BlockDevice) -> VolumeRecord:
+def new_volume(transaction: TransactionContext, name: str, project: str, device: BlockDevice) -> VolumeRecord:
+    """The record that a block device would have; nothing is written."""
     connection, volume_id = transaction.connection, transaction.new_id()
     image = ready_image(connection, device.image, project) if device.image else None
     snapshot, parent = volume_snapshot(connection, device.snapshot, project) if device.snapshot else (None, None)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -31,18 +31,23 @@ class Labels:
 
 def labelled(server: ServerRecord, change: Labels) -> ServerRecord:
     """The server after the change. Raises RequestError."""
-    for tag in change.tags:
-        if not 0 < len(tag) <= TAG_CHARACTERS_MAX or not tag.isprintable() or tag != tag.strip() or {*tag} & {*",/"}:
-            raise RequestError(
-                f"tag {short(tag)!r} must have 1 to {TAG_CHARACTERS_MAX} printable characters, no comma or slash, "
-                "and no space at either end"
-            )
+    check_tags(change.tags)
     if (leaves := change.metadata.get(LEAVE_ZONE, "false")).lower() not in ("true", "false"):
         raise RequestError(f"metadata {LEAVE_ZONE} is {short(leaves)!r}; write true or false")
     tags = {tag for tag in server.tags if not change.clear_tags and tag not in change.remove_tags} | {*change.tags}
     if len(tags) > TAGS_MAX:
         raise RequestError(f"a server has at most {TAGS_MAX} tags")
     return replace(server, tags=tuple(sorted(tags)), metadata=changed_metadata(server.metadata, change))
+
+
+def check_tags(tags: Iterable[str]) -> None:
+    """Raises RequestError."""
+    for tag in tags:
+        if not 0 < len(tag) <= TAG_CHARACTERS_MAX or not tag.isprintable() or tag != tag.strip() or {*tag} & {*",/"}:
+            raise RequestError(
+                f"tag {short(tag)!r} must have 1 to {TAG_CHARACTERS_MAX} printable characters, no comma or slash, "
+                "and no space at either end"
+            )
 
 
 def changed_metadata(present: Mapping[str, str], change: Labels) -> dict[str, str]:

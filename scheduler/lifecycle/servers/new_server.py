@@ -30,6 +30,11 @@ class BlockDevice:
     """See `scheduler.first_boot.devices`."""
 
 
+def is_root_device(name: str) -> bool:
+    """Whether a device of the older `block_device_mapping` is the boot disk."""
+    return name.removeprefix("/dev/") in ("vda", "xvda", "sda", "hda")
+
+
 class DefaultNetwork(StrEnum):
     """Where a server that names no network gets its NIC. A member's server never gets one on a pool's own network."""
 
@@ -92,6 +97,10 @@ class NewServer:
     """It outranks the image's properties."""
     drivers_iso: str = field(default="", kw_only=True)
     """An image for its second CD drive."""
+    spread_key: str = field(default="", kw_only=True)
+    """Without `group`, the project's servers with the same key are spread over zones, and then over hosts."""
+    replaces: str = field(default="", kw_only=True)
+    """The id of a server that is about to be deleted, so that a soft policy does not count it."""
 
     @property
     def all_volumes(self) -> Sequence[str]:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 
 from sqlalchemy import Connection
 
 from scheduler import references
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.networks import ports, xcp_limits
 from scheduler.networks.operations.hosts import check_unmanaged
@@ -41,3 +43,12 @@ def _nic_obstacle(connection: Connection, wanted: NewServer, nic: ports.NewNic) 
     subnets = [each.cidr for each in store.all_of(connection, SubnetRecord, network_id=network.id)]
     draft = PortRecord("", wanted.project, network.id, "", 0, "")
     return xcp_limits.settings_obstacle(draft, network, subnets) or xcp_limits.groups_obstacle(connection, group_ids)
+
+
+def usual_networks(known: Sequence[NetworkRecord], project: str) -> list[NetworkRecord]:
+    """The project's only network, else the only shared one, else none. ServiceError if there are several."""
+    found = [each for each in known if each.project == project] or [each for each in known if each.shared]
+    if len(found) > 1:
+        names = ", ".join(each.name for each in found[:10])
+        raise ServiceError(ErrorKind.CONFLICT, f"several networks are possible; name one: {names}")
+    return found

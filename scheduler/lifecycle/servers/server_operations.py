@@ -12,7 +12,15 @@ from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import RequestError
 from scheduler.placement.request import Policy
 from scheduler.records import store
-from scheduler.records.types import GroupRecord, HostRecord, Restart, ServerRecord, ServerState, TaskRecord
+from scheduler.records.types import (
+    GroupRecord,
+    HostRecord,
+    Restart,
+    ServerRecord,
+    ServerState,
+    TaskRecord,
+    VolumeRecord,
+)
 from scheduler.tasks import tasks
 from scheduler.tasks.task_data.servers import (
     UNSHELVE,
@@ -115,7 +123,9 @@ def set_server(
     return store.find(transaction.connection, ServerRecord, server.id) or server
 
 
-def delete_server(transaction: TransactionContext, name: str, project: str) -> tuple[ServerRecord, TaskRecord]:
+def delete_server(
+    transaction: TransactionContext, name: str, project: str, *, keep_volumes: bool = False
+) -> tuple[ServerRecord, TaskRecord]:
     """Whatever is being done with it is given up first."""
     server = references.owned(transaction.connection, ServerRecord, name, project, lock=True)
     transaction.not_locked(server)
@@ -123,6 +133,8 @@ def delete_server(transaction: TransactionContext, name: str, project: str) -> t
     if task is not None and task.kind == "delete":
         return server, task
     check_not_cloned(transaction.connection, server)
+    for volume in store.all_of(transaction.connection, VolumeRecord, server_id=server.id) if keep_volumes else ():
+        store.change(transaction.connection, VolumeRecord, volume.id, delete_with_server=False)
     tasks.cancel_open(transaction.connection, server.id)
     store.change(transaction.connection, ServerRecord, server.id, state=ServerState.DELETING)
     pool = "" if task is None else task.data.pool

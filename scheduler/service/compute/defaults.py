@@ -18,6 +18,7 @@ from scheduler import references
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.first_boot.guest import hostname_for
 from scheduler.lifecycle.servers.new_server import DefaultNetwork, NewServer
+from scheduler.lifecycle.servers.server_networks import usual_networks
 from scheduler.networks.ports import NewNic
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord
@@ -51,12 +52,3 @@ def with_keys(wanted: NewServer, keys: Sequence[str]) -> NewServer:
     if not keys or not wanted.image:
         return wanted
     return replace(wanted, first_boot=replace(wanted.first_boot, public_keys=(*wanted.first_boot.public_keys, *keys)))
-
-
-def usual_networks(known: Sequence[NetworkRecord], project: str) -> list[NetworkRecord]:
-    """The project's only network, else the only shared one, else none. ServiceError if there are several."""
-    found = [each for each in known if each.project == project] or [each for each in known if each.shared]
-    if len(found) > 1:
-        names = ", ".join(each.name for each in found[:10])
-        raise ServiceError(ErrorKind.CONFLICT, f"several networks are possible; name one: {names}")
-    return found

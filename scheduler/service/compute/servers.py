@@ -126,14 +126,14 @@ def built_server(transaction: TransactionContext, server: ServerRecord) -> Serve
 @handles(CreateServer)
 @repeatable(ServerRecord, built_server, wait=placed)
 async def create_server(request: CreateServer, context: Context) -> ServerWork:
-    wanted = await _checked(context, request.wanted)
-    await _offering(context, wanted)
+    wanted = await checked_server(context, request.wanted)
+    await offering_hosts(context, wanted)
     answer = await begin_work(context, lambda transaction: creation_operations.create_server(transaction, wanted))
     await await_claim(context.controller, answer.task_id, f"server {wanted.name} is not created")
     return answer
 
 
-async def _offering(context: Context, wanted: NewServer) -> tuple[frozenset[str], dict[str, str]]:
+async def offering_hosts(context: Context, wanted: NewServer) -> tuple[frozenset[str], dict[str, str]]:
     """The hosts that have the template and networks of a new server, empty for all; and why others cannot take its NICs.
 
     RequestError, Unenforceable.
@@ -149,7 +149,7 @@ async def _offering(context: Context, wanted: NewServer) -> tuple[frozenset[str]
     return network_hosts.offering(pools, wanted.template, "" if networks else wanted.network, wanted.zone, unfit), unfit
 
 
-async def _checked(context: Context, wanted: NewServer) -> NewServer:
+async def checked_server(context: Context, wanted: NewServer) -> NewServer:
     """With its defaults. An imported template is an image, and comes before a pool's template of its name."""
     if not wanted.flavor:
         raise RequestError("a server needs a flavor")
@@ -183,9 +183,9 @@ async def explain_placement(request: ExplainPlacement, context: Context) -> Plac
 
 async def placement_report(context: Context, wanted: NewServer) -> PlacementReport:
     """It names all hosts: the operation decides what of it the caller may see."""
-    wanted = await _checked(context, wanted)
+    wanted = await checked_server(context, wanted)
     controller = context.controller
-    offering, unfit = await _offering(context, wanted)
+    offering, unfit = await offering_hosts(context, wanted)
 
     def read(transaction: TransactionContext) -> ServerRequest:
         server = creation_operations.new_server(transaction, wanted)
@@ -298,7 +298,10 @@ async def find_console(request: FindConsole, context: Context) -> str:
 
 @handles(DeleteServer)
 async def delete_server(request: DeleteServer, context: Context) -> ServerWork:
-    return await begin_work(context, lambda d: server_operations.delete_server(d, request.name, request.project))
+    return await begin_work(
+        context,
+        lambda d: server_operations.delete_server(d, request.name, request.project, keep_volumes=request.keep_volumes),
+    )
 
 
 @handles(SetServer)

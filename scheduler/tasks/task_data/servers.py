@@ -29,6 +29,8 @@ class BuildData(NewDiskData):
     image_hardware: VirtualHardware = field(default=PLAIN, metadata=OMIT_DEFAULT)
     """What its image or boot volume asks for."""
     drivers_image: str = field(default="", metadata=OMIT_DEFAULT)
+    replaces: str = field(default="", metadata=OMIT_DEFAULT)
+    """See `NewServer.replaces`."""
     clone_of: str = field(default="", metadata=OMIT_DEFAULT)
     """The id of the server that is copied. The task then has `CloneData`."""
 

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import re
 import uuid
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from ring.messages import short
 from ringstead.commands.cloud.options import combined, filled, given, project_option
 from ringstead.commands.cloud.printing import show_list
 from ringstead.commands.cloud.resources import Fields, Pairs, delete_command, list_command, show_command
@@ -21,6 +19,7 @@ from ringstead.commands.control_backup import backup_cluster
 from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import short_size_text
+from scheduler.durations import parse_time_of_day_s
 from scheduler.requests.backups import (
     CreateBackup,
     CreateSchedule,
@@ -58,10 +57,10 @@ class TimeOfDay(click.ParamType[int]):
     name = "hh:mm"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        match = re.fullmatch(r"([01]?[0-9]|2[0-3]):([0-5][0-9])", str(value).strip())
-        if match is None:
-            self.fail(f"{short(str(value))!r} is not a time of day: write 02:30 or 22:00", param, ctx)
-        return int(match[1]) * 3600 + int(match[2]) * 60
+        try:
+            return parse_time_of_day_s(str(value))
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
 
 
 def _when(time_s: float) -> str:

@@ -1,0 +1,105 @@
+"""Backup schedules. The properties follow the options of `ringstead backup schedule create`."""
+
+from __future__ import annotations
+
+from collections.abc import Set
+from functools import partial
+from typing import Any, Final
+
+from scheduler.durations import parse_duration_s, parse_time_of_day_s
+from scheduler.errors import RequestError
+from scheduler.lifecycle.backups.schedules import KEEP_MAX, ScheduleSettings, check_schedule
+from scheduler.records.backups import ScheduleRecord
+from scheduler.requests.backups import CreateSchedule, DeleteSchedule, ListSchedules, SetSchedule
+from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
+from scheduler.stacks.resource_type import Outcome, Resource, ResourceType, Step
+from scheduler.stacks.types.lookups import differences, or_none, resolve
+
+_setting = partial(Property, on_change="update")
+_count = partial(_setting, "integer", default=0, minimum=0, maximum=KEEP_MAX)
+_SOURCES: Final = {"servers": "nova.server", "volumes": "cinder.volume"}
+_TIMES: Final = {"at": parse_time_of_day_s, **dict.fromkeys(("every", "lock", "test_every"), parse_duration_s)}
+
+
+class BackupSchedule(ResourceType):
+    """Backs up servers and volumes regularly. The first backups begin at once. Backups outlive their schedule."""
+
+    name = "Ringstead::BackupSchedule"
+    properties = {
+        "name": Property("string", "A name that no other schedule of the project has."),
+        "servers": _setting(
+            "list", "Servers, with their volumes.", default=[], items=Property(refers_to="nova.server")
+        ),
+        "volumes": _setting("list", "Volumes.", default=[], items=Property(refers_to="cinder.volume")),
+        "tags": _setting(
+            "list", "Also each server of the project with one of these tags.", default=[], items=Property()
+        ),
+        "every": _setting("string", "How often, such as `6h` or `1w`.", default="1d"),
+        "at": _setting("string", "The start time in UTC, in quotes.", default="00:00"),
+        "keep_last": _count("How many of the newest backups are kept.", default=7, minimum=1),
+        "keep_daily": _count("Also keep the last backup of this many days."),
+        "keep_weekly": _count("Also keep the last backup of this many weeks."),
+        "keep_monthly": _count("Also keep the last backup of this many months."),
+        "lock": _setting("string", "Nobody can delete a backup for this long, such as `30d`.", default="0"),
+        "test_every": _setting("string", "How often a restore is tested, or `never`.", default="1w"),
+        "paused": _setting("boolean", "A paused schedule makes and deletes nothing.", default=False),
+    }
+
+    def validate(self, properties: Values) -> None:
+        fields = _fields(properties)
+        if first_unknown([properties[name] for name in (*_SOURCES, "tags")]):
+            fields["servers"] = ("planned",)
+        try:
+            check_schedule(ScheduleRecord("", "", "", **fields))
+        except RequestError as error:
+            raise BadProperty(str(error)) from None
+
+    async def create(self, step: Step) -> Outcome:
+        name = step.properties["name"] or step.default_name
+        await step.ask(CreateSchedule(name, step.project, await _settings(step), id=step.id))
+        return Outcome()
+
+    async def update(self, step: Step, old: Values, changed: Set[str]) -> Outcome:
+        await step.ask(SetSchedule(step.id, step.project, await _settings(step)))
+        return Outcome()
+
+    async def delete(self, step: Step) -> None:
+        await or_none(step.ask(DeleteSchedule(step.id, step.project)))
+
+    async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
+        for each in await resource.ask(ListSchedules(resource.project)):
+            if each.record.id == resource.id:
+                wanted = _fields(resource.properties) | {name: resource.data.get(name) for name in _SOURCES}
+                found = differences(wanted, {name: getattr(each.record, name) for name in wanted})
+                return Outcome(differences={name.removesuffix("_s"): text for name, text in found.items()})
+        return None
+
+    async def release(self, step: Step, successor: Values) -> None:
+        if step.properties["name"] and successor.get("name") == step.properties["name"]:
+            await self.delete(step)
+
+    async def reclaim(self, step: Step) -> None:
+        await self.create(step)
+
+
+def _fields(properties: Values) -> dict[str, Any]:
+    """The known properties as fields of the record. Raises BadProperty."""
+    given = {name: each for name, each in properties.items() if name != "name" and not first_unknown(each)}
+    fields = {name: tuple(each) if isinstance(each, list) else each for name, each in given.items() if each is not None}
+    for name in sorted(_TIMES.keys() & fields.keys()):
+        try:
+            fields[f"{name}_s"] = _TIMES[name](fields.pop(name))
+        except ValueError as error:
+            raise BadProperty(f"{error}{', in quotes' * (name == 'at')}", name) from None  # YAML reads 22:00 as 1320
+    return fields
+
+
+async def _settings(step: Step) -> ScheduleSettings:
+    fields = _fields(step.properties)
+    for name, constraint in _SOURCES.items():
+        fields[name] = tuple(sorted({await resolve(step, constraint, each) for each in fields[name]}))
+    await step.save(**{name: list(fields[name]) for name in _SOURCES})
+    return ScheduleSettings(**fields)
+
+
+TYPES: Final = (BackupSchedule(),)

@@ -1,0 +1,70 @@
+"""Key pairs. Servers refer to one by its name, which is unique in a project."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import trio
+
+from scheduler.errors import RequestError
+from scheduler.first_boot import certificates, keys
+from scheduler.requests.guests import CreateKeyPair, DeleteKeyPair, ShowKeyPair
+from scheduler.stacks.hot.schema import BadProperty, Property, Values
+from scheduler.stacks.resource_type import Outcome, Resource, ResourceType, Step
+from scheduler.stacks.types.compute.steps import known
+from scheduler.stacks.types.lookups import or_none
+
+
+class KeyPair(ResourceType):
+    """A public key for logging in to servers. It belongs to the project. Its reference is its name."""
+
+    name = "OS::Nova::KeyPair"
+    properties = {
+        "name": Property("string", "A name that no other key pair of the project has.", required=True),
+        "public_key": Property("string", "An OpenSSH key or a certificate. Without it, a new key is generated."),
+        "save_private_key": Property("boolean", "Keep the private half of a generated key.", default=False),
+        "type": Property("string", "The kind of key.", default="ssh", allowed=("ssh", "x509")),
+    }
+    attributes: Mapping[str, str] = {
+        "public_key": "The public key.",
+        "private_key": "The private key if it was saved, and otherwise empty.",
+    }
+    secret_attributes = ("private_key",)
+
+    def validate(self, properties: Values) -> None:
+        if (text := known(properties["public_key"])) and known(properties["type"]):
+            try:
+                keys.public_keys(certificates.ssh_key_of(text) if properties["type"] == "x509" else text)
+            except RequestError as error:
+                raise BadProperty(str(error), "public_key") from None
+
+    async def create(self, step: Step) -> Outcome:
+        name, is_x509 = step.properties["name"], step.properties["type"] == "x509"
+        if not (public := step.properties["public_key"] or step.data.get("public_key")):
+            if is_x509:
+                public, private = await trio.to_thread.run_sync(certificates.generate, step.project, step.now_s())
+            else:
+                key, private = keys.generate(name)
+                public = key.line
+            await step.save(public_key=public, private_key=private if step.properties["save_private_key"] else "")
+        await step.ask(CreateKeyPair(name, step.project, public, verbatim=True, x509=is_x509, id=step.id))
+        return Outcome({"public_key": public, "private_key": step.data.get("private_key", "")}, name)
+
+    async def delete(self, step: Step) -> None:
+        await or_none(step.ask(DeleteKeyPair(step.id, step.project)))
+
+    async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
+        if (pair := await or_none(resource.ask(ShowKeyPair(resource.id, resource.project)))) is None:
+            return None
+        return Outcome({"public_key": pair.certificate or pair.public_key, **last.attributes}, pair.name)
+
+    async def release(self, step: Step, successor: Values) -> None:
+        if successor.get("name") == step.properties["name"]:
+            await self.delete(step)
+
+    async def reclaim(self, step: Step) -> None:
+        await self.create(step)
+
+
+TYPES: Final = (KeyPair(),)

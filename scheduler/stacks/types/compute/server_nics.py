@@ -1,0 +1,238 @@
+"""A server's property `networks`.
+
+Problem: an update must keep every port that still suits an entry, because its address is in use.
+
+Idea: an entry that names no port gets a standalone port of the server's own. Creation, update and rollback all compare the
+entries with the ports that exist, and send requests for the differences. NICs that somebody else has added stay.
+
+These data keys are saved before the requests that they describe:
+
+    own_ports   by id: the `port_extra_properties` that the port was made with
+    nics        the ids of the ports that the stack has given the server, with their device tags
+    floating    by the id of a floating IP: the port that the stack has pointed it at
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from ipaddress import ip_address
+from typing import Final
+
+from scheduler.lifecycle.servers.server_networks import usual_networks
+from scheduler.networks.operations.port_security import WantedPair
+from scheduler.networks.ports import DEFAULT_GROUP, NICS_MAX, NewNic, WantedAddress
+from scheduler.records.networks import Protection
+from scheduler.requests.answers.networks import PortDetails
+from scheduler.requests.networks import AddCard, ListNetworks, RemoveCard
+from scheduler.requests.ports import CreatePort, DeletePort, ListPorts
+from scheduler.requests.routers import ListFloatingIps, UpdateFloatingIp
+from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
+from scheduler.stacks.resource_type import Cloud, Resource, Step
+from scheduler.stacks.types.compute.steps import entries, idle_server, known, run
+from scheduler.stacks.types.lookups import find, or_none, resolve
+
+_PAIR: Final = {
+    "ip_address": Property("string", "An address or CIDR.", required=True),
+    "mac_address": Property("string", "A MAC address."),
+}
+_EXTRA: Final = {
+    "admin_state_up": Property("boolean", "Whether the port carries packets."),
+    "allowed_address_pairs": Property("list", "Further addresses to send from.", items=Property("map", fields=_PAIR)),
+    "binding:vnic_type": Property("string", "The kind of NIC.", allowed=("normal",)),
+    "mac_address": Property("string", "Its MAC address."),
+    "port_security_enabled": Property("boolean", "Whether it has its network's protection."),
+    "qos_policy": Property("string", "Its QoS policy.", refers_to="neutron.qos_policy"),
+}
+FIELDS: Final = {
+    "network": Property("string", "The network of a new port.", old_names=("uuid",), refers_to="neutron.network"),
+    "subnet": Property("string", "The subnet of a new port.", refers_to="neutron.subnet"),
+    "port": Property("string", "An existing port.", refers_to="neutron.port"),
+    "fixed_ip": Property("string", "The address of a new port."),
+    "floating_ip": Property("string", "A floating IP to point at the port.", refers_to="neutron.floatingip"),
+    "port_extra_properties": Property("map", "Settings of a new port. A change replaces the port.", fields=_EXTRA),
+    "allocate_network": Property("string", "No NIC, or the project's only network.", allowed=("none", "auto")),
+    "tag": Property("string", "A device tag, which the guest finds in its metadata."),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Nic:
+    """An entry, with ids for its names."""
+
+    network: str = ""
+    subnet: str = ""
+    address: str = ""
+    port: str = ""
+    floating: str = ""
+    tag: str = ""
+    extra: Values = field(default_factory=dict)
+
+    def suits(self, port: PortDetails) -> bool:
+        held = [("", ""), *((each.subnet_id, each.address) for each in port.addresses)]
+        has_address = any(self.subnet in ("", subnet) and self.address in ("", address) for subnet, address in held)
+        return has_address and port.network.id == self.network
+
+
+def validate(properties: Values) -> None:
+    """Raises BadProperty."""
+    found = entries(properties, "networks")
+    if len(found) > NICS_MAX:
+        raise BadProperty(f"a server has at most {NICS_MAX} NICs", "networks")
+    for index, each in found:
+        if known(each["allocate_network"]) and (len(found) > 1 or sum(map(bool, each.values())) > 1):
+            raise BadProperty("allocate_network stands alone: remove it, or the rest of networks", "networks", index)
+        if not any(each[key] for key in ("network", "subnet", "port", "allocate_network")):
+            raise BadProperty("this entry needs a network, a subnet or a port", "networks", index)
+        for key in ("fixed_ip", "port_extra_properties", "security_groups") if each["port"] else ():
+            if known(each.get(key, properties.get(key))):
+                raise BadProperty(f"{key} does not apply to an existing port: set it on the port", "networks", index)
+        try:
+            ip_address(known(each["fixed_ip"]) or "::")
+        except ValueError:
+            raise BadProperty("write one IP address, such as 10.0.0.5", "networks", index, "fixed_ip") from None
+
+
+def is_automatic(properties: Values) -> bool:
+    """Whether the cloud chooses the network."""
+    automatic = (each["allocate_network"] == "auto" for _, each in entries(properties, "networks"))
+    return not properties["networks"] or any(automatic)
+
+
+async def wanted_nics(cloud: Cloud, properties: Values) -> list[Nic]:
+    """In a plan, the entries with an unknown value are left out."""
+    if is_automatic(properties):
+        networks = [each.record for each in await cloud.ask(ListNetworks(cloud.project))]
+        return [Nic(each.id) for each in usual_networks(networks, cloud.project)]
+    found = (each for _, each in entries(properties, "networks") if not first_unknown(each))
+    return [await _nic(cloud, each) for each in found if not each["allocate_network"]]
+
+
+async def _nic(cloud: Cloud, entry: Values) -> Nic:
+    subnet = await find(cloud, "neutron.subnet", entry["subnet"]) if entry["subnet"] else None
+    port = await find(cloud, "neutron.port", entry["port"]) if entry["port"] else None
+    return Nic(
+        await resolve(cloud, "neutron.network", entry["network"]) or getattr(port or subnet, "network_id", ""),
+        subnet.id if subnet else "",
+        str(ip_address(entry["fixed_ip"])) if entry["fixed_ip"] else "",
+        port.id if port else "",
+        await resolve(cloud, "neutron.floatingip", entry["floating_ip"]),
+        entry["tag"] or "",
+        {key: each for key, each in (entry["port_extra_properties"] or {}).items() if each is not None},
+    )
+
+
+async def security_groups(cloud: Cloud, properties: Values) -> tuple[str, ...]:
+    """Their ids. As in Nova, a lone `default` is no choice, so it suits a network without port security too."""
+    names = [each for each in known(properties["security_groups"]) or () if known(each)]
+    chosen = [] if names == [DEFAULT_GROUP] else names
+    return tuple([await resolve(cloud, "neutron.security_group", each) for each in chosen])
+
+
+async def _ports(cloud: Cloud, ids: Iterable[str]) -> dict[str, PortDetails]:
+    return {key: port for key in sorted(ids) for port in await cloud.ask(ListPorts(cloud.project, id=key))}
+
+
+def _with_ports(resource: Resource, nics: Sequence[Nic], existing: Mapping[str, PortDetails]) -> list[Nic]:
+    """Give each entry an own port that suits it, or else the id of a new one. The most exact entries choose first."""
+    own, found = resource.data.get("own_ports", {}), list(nics)
+    oldest_first = sorted(existing.keys() & own.keys(), key=lambda key: (existing[key].record.position, key))
+    new_ids = (key for number in itertools.count() if (key := resource.part_id(f"port {number}")) not in existing)
+    for index, nic in sorted(enumerate(nics), key=lambda pair: (not pair[1].address, not pair[1].subnet)):
+        free = (key for key in oldest_first if all(each.port != key for each in found))
+        suiting = (key for key in free if own[key] == nic.extra and nic.suits(existing[key]))
+        found[index] = replace(nic, port=nic.port or next(itertools.chain(suiting, new_ids)))
+    return found
+
+
+async def prepare(step: Step) -> list[Nic]:
+    """Remove the NICs that are no longer wanted, and create the missing ports. Each entry then has a port."""
+    own, tags = step.data.get("own_ports", {}), step.data.get("nics", {})
+    existing, asked = await _ports(step, {*own, *tags}), await wanted_nics(step, step.properties)
+    nics = _with_ports(step, asked, existing)
+    wanted = {nic.port: nic.tag for nic in nics}
+    await _unpoint(step, step.data.get("floating", {}).items() - {(nic.floating, nic.port) for nic in nics})
+    for key, port in existing.items():
+        if key not in wanted or wanted[key] != tags.get(key):
+            await _remove(step, port, delete=key in own and key not in wanted)
+    new = [nic for nic, entry in zip(nics, asked, strict=True) if not entry.port and nic.port not in existing]
+    floating = {nic.floating: nic.port for nic in nics if nic.floating}
+    await step.save(own_ports=own | {nic.port: nic.extra for nic in new}, nics=wanted, floating=floating)
+    groups = await security_groups(step, step.properties) if new else ()
+    filtered = [nic.port for nic in nics if groups and await _is_filtered(step, nic)]
+    for nic in sorted(new, key=lambda each: not each.address):  # a free address must not be one that is named later
+        await _create_port(step, nic, groups if nic.port in filtered or not filtered else ())
+    return nics
+
+
+async def _is_filtered(cloud: Cloud, nic: Nic) -> bool:
+    network = await find(cloud, "neutron.network", nic.network)
+    return network.protection is Protection.SECURITY_GROUPS and nic.extra.get("port_security_enabled", True)
+
+
+async def _create_port(step: Step, nic: Nic, groups: tuple[str, ...]) -> None:
+    pairs = nic.extra.get("allowed_address_pairs", ())
+    request = CreatePort(
+        f"{step.default_name}-port",
+        step.project,
+        nic.network,
+        (WantedAddress(nic.subnet, nic.address),) if nic.subnet or nic.address else (),
+        groups or None,
+        nic.extra.get("port_security_enabled"),
+        address_pairs=tuple(WantedPair(each["ip_address"], each["mac_address"] or "") for each in pairs),
+        qos_policy=await resolve(step, "neutron.qos_policy", nic.extra.get("qos_policy")),
+        up=nic.extra.get("admin_state_up", True),
+        mac=nic.extra.get("mac_address", ""),
+        id=nic.port,
+    )
+    await step.ask(request)
+
+
+async def converge(step: Step) -> None:
+    """Give the idle server the NICs of its properties."""
+    nics = await prepare(step)
+    present = {each.record.id for each in await step.ask(ListPorts(step.project, step.id))}
+    for nic in (each for each in nics if each.port not in present):
+        await run(step, AddCard(step.id, step.project, NewNic("", port=nic.port, tag=nic.tag)))
+    await point_floating_ips(step)
+
+
+async def point_floating_ips(step: Step) -> None:
+    for floating_id, port_id in step.data["floating"].items():
+        await step.ask(UpdateFloatingIp(floating_id, step.project, port_id))
+
+
+async def _unpoint(step: Step, links: Iterable[tuple[str, str]]) -> None:
+    for floating_id, port_id in sorted(links):
+        if any(each.record.port_id == port_id for each in await step.ask(ListFloatingIps(step.project, floating_id))):
+            await step.ask(UpdateFloatingIp(floating_id, step.project, ""))
+
+
+async def _remove(step: Step, port: PortDetails, *, delete: bool) -> None:
+    if port.record.server_id == step.id:
+        await run(step, RemoveCard(step.id, step.project, port.record.id))
+    if delete:
+        await or_none(step.ask(DeletePort(port.record.id, step.project)))
+
+
+async def release(step: Step, successor: Values) -> None:
+    """Let go of the ports, addresses and floating IPs that the successor names."""
+    nics, links = await wanted_nics(step, successor), step.data.get("floating", {})
+    taken = {(nic.floating, links[nic.floating]) for nic in nics if nic.floating in links}
+    if taken:
+        await _unpoint(step, taken)
+        await step.save(floating=dict(sorted(links.items() - taken)))
+    await or_none(idle_server(step, step.id))
+    macs = {nic.extra.get("mac_address", "").lower() for nic in nics}
+    for key, port in (await _ports(step, step.data.get("nics", ()))).items():
+        clashes = port.record.mac in macs or any(nic.address and nic.suits(port) for nic in nics)
+        if clashes or any(nic.port == key for nic in nics):
+            await _remove(step, port, delete=clashes and key in step.data["own_ports"])
+
+
+async def delete(step: Step) -> None:
+    """Remove what the deleted server has left. An own port that another server has taken stays."""
+    await _unpoint(step, step.data.get("floating", {}).items())
+    for port in (await _ports(step, step.data.get("own_ports", ()))).values():
+        await _remove(step, port, delete=not port.record.server_id)

@@ -1,0 +1,288 @@
+"""Servers.
+
+A rebuild is sent only while the idle server has another image or other user data than is wanted. So a repeated update
+does not erase the root disk again, and neither does a new name for the same image.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Hashable, Iterable, Set
+from dataclasses import replace
+from functools import lru_cache
+from typing import Any, Final
+
+from scheduler.drivers.hypervisor import PowerAction
+from scheduler.errors import RequestError
+from scheduler.first_boot.servers import FirstBoot
+from scheduler.first_boot.user_data import check_user_data
+from scheduler.lifecycle.servers.labels import Labels, check_tags
+from scheduler.lifecycle.servers.needs import Need
+from scheduler.lifecycle.servers.new_server import BlockDevice, DefaultNetwork, NewServer
+from scheduler.lifecycle.servers.server_notes import ServerNotes
+from scheduler.lifecycle.servers.server_operations import POWER_STATES
+from scheduler.networks.ports import NewNic
+from scheduler.records.types import ServerRecord, ServerState
+from scheduler.requests.guests import ShowUserData
+from scheduler.requests.ports import ListPorts
+from scheduler.requests.server_changes import RebuildServer, RenameServer, ResizeServer
+from scheduler.requests.servers import DeleteServer, SetServer, SwitchServer
+from scheduler.requests.volumes import DeleteVolume
+from scheduler.stacks.hot.schema import BadProperty, Values, follow
+from scheduler.stacks.resource_type import Cloud, Demand, Outcome, Preview, Resource, ResourceFailed, ResourceType, Step
+from scheduler.stacks.types.compute import server_disks, server_nics, steps
+from scheduler.stacks.types.compute.server_schema import ATTRIBUTES, PROPERTIES, attributes_of
+from scheduler.stacks.types.compute.steps import entries, idle_server, known, metadata_of, run, show_server
+from scheduler.stacks.types.lookups import differences, find, or_none, resolve, shown_name
+
+_ID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_WITHOUT_DISK: Final = (ServerState.BUILDING, ServerState.ERROR, ServerState.DELETING)
+
+
+class Server(ResourceType):
+    """A virtual machine. With the deletion policy `Snapshot`, it is backed up before it is deleted.
+
+    A replacement takes over the ports, addresses and volumes that it names. If it boots from the same volume, the old
+    server is shut down and deleted first.
+    """
+
+    name = "OS::Nova::Server"
+    deletion_policies = ("Delete", "Retain", "Snapshot")
+    properties = PROPERTIES
+    attributes = ATTRIBUTES
+    changes_attributes = {"name": ("instance_name",), "networks": ("addresses", "first_address")}
+
+    def validate(self, properties: Values) -> None:
+        server_disks.validate(properties)
+        server_nics.validate(properties)
+        steps.check_metadata(properties)
+        if known(properties["personality"]):
+            raise BadProperty("personality is not supported: use write_files in a cloud-config", "personality")
+        try:
+            check_tags([each for each in known(properties["tags"]) or () if isinstance(each, str)])
+        except RequestError as error:
+            raise BadProperty(str(error), "tags") from None
+        _encoded(known(properties["user_data"]) or "")
+
+    def waits_for(self, properties: Values) -> Iterable[Hashable]:
+        for _, each in entries(properties, "networks"):
+            yield ("subnet on", each["network"])
+            if each["floating_ip"]:
+                yield from ("router interface", "router gateway")
+
+    def replacing(self, old: Values, new: Values, changed: Set[str]) -> Set[str]:
+        in_place = ("RESIZE", "IGNORE") if server_disks.boot_indexes(new) else ("RESIZE", "IGNORE", "REBUILD")
+        by_policy = {name for name in ("flavor", "image", "user_data") if new[f"{name}_update_policy"] not in in_place}
+        return super().replacing(old, new, changed) | (changed & by_policy)
+
+    async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
+        nics = []
+        if old is None or old.properties["networks"] != properties["networks"]:
+            nics = await server_nics.wanted_nics(preview, properties)
+        own = sum(not (each["port"] or each["allocate_network"]) for _, each in entries(properties, "networks"))
+        ports = len(nics) if server_nics.is_automatic(properties) else own
+        if old is None:
+            need = await _new_need(preview, properties, nics)
+        else:
+            ports -= len(old.data.get("nics", {}).keys() & old.data.get("own_ports", {}).keys())
+            need = await _changed_need(preview, properties, old)
+        return Demand({"ports": max(ports, 0)}, await steps.checked(preview, need) if need else ())
+
+    async def data_at_risk(self, resource: Resource) -> str:
+        return " and ".join(map(steps.volume_text, await server_disks.doomed(resource)))
+
+    async def create(self, step: Step) -> Outcome:
+        await _build(step, await server_disks.block_devices(step, step.properties))
+        return await self._outcome(step)
+
+    async def update(self, step: Step, old: Values, changed: Set[str]) -> Outcome:
+        given, server = step.properties, (await idle_server(step, step.id)).record
+        if changed & {"metadata", "tags"}:
+            labels = replace(_labels(given), clear_tags="tags" in changed, clear_metadata="metadata" in changed)
+            await step.ask(SetServer(step.id, step.project, labels=labels))
+        if "name" in changed and shown_name(server) != (name := given["name"] or step.default_name):
+            await run(step, RenameServer(step.id, step.project, name, any_name=True))
+        if "flavor" in changed and (flavor := await find(step, "nova.flavor", given["flavor"])).name != server.flavor:
+            await run(step, ResizeServer(step.id, step.project, flavor.id, or_hard=True))
+        if "networks" in changed:
+            await server_nics.converge(step)
+        await _rebuild(step, server, changed)
+        return await self._outcome(step)
+
+    async def delete(self, step: Step) -> None:
+        if step.deletion_policy == "Snapshot":
+            server = await or_none(show_server(step, step.id))
+            if server and server.record.state not in _WITHOUT_DISK:
+                await steps.back_up(step, server=step.id)
+        volumes = await server_disks.doomed(step)
+        await or_none(run(step, DeleteServer(step.id, step.project)))
+        for volume in volumes:
+            if not volume.server_id:
+                await or_none(step.ask(DeleteVolume(volume.id, step.project, with_snapshots=False)))
+            await or_none(steps.idle_volume(step, volume.id))
+        await server_nics.delete(step)
+
+    async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
+        server = await or_none(show_server(resource, resource.id))
+        if server is None or server.record.state is ServerState.DELETING:
+            return None
+        record, ports = server.record, await resource.ask(ListPorts(resource.project, resource.id))
+        found = _differences(resource, record, last) if last.attributes and resource.data else {}
+        if missing := resource.data.get("nics", {}).keys() - {port.record.id for port in ports}:
+            found["networks"] = f"port {min(missing)} is not attached"
+        fault = (record.fault or "the server has failed") if record.state is ServerState.ERROR else ""
+        return Outcome(await attributes_of(resource, server, ports), differences=found, fault=fault)
+
+    async def release(self, step: Step, successor: Values) -> None:
+        successor = dict.fromkeys(PROPERTIES) | dict(successor)
+        server = await or_none(idle_server(step, step.id))
+        if server and server.record.state is ServerState.ERROR and not server.record.host_id:
+            await run(step, DeleteServer(step.id, step.project, keep_volumes=True))  # a failed build keeps its ports
+        await server_disks.release(step, successor)
+        if not server_nics.is_automatic(successor):
+            await server_nics.release(step, successor)
+
+    async def reclaim(self, step: Step) -> None:
+        devices = server_disks.released(step)
+        if not await or_none(idle_server(step, step.id)) and not any(each.boot for each in devices):
+            return
+        if any(each.boot for each in devices):
+            await _build(step, devices)
+            await _switch(step, PowerAction.START)
+        for each in devices:
+            await steps.attach(step, each.volume, step.id, each.delete_with_server)
+        if not server_nics.is_automatic(step.properties):
+            await server_nics.converge(step)
+        await step.save(released=[])
+
+    async def suspend(self, step: Step) -> None:
+        await _switch(step, PowerAction.SUSPEND)
+
+    async def resume(self, step: Step) -> None:
+        await _switch(step, PowerAction.RESUME)
+
+    async def _outcome(self, step: Step) -> Outcome:
+        outcome = await self.observe(step, Outcome())
+        if outcome is None or outcome.fault:
+            raise ResourceFailed(outcome.fault if outcome else "the server was deleted outside the stack")
+        return Outcome(outcome.attributes)
+
+
+def _labels(properties: Values) -> Labels:
+    return Labels(tuple(properties["tags"] or ()), metadata_of(properties))
+
+
+def _differences(resource: Resource, server: ServerRecord, last: Outcome) -> dict[str, str]:
+    """Flavor and image are compared with what the stack has set: their names may mean others by now."""
+    given = resource.properties
+    wanted = {
+        "name": given["name"] or resource.default_name,
+        "metadata": metadata_of(given),
+        "tags": None if given["tags"] is None else set(given["tags"]),
+        "flavor": follow(last.attributes, ("flavor", "original_name")),
+        "image": follow(last.attributes, ("image", "id")),
+    }
+    actual = (shown_name(server), server.metadata, server.tags, server.flavor, server.image_id)
+    return differences(wanted, dict(zip(wanted, actual, strict=True)))
+
+
+@lru_cache(maxsize=4)  # the members of a group share their cloud-config, and parsing it is slow
+def _encoded(user_data: str) -> bytes:
+    try:
+        return check_user_data(user_data.encode())
+    except RequestError as error:
+        raise BadProperty(str(error), "user_data") from None
+
+
+async def _user_data(step: Step) -> bytes:
+    text = step.properties["user_data"] or ""
+    if _ID.fullmatch(text) and (text := (await step.data_of(text)).get("config")) is None:
+        raise ResourceFailed("user_data refers to no config: use a SoftwareConfig, CloudConfig or MultipartMime")
+    return _encoded(text)
+
+
+async def _placement(cloud: Cloud, properties: Values, devices: Iterable[BlockDevice]) -> dict[str, Any]:
+    """The fields that `NewServer` and `Need` share, as far as they are known."""
+    hints = {key: known(each) for key, each in (known(properties["scheduler_hints"]) or {}).items()}
+    image = None if server_disks.boot_indexes(properties) else known(properties["image"])
+    fields: dict[str, Any] = {
+        "flavor": await resolve(cloud, "nova.flavor", properties["flavor"]),
+        "image": await resolve(cloud, "glance.image", image),
+        "zone": known(properties["availability_zone"]) or "",
+        "group": await resolve(cloud, "nova.server_group", hints.get("group")),
+        "storage": hints.get("storage") or "",
+        "block_devices": tuple(devices),
+    }
+    for hint, name in (("same_host", "same_host_as"), ("different_host", "different_host_from")):
+        servers = hints[hint] if isinstance(hints.get(hint), list) else [hints.get(hint)]
+        fields[name] = tuple([await resolve(cloud, "nova.server", str(each)) for each in servers if known(each)])
+    return fields
+
+
+async def _new_need(preview: Preview, properties: Values, nics: Iterable[server_nics.Nic]) -> Need | None:
+    if not known(properties["flavor"]):
+        return None
+    devices = await server_disks.block_devices(preview, properties)
+    fields = await _placement(preview, properties, devices)
+    group = follow(properties, ("scheduler_hints", "group"))
+    if (planned := preview.planned(group)) and (policy := known(follow(planned[1], ("policies", 0)))):
+        fields |= {"planned_group": group.resource, "policy": policy}
+    return Need(
+        cards=tuple(NewNic(nic.network) for nic in nics),
+        security_groups=await server_nics.security_groups(preview, properties),
+        planned_root=not fields["image"] and not any(each.boot for each in devices),
+        **fields,
+    )
+
+
+async def _changed_need(preview: Preview, properties: Values, old: Resource) -> Need | None:
+    new = {name: known(properties[name]) for name in ("flavor", "image") if properties[name] != old.properties[name]}
+    flavor = await resolve(preview, "nova.flavor", new.get("flavor"))
+    image = await resolve(preview, "glance.image", new.get("image"))
+    return Need(flavor, image, server=old.id) if flavor or image else None
+
+
+async def _build(step: Step, devices: Iterable[BlockDevice]) -> None:
+    given, labels = step.properties, _labels(step.properties)
+    keys = (given["key_name"],) if given["key_name"] else ()
+    boot = FirstBoot(key_pairs=keys, user_data=await _user_data(step), password=given["admin_pass"] or "")
+    placement, nics = await _placement(step, given, devices), await server_nics.prepare(step)
+    wanted = NewServer(
+        given["name"] or step.default_name,
+        step.project,
+        id=step.id,
+        any_name=True,
+        first_boot=boot,
+        config_drive=bool(given["config_drive"] or labels.metadata) or boot != FirstBoot(),
+        labels=labels,
+        notes=ServerNotes(auto_disk_config=given["diskConfig"] == "AUTO"),
+        cards=[NewNic("", port=nic.port, tag=nic.tag) for nic in nics],
+        security_groups=() if nics else await server_nics.security_groups(step, given),
+        no_network=not server_nics.is_automatic(given),
+        default_network=DefaultNetwork.PROJECT,
+        spread_key=step.group_id,
+        replaces=step.predecessor_id,
+        **placement,
+    )
+    await server_disks.build(step, wanted)
+    await server_nics.point_floating_ips(step)
+
+
+async def _rebuild(step: Step, server: ServerRecord, changed: Set[str]) -> None:
+    image, boot = server.image_id, FirstBoot()
+    if "image" in changed:
+        image = await resolve(step, "glance.image", step.properties["image"])
+    if "user_data" in changed and step.properties["user_data_update_policy"] == "REBUILD":
+        user_data = await _user_data(step)
+        if check_user_data(user_data) != await step.ask(ShowUserData(step.id, step.project)):
+            boot = FirstBoot(user_data=user_data, no_user_data=not user_data)
+    if image != server.image_id or boot != FirstBoot():
+        await run(step, RebuildServer(step.id, step.project, image, boot))
+
+
+async def _switch(step: Step, action: PowerAction) -> None:
+    if (await idle_server(step, step.id)).record.state in POWER_STATES[action]:
+        await run(step, SwitchServer(step.id, step.project, action))
+
+
+TYPES: Final = (Server(),)

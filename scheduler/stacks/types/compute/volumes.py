@@ -1,0 +1,266 @@
+"""Volumes.
+
+Some changes need a detached volume. The step saves the `holder` before it detaches, so the server gets its volume back
+after a crash or a failure too.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Set
+from dataclasses import replace
+from datetime import UTC, datetime
+from functools import partial
+from typing import Any, Final
+
+from scheduler.errors import ErrorKind, ServiceError
+from scheduler.lifecycle.servers.labels import Labels
+from scheduler.lifecycle.servers.needs import Need
+from scheduler.lifecycle.servers.new_server import BlockDevice
+from scheduler.lifecycle.volumes.volume_operations import Notes
+from scheduler.public_names import DEFAULT_TYPE, zone_label
+from scheduler.records.types import VolumeRecord, VolumeState
+from scheduler.requests.answers.storage import VolumeDetails
+from scheduler.requests.backups import ShowVolumeBackup
+from scheduler.requests.volumes import CreateVolume, DeleteVolume, ExtendVolume, MoveVolume, SetVolume, ShowVolume
+from scheduler.stacks.hot.schema import BadProperty, Property, Values
+from scheduler.stacks.resource_type import Cloud, Demand, Outcome, Preview, Resource, ResourceFailed, ResourceType, Step
+from scheduler.stacks.types.compute import steps
+from scheduler.stacks.types.compute.steps import GIB, idle_volume, known, metadata_of, run, type_name
+from scheduler.stacks.types.lookups import differences, find, ignoring, or_none, resolve, shown_name
+
+_setting = partial(Property, on_change="update")
+_SOURCES: Final = ("image", "snapshot_id", "source_volid", "backup_id")
+_ATTACHMENTS: Final = ("attachments", "attachments_list")
+
+
+class Volume(ResourceType):
+    """A disk that outlives servers. With the deletion policy `Snapshot`, it is backed up before it is deleted."""
+
+    name = "OS::Cinder::Volume"
+    deletion_policies = ("Delete", "Retain", "Snapshot")
+    properties = {
+        "name": _setting("string", "Its name."),
+        "description": _setting("string", "Its description."),
+        "size": _setting("integer", "In GiB. It can only grow; on XCP-ng it is detached meanwhile.", minimum=1),
+        "availability_zone": Property("string", "Its zone. Without one, it can follow its server."),
+        "volume_type": _setting("string", "Its type. It is detached during a change."),
+        "metadata": _setting("map", "Keys and values.", default={}),
+        "image": Property("string", "The image to fill it from.", old_names=("imageRef",), refers_to="glance.image"),
+        "snapshot_id": Property("string", "The snapshot to copy.", refers_to="cinder.snapshot"),
+        "source_volid": Property("string", "The volume to copy.", refers_to="cinder.volume"),
+        "backup_id": Property("string", "The backup to restore.", refers_to="cinder.backup"),
+        "read_only": _setting("boolean", "Servers can only read it. It is detached during a change."),
+        "multiattach": Property("boolean", "A volume has one server at a time.", default=False, allowed=(False,)),
+        "scheduler_hints": Property(
+            "map",
+            "Where it goes.",
+            fields={"local_to_instance": Property("string", "A server that must reach it.", refers_to="nova.server")},
+        ),
+    }
+    attributes: Mapping[str, str] = {
+        "availability_zone": "The zone that it is in.",
+        "size": "Its size in GiB, as text.",
+        "snapshot_id": "The snapshot that it was copied from.",
+        "source_volid": "The volume that it was copied from.",
+        "display_name": "Its name.",
+        "display_description": "Its description.",
+        "volume_type": "Its type.",
+        "metadata": "Its metadata as JSON text.",
+        "metadata_values": "Its metadata as a map.",
+        "status": "Such as `available` or `in-use`.",
+        "created_at": "When it was created, in UTC.",
+        "bootable": "`true` or `false`.",
+        "encrypted": "Always `False`.",
+        "multiattach": "Always false.",
+        "attachments": "`attachments_list` as text.",
+        "attachments_list": "Its attachment, with `server_id` and `device`.",
+    }
+    changes_attributes = {
+        "name": ("display_name",),
+        "description": ("display_description",),
+        "metadata": ("metadata_values",),
+        "size": _ATTACHMENTS,
+        "read_only": _ATTACHMENTS,
+        "volume_type": ("availability_zone", *_ATTACHMENTS),
+    }
+
+    def validate(self, properties: Values) -> None:
+        if len(sources := [name for name in _SOURCES if known(properties[name])]) > 1:
+            raise BadProperty(f"a volume has one source: remove {' or '.join(sources)}", sources[1])
+        if not any(properties[name] for name in ("size", *_SOURCES)):
+            raise BadProperty("an empty volume needs a size: add `size` in GiB")
+        steps.check_metadata(properties)
+
+    async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
+        given = {name: known(each) for name, each in properties.items()}
+        size_bytes, kind = (given["size"] or 0) * GIB, await type_name(preview, given["volume_type"])
+        if old is None:
+            least_bytes = await _source_bytes(preview, given)
+            if 0 < size_bytes < least_bytes:
+                raise BadProperty(f"its source does not fit: write a size of at least {-(-least_bytes // GIB)}", "size")
+            device = BlockDevice(size_bytes=size_bytes or least_bytes or GIB, type=kind)
+        elif (volume := await _record(old)) is None:
+            return Demand()
+        elif refusal := _shrinking(volume, old.properties, given):
+            raise BadProperty(refusal, "size")
+        elif size_bytes <= volume.size_bytes:
+            return Demand()
+        else:
+            device = BlockDevice(volume.id, size_bytes=size_bytes)
+        need = Need(zone=given["availability_zone"] or "", block_devices=(device,))
+        return Demand(needs=await steps.checked(preview, need))
+
+    async def data_at_risk(self, resource: Resource) -> str:
+        volume = await _record(resource)
+        return steps.volume_text(volume) if volume and _has_data(volume) else ""
+
+    async def create(self, step: Step) -> Outcome:
+        given = step.properties
+        request = CreateVolume(
+            "",
+            step.project,
+            (given["size"] or 0) * GIB,
+            zone=given["availability_zone"] or "",
+            type=await type_name(step, given["volume_type"]),
+            image=await resolve(step, "glance.image", given["image"]),
+            source=await resolve(step, "cinder.volume", given["source_volid"]),
+            snapshot=await resolve(step, "cinder.snapshot", given["snapshot_id"]),
+            backup=await resolve(step, "cinder.backup", given["backup_id"]),
+            near=await resolve(step, "nova.server", (given["scheduler_hints"] or {}).get("local_to_instance")),
+            notes=_notes(step),
+            with_others=True,
+            id=step.id,
+        )
+        await run(step, request)
+        if given["read_only"]:
+            await step.ask(SetVolume(step.id, step.project, read_only=True))
+        return _outcome(await idle_volume(step, step.id))
+
+    async def update(self, step: Step, old: Values, changed: Set[str]) -> Outcome:
+        volume = (await idle_volume(step, step.id)).record
+        if not step.is_rollback and (refusal := _shrinking(volume, old, step.properties)):
+            raise ResourceFailed(refusal)
+        if changed & {"name", "description", "metadata"}:
+            await step.ask(SetVolume(step.id, step.project, _notes(step)))
+        try:
+            await _change_disk(step, volume, changed)
+        except (ServiceError, ResourceFailed):
+            await _give_back(step)
+            raise
+        await _give_back(step)
+        return _outcome(await idle_volume(step, step.id))
+
+    async def delete(self, step: Step) -> None:
+        if step.deletion_policy == "Snapshot" and await self.data_at_risk(step):
+            await steps.back_up(step, volume=step.id)
+        await or_none(run(step, DeleteVolume(step.id, step.project, with_snapshots=False)))
+
+    async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
+        volume = await or_none(resource.ask(ShowVolume(resource.id, resource.project)))
+        if volume is None or volume.record.state is VolumeState.DELETING:
+            return None
+        record, wanted = volume.record, {"metadata": None, **resource.properties}
+        actual = {
+            "name": shown_name(record),
+            "description": record.description,
+            "size": -(-record.size_bytes // GIB),
+            "metadata": record.metadata,
+            "read_only": bool(record.read_only),
+            "volume_type": record.type_id
+            if wanted.get("volume_type") == record.type_id
+            else record.type or DEFAULT_TYPE,
+        }
+        wanted |= {"metadata": metadata_of(wanted), "name": wanted.get("name") or None}
+        fault = (record.fault or "the volume has failed") if record.state is VolumeState.ERROR else ""
+        return replace(_outcome(volume), differences=differences(wanted, actual), fault=fault)
+
+
+async def _record(resource: Resource) -> VolumeRecord | None:
+    volume = await or_none(resource.ask(ShowVolume(resource.id, resource.project)))
+    return volume.record if volume else None
+
+
+def _has_data(volume: VolumeRecord) -> bool:
+    return bool(volume.sr_id) and volume.state not in (VolumeState.CREATING, VolumeState.DELETING)
+
+
+def _shrinking(volume: VolumeRecord, old: Values, new: Values) -> str:
+    """The refusal, if the template lowers the size. A volume that has grown outside the stack just stays larger."""
+    if new["size"] and new["size"] != old["size"] and new["size"] * GIB < volume.size_bytes:
+        return f"{steps.volume_text(volume)} can't shrink: keep its size, or add a smaller volume and copy the data"
+    return ""
+
+
+async def _source_bytes(cloud: Cloud, given: Values) -> int:
+    if given["image"]:
+        image = await find(cloud, "glance.image", given["image"])
+        return int(max(image.disk_bytes, image.min_disk_bytes))
+    if backup_id := await resolve(cloud, "cinder.backup", given["backup_id"]):
+        return (await cloud.ask(ShowVolumeBackup(backup_id, cloud.project))).notes.size_bytes
+    for name, constraint in (("snapshot_id", "cinder.snapshot"), ("source_volid", "cinder.volume")):
+        if given[name]:
+            return int((await find(cloud, constraint, given[name])).size_bytes)
+    return 0
+
+
+def _notes(step: Step) -> Notes:
+    labels = Labels(metadata=metadata_of(step.properties), clear_metadata=True)
+    return Notes(step.properties["name"] or step.default_name, step.properties["description"] or "", labels)
+
+
+async def _change_disk(step: Step, volume: VolumeRecord, changed: Set[str]) -> None:
+    given = step.properties
+    if "volume_type" in changed and (kind := await type_name(step, given["volume_type"])) != volume.type:
+        await _borrow(step, volume)
+        await run(step, MoveVolume(step.id, step.project, zone=volume.zone, near=volume.server_id, type=kind))
+    if "read_only" in changed and bool(given["read_only"]) != bool(volume.read_only):
+        await _borrow(step, volume)
+        await step.ask(SetVolume(step.id, step.project, read_only=bool(given["read_only"])))
+    if (size_bytes := (given["size"] or 0) * GIB) > volume.size_bytes:
+        with ignoring(ErrorKind.CONFLICT):  # the pool may grow only detached volumes
+            await run(step, ExtendVolume(step.id, step.project, size_bytes))
+            return
+        await _borrow(step, volume)
+        await run(step, ExtendVolume(step.id, step.project, size_bytes))
+
+
+async def _borrow(step: Step, volume: VolumeRecord) -> None:
+    if volume.server_id:
+        await step.save(holder=[volume.server_id, volume.delete_with_server])
+        await steps.detach(step, step.id, volume.server_id)
+
+
+async def _give_back(step: Step) -> None:
+    if holder := step.data.get("holder"):
+        await or_none(steps.attach(step, step.id, *holder))
+        await step.save(holder=None)
+
+
+def _outcome(volume: VolumeDetails) -> Outcome:
+    record = volume.record
+    link = {"id": record.id, "volume_id": record.id, "server_id": record.server_id, "device": f"/dev/{record.device}"}
+    attachments = [link] if record.server_id else []
+    attributes: dict[str, Any] = {
+        "id": record.id,
+        "availability_zone": zone_label(volume.zone),
+        "size": str(-(-record.size_bytes // GIB)),
+        "snapshot_id": record.source_snapshot_id or None,
+        "source_volid": record.source_volume_id or None,
+        "display_name": shown_name(record),
+        "display_description": record.description,
+        "volume_type": record.type or DEFAULT_TYPE,
+        "metadata": json.dumps(record.metadata),
+        "metadata_values": dict(record.metadata),
+        "status": record.state.value,
+        "created_at": f"{datetime.fromtimestamp(record.created_s, UTC):%Y-%m-%dT%H:%M:%S.%f}",
+        "bootable": str(record.bootable).lower(),
+        "encrypted": "False",
+        "multiattach": False,
+        "attachments": str(attachments),
+        "attachments_list": attachments,
+    }
+    return Outcome(attributes)
+
+
+TYPES: Final = (Volume(),)
