@@ -147,6 +147,7 @@ MOVED = {
     "ring.topology_file": "ring.builder.topology_file",
     "ring.what_if": "ring.builder.what_if",
     "ring.wide_domain": "ring.builder.wide_domain",
+    "ringstead.api.balancer.views": "scheduler.requests.answers.octavia",
     "ringstead.api.core.audit": "proxy.audit.log",
     "ringstead.commands.cloud.adoption": "ringstead.commands.cloud.compute.adoption",
     "ringstead.commands.cloud.backups": "ringstead.commands.cloud.volume.backups",
@@ -381,6 +382,10 @@ def _now_in(module: str, names: str) -> dict[str, str]:
 
 
 RENAMED = {
+    "ringstead.api.network.collection": _now_in(
+        "scheduler.requests.answers.neutron", "common_fields owned_by stamps_of OWNER"
+    ),
+    "ringstead.api.network.ports": _now_in("scheduler.requests.answers.neutron", "INTERFACE"),
     "scheduler.service.infrastructure.hosts": {
         **_now_in("scheduler.service.infrastructure.evacuation", "CLOUD_PROJECT Drain DrainZone EvacuateHost"),
         **_now_in("scheduler.service.infrastructure.evacuation", "Levelling PlannedMove Rebalance levelling_of"),

@@ -87,6 +87,11 @@ def free_count(subnet: SubnetRecord, taken: Collection[str]) -> int:
     return sum(last - first + 1 - sum(first <= each <= last for each in numbers) for first, last in _bounds(subnet))
 
 
+def has_ranges(subnet: SubnetRecord) -> bool:
+    """False if the subnet's allocation ranges were removed."""
+    return any(first <= last for first, last in _bounds(subnet))
+
+
 def is_offered(subnet: SubnetRecord, address: Address) -> bool:
     """Whether one of the allocation ranges has this address of the subnet."""
     return any(first <= int(address) <= last for first, last in _bounds(subnet))

@@ -27,6 +27,7 @@ from scheduler.errors import RequestError
 from scheduler.networks import nodes, xcp_limits
 from scheduler.networks.addresses import (
     first_free,
+    has_ranges,
     host_address,
     is_offered,
     mac_of_port,
@@ -329,9 +330,8 @@ def check_addresses(connection: Connection, network_name: str, project: str, add
         for address in wanted:
             if address in ip_network(subnet.cidr) and not is_offered(subnet, address):
                 offered = " or ".join(f"from {start} to {end}" for start, end in subnet.ranges)
-                raise RequestError(
-                    f"{address} is not offered on network {network.name}: choose one {offered}, or ask an administrator"
-                )
+                choice = f"choose one {offered}, or " if has_ranges(subnet) else ""
+                raise RequestError(f"{address} is not offered on network {network.name}: {choice}ask an administrator")
 
 
 def allocate(

@@ -152,6 +152,8 @@ class UpdateMember(InProject[str], action="load-balancer.member-update"):
     member: str
     member_pool: str = ""
     settings: MemberSettings = deferred(lambda: MemberSettings())
+    confirmed: bool = field(default=False, kw_only=True)
+    """Fail as UNAVAILABLE if the change is recorded, but its host has not acted on it."""
 
 
 class RemoveMember(InProject[str], action="load-balancer.member-remove"):

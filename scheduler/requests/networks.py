@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from scheduler.networks.operations.subnet_pools import PoolSettings
     from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
     from scheduler.records.networks import NetworkRecord, SubnetPoolRecord, SubnetRecord
-    from scheduler.requests.answers.networks import NetworkDetails, NicWork, SubnetDetails
+    from scheduler.requests.answers.networks import NetworkDetails, NetworkOffer, NicWork, SubnetDetails
 
 
 class CreateNetwork(InProject["NetworkDetails"], action="network.create"):
@@ -69,6 +69,12 @@ class ShowNetwork(Request["NetworkDetails"], action="network.show"):
 
     name: str
     project: str = ""
+
+
+class ShowNetworkOffer(Request["NetworkOffer"], action="network.offer-show"):
+    """What this cloud's networking can do for the caller."""
+
+    project: str
 
 
 class UpdateNetwork(InProject["NetworkRecord"], action="network.update"):

@@ -32,7 +32,7 @@ class ListPorts(Request["tuple[PortDetails, ...]"], action="port.list"):
 class CreatePort(InProject["PortRecord"], action="port.create"):
     """A port without a server. Names of ports may be empty and may repeat.
 
-    addresses         none: one of each IP version that the network has
+    addresses         none: one of each IP version that the network has, unless `no_addresses` is set
     security_groups   None: the default group, if the port is filtered
     protected         whether it has its network's protection; None: yes
     mac               for the network's owner and the operator; empty: a new one
@@ -51,6 +51,7 @@ class CreatePort(InProject["PortRecord"], action="port.create"):
     device_id: str = ""
     device_owner: str = ""
     id: str = field(default="", kw_only=True)
+    no_addresses: bool = field(default=False, kw_only=True)
 
 
 class UpdatePort(InProject["PortRecord"], action="port.update"):

@@ -134,6 +134,8 @@ class AddRouterPort(InProject["RouterWork"], action="router.add-port"):
     """Connect a router through a port that has no server. So a subnet can have other routers than its gateway."""
 
     port: str
+    keep: bool = field(default=False, kw_only=True)
+    """The port is not deleted when it leaves the router."""
 
 
 class RemoveRouterPort(InProject["RouterWork"], action="router.remove-port"):

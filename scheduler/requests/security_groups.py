@@ -68,10 +68,11 @@ class AddRule(InProject["RuleDetails"], action="security-group.allow"):
 
 
 class AddRules(InProject["tuple[RuleRecord, ...]"], action="security-group.allow-several"):
-    """Several rules: all or none."""
+    """Several rules: all or none. The rules with the ids in `removed` are revoked in the same step."""
 
     wanted: tuple[security_groups.NewRule, ...]
     ids: tuple[str, ...] = field(default=(), kw_only=True)
+    removed: tuple[str, ...] = field(default=(), kw_only=True)
 
 
 class RemoveRule(InProject["RuleDetails"], action="security-group.revoke"):

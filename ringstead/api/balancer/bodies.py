@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import fields, replace
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from ringstead.api.core.fields import Fields
-from ringstead.api.network.collection import OWNER, given_text
+from ringstead.api.network.collection import given_text
 from scheduler.networks.balancers.wanted import (
     ListenerSettings,
     MemberSettings,
@@ -24,9 +24,18 @@ from scheduler.networks.balancers.wanted import (
     Settings,
 )
 from scheduler.records.balancers import Common, ListenerRecord, MemberPoolRecord, MemberRecord, MonitorRecord
-
-Table: TypeAlias = Mapping[str, tuple[str, Callable[[Fields, str], object]]]
-"""By Octavia's name: the record's field, and how the value is read."""
+from scheduler.requests.answers.neutron import OWNER
+from scheduler.requests.answers.octavia import (
+    BALANCER_FIXED,
+    COMMON,
+    LISTENER,
+    LISTENER_FIXED,
+    MEMBER,
+    MONITOR,
+    POOL,
+    POOL_FIXED,
+    Table,
+)
 
 
 def _headers(body: Fields, name: str) -> tuple[str, ...]:
@@ -38,64 +47,21 @@ def _http_version(body: Fields, name: str) -> str:
     return {"1": "1.0", "0": ""}.get(text := str(body.values[name])[:8], text)  # it is a JSON number
 
 
-COMMON: Final[Table] = {
-    "admin_state_up": ("enabled", Fields.flag),
-    "description": ("description", Fields.text),
-    "tags": ("tags", Fields.texts),
+_READERS: Final[Mapping[object, Callable[[Fields, str], object]]] = {
+    "connection_limit": partial(Fields.integer, minimum=-1),
+    "insert_headers": _headers,
+    "url_path": partial(Fields.text, chars_max=2048),
+    "http_version": _http_version,
+    bool: Fields.flag,
+    int: Fields.integer,
+    str: Fields.text,
+    tuple: Fields.texts,
 }
-LISTENER: Final[Table] = {
-    **COMMON,
-    "allowed_cidrs": ("allowed_cidrs", Fields.texts),
-    "connection_limit": ("connections_max", partial(Fields.integer, minimum=-1)),
-    "insert_headers": ("headers", _headers),
-    "timeout_client_data": ("client_timeout_ms", Fields.integer),
-    "timeout_member_connect": ("connect_timeout_ms", Fields.integer),
-    "timeout_member_data": ("member_timeout_ms", Fields.integer),
-}
-POOL: Final[Table] = {**COMMON, "lb_algorithm": ("algorithm", Fields.text)}
-MEMBER: Final[Table] = {
-    **COMMON,
-    "weight": ("weight", Fields.integer),
-    "backup": ("backup", Fields.flag),
-    "monitor_address": ("monitor_address", Fields.text),
-    "monitor_port": ("monitor_port", Fields.integer),
-}
-MONITOR: Final[Table] = {
-    **COMMON,
-    "delay": ("delay_s", Fields.integer),
-    "timeout": ("timeout_s", Fields.integer),
-    "max_retries": ("rise", Fields.integer),
-    "max_retries_down": ("fall", Fields.integer),
-    "http_method": ("method", Fields.text),
-    "url_path": ("path", partial(Fields.text, chars_max=2048)),
-    "expected_codes": ("codes", Fields.text),
-    "http_version": ("http_version", _http_version),
-    "domain_name": ("domain", Fields.text),
-}
+"""By Octavia's name, or else by the type of the record's default."""
 
-BALANCER_FIXED: Final[Mapping[str, object]] = {
-    "additional_vips": [],
-    "availability_zone": None,
-    "flavor_id": None,
-    "vip_qos_policy_id": None,
-    "vip_vnic_type": "normal",
-}
-"""What is not offered, as it is shown. A request may repeat these values, or send an empty one."""
-_TLS_FIXED: Final = dict.fromkeys(("alpn_protocols", "tls_ciphers", "tls_versions"))
-LISTENER_FIXED: Final[Mapping[str, object]] = {
-    **_TLS_FIXED,
-    **dict.fromkeys(("client_ca_tls_container_ref", "client_crl_container_ref", "hsts_max_age")),
-    "client_authentication": "NONE",
-    "hsts_include_subdomains": False,
-    "hsts_preload": False,
-    "l7policies": [],
-    "timeout_tcp_inspect": 0,
-}
-POOL_FIXED: Final[Mapping[str, object]] = {
-    **_TLS_FIXED,
-    **dict.fromkeys(("tls_container_ref", "ca_tls_container_ref", "crl_container_ref")),
-    "tls_enabled": False,
-}
+
+def _read(body: Fields, name: str, default: object) -> object:
+    return default if body.values[name] is None else _READERS.get(name, _READERS[type(default)])(body, name)
 
 
 def _given(body: Fields, record: type[Common], table: Table, fixed: Mapping[str, object], *more: str) -> dict[str, Any]:
@@ -104,9 +70,7 @@ def _given(body: Fields, record: type[Common], table: Table, fixed: Mapping[str,
     body.only("name", *table, *more, *empty, **fixed)
     defaults = {each.name: each.default for each in fields(record)}
     return {"new_name": given_text(body, "name")} | {
-        field: defaults[field] if body.values[name] is None else read(body, name)
-        for name, (field, read) in table.items()
-        if name in body
+        field: _read(body, name, defaults[field]) for name, field in table.items() if name in body
     }
 
 

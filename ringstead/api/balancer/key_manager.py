@@ -11,13 +11,13 @@ from typing import Final
 
 from starlette.responses import Response
 
-from ringstead.api.balancer.views import time_text
 from ringstead.api.core.call import BODY_BYTES_MAX, Call, Json, json_response
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered, ordered, page
 from ringstead.api.core.routes import Api, Routes, Rule
 from ringstead.api.network.collection import scope
 from scheduler.records.balancers import CertificateRecord
+from scheduler.requests.answers.octavia import time_text
 from scheduler.requests.certificates import CreateCertificate, DeleteCertificate, ListCertificates
 from scheduler.transactions.display_names import displayed
 

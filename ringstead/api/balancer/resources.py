@@ -10,19 +10,21 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final, Generic, TypeVar
 
-from ringstead.api.balancer import bodies, views
+from ringstead.api.balancer import bodies
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.cloud import references
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
-from ringstead.api.network.collection import OWNER, owner_of, scope
+from ringstead.api.network.collection import owner_of, scope
 from ringstead.api.network.lists import neutron_listing, selected
 from scheduler.networks.balancers.configuration import Configuration
 from scheduler.networks.balancers.wanted import Vip
 from scheduler.records.balancers import BalancerRecord, Common, ListenerRecord, MemberRecord
 from scheduler.requests import balancers
+from scheduler.requests.answers import octavia as views
 from scheduler.requests.answers.networks import BalancerDetails
+from scheduler.requests.answers.neutron import OWNER
 from scheduler.requests.base import Request as Operation
 
 R = TypeVar("R", bound=Common)

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
-from functools import cached_property, lru_cache
+from functools import cached_property
 from typing import Any, Final, TypeVar
 
 import orjson
@@ -21,6 +20,7 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.rights import caller_of, is_admin
 from ringstead.api.forwarding import NO_CONTROLLER
+from scheduler.public_names import time_z as time_z
 from scheduler.requests.base import Request as Operation
 
 A = TypeVar("A")
@@ -32,7 +32,6 @@ BODY_BYTES_MAX: Final = 1 << 20
 SIGN_IN_BYTES_MAX: Final = 64 << 10
 """The size of a body that is read before its sender is known."""
 BODY_S_MAX: Final = 60.0
-_TWO_DIGITS: Final = tuple(f"{number:02}" for number in range(60))
 
 
 @dataclass
@@ -122,19 +121,7 @@ def json_response(content: object, status: int = 200, headers: Mapping[str, str]
     return Response(orjson.dumps(content), status, headers, "application/json")
 
 
-def time_z(time_s: float) -> str:
-    """2026-12-17T00:00:00Z, as servers, images and networks have it. gophercloud rejects the other form."""
-    day, second = divmod(int(time_s), 86_400)
-    return f"{_date(day)}T{_TWO_DIGITS[second // 3600]}:{_TWO_DIGITS[second // 60 % 60]}:{_TWO_DIGITS[second % 60]}Z"
-
-
 def time_us(time_s: float) -> str:
     """2026-12-17T00:00:00.000000, as volumes, aggregates and services have it."""
     carry, microsecond = divmod(round(time_s % 1 * 1e6), 1_000_000)
     return f"{time_z(time_s // 1 + carry)[:-1]}.{microsecond:06}"
-
-
-@lru_cache(4096)
-def _date(day: int) -> str:
-    """`datetime` is slow to format, and a list has thousands of times."""
-    return datetime.fromtimestamp(day * 86_400, UTC).date().isoformat()

@@ -11,17 +11,16 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from ringstead.api.core.call import Call, Json, time_z
+from old_imports import renamed_in
+from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.network.lists import neutron_listing, selected
-from scheduler.networks.operations.notes import Notes, R
-from scheduler.records.stamps import Stamped
+from scheduler.networks.operations.notes import Notes
 from scheduler.requests.base import Request as Operation
 
 NOTES: Final = ("description", "tags")
-OWNER: Final = ("project_id", "tenant_id")
 
 
 @dataclass(frozen=True)
@@ -146,10 +145,6 @@ def owner_of(call: Call, body: Fields) -> str:
     return body.text("project_id", "") or body.text("tenant_id", "") or call.project
 
 
-def owned_by(project: str) -> Json:
-    return dict.fromkeys(OWNER, project)
-
-
 def notes_of(body: Fields) -> Notes:
     """Description and tags, as far as they are given."""
     return Notes(given_text(body, "description"), body.texts("tags") if "tags" in body else None)
@@ -178,22 +173,4 @@ def given_flag(body: Fields, name: str) -> bool | None:
     return None if body.values.get(name) is None else body.flag(name)
 
 
-def common_fields(record: R) -> Json:
-    return {
-        "id": record.id,
-        "name": record.name,
-        **owned_by(record.project),
-        "description": record.description,
-        "tags": list(record.tags),
-        **stamps_of(record),
-    }
-
-
-def stamps_of(record: Stamped) -> Json:
-    """The times are null where an earlier release has recorded none."""
-    updated_s = max(record.created_s, record.updated_s)
-    return {
-        "created_at": time_z(record.created_s) if record.created_s else None,
-        "updated_at": time_z(updated_s) if updated_s else None,
-        "revision_number": record.revision,
-    }
+__getattr__ = renamed_in(__name__)

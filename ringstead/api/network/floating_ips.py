@@ -9,9 +9,7 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.network.collection import (
     NOTES,
-    OWNER,
     Collection,
-    common_fields,
     given_text,
     key_of,
     notes_of,
@@ -21,40 +19,11 @@ from ringstead.api.network.collection import (
 )
 from ringstead.api.network.waiting import in_turn
 from scheduler.requests import routers
-from scheduler.requests.answers.networks import FloatingIpDetails, ForwardingDetails
-
-
-def _forwarding(details: ForwardingDetails) -> Json:
-    record = details.record
-    return {
-        "id": record.id,
-        "protocol": record.protocol,
-        "external_port": record.external_min if record.external_min == record.external_max else None,
-        "external_port_range": f"{record.external_min}:{record.external_max}",
-        "internal_port": record.internal_min if record.internal_min == record.internal_max else None,
-        "internal_port_range": f"{record.internal_min}:{record.internal_max}",
-        "internal_port_id": record.port_id,
-        "internal_ip_address": details.fixed_address,
-        "description": record.description,
-    }
-
-
-def _floating(details: FloatingIpDetails) -> Json:
-    record, fields = details.record, common_fields(details.record)
-    return {
-        "floating_ip_address": fields.pop("name"),
-        **fields,
-        "floating_network_id": record.network_id,
-        "fixed_ip_address": details.fixed_address or None,
-        "port_id": record.port_id or None,
-        "router_id": record.router_id or None,
-        "port_forwardings": [_forwarding(each) for each in details.forwardings],
-        "status": "ACTIVE" if details.router and not details.problem else "DOWN",
-    }
+from scheduler.requests.answers.neutron import OWNER, floating_ip_view
 
 
 async def _read(call: Call, item_id: str) -> list[Json]:
-    return [_floating(each) for each in await call.ask(routers.ListFloatingIps(scope(call), item_id))]
+    return [floating_ip_view(each) for each in await call.ask(routers.ListFloatingIps(scope(call), item_id))]
 
 
 FLOATING_IPS: Final = Collection("floatingip", "FloatingIP", _read, routers.UpdateFloatingIp)

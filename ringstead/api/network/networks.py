@@ -10,9 +10,7 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.network.collection import (
     NOTES,
-    OWNER,
     Collection,
-    common_fields,
     given_flag,
     given_text,
     key_of,
@@ -24,47 +22,15 @@ from ringstead.api.network.collection import (
 from ringstead.api.network.released import released_status
 from ringstead.api.network.waiting import finish
 from scheduler.networks.operations.subnets import NewNetwork
-from scheduler.records.networks import NetworkState, Protection
+from scheduler.records.networks import Protection
 from scheduler.requests import networks
 from scheduler.requests.answers.networks import NetworkDetails
+from scheduler.requests.answers.neutron import EXTERNAL, OWNER, PHYSICAL, SEGMENT, TYPE, network_view
 from scheduler.requests.network_batches import CreateNetworks
-from scheduler.transactions.display_names import displayed
-
-TYPE: Final = "provider:network_type"
-PHYSICAL: Final = "provider:physical_network"
-SEGMENT: Final = "provider:segmentation_id"
-EXTERNAL: Final = "router:external"
-_STATUS: Final = {NetworkState.CREATING: "BUILD", NetworkState.ACTIVE: "ACTIVE", NetworkState.DELETING: "DOWN"}
-
-
-def _network(details: NetworkDetails, admin: bool) -> Json:
-    record = details.record
-    provider = {
-        TYPE: "vxlan" if record.vni else record.kind,
-        PHYSICAL: record.device or record.pool_network or None,
-        SEGMENT: record.vni or record.vlan or None,
-    }
-    return {
-        **common_fields(record),
-        "name": displayed(record),
-        "status": _STATUS[record.state] if record.up else "DOWN",
-        "admin_state_up": record.up,
-        "shared": record.shared,
-        EXTERNAL: record.external,
-        "subnets": [each.record.id for each in details.subnets],
-        "port_security_enabled": record.protection is not Protection.NONE,
-        "qos_policy_id": record.qos_policy_id or None,
-        "availability_zone_hints": [],
-        "availability_zones": [],
-        **({"is_default": False} if record.external else {}),
-        "ringstead:protection": record.protection.value,
-        "mtu": record.mtu or None,
-        **(provider if admin else {}),
-    }
 
 
 async def _read(call: Call, item_id: str) -> list[Json]:
-    return [_network(each, call.admin) for each in await call.ask(networks.ListNetworks(scope(call), item_id))]
+    return [network_view(each, call.admin) for each in await call.ask(networks.ListNetworks(scope(call), item_id))]
 
 
 NETWORKS: Final = Collection("network", "Network", _read, networks.UpdateNetwork)

@@ -8,10 +8,11 @@ from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
-from ringstead.api.network.collection import OWNER, key_of
+from ringstead.api.network.collection import key_of
 from ringstead.api.network.floating_ips import FLOATING_IPS
 from ringstead.api.network.lists import neutron_listing, selected
 from scheduler.networks.operations.port_forwarding import Forwarding
+from scheduler.requests.answers.neutron import OWNER
 from scheduler.requests.routers import AddPortForwarding, RemovePortForwarding
 
 _SIDES = ("external", "internal")

@@ -11,9 +11,7 @@ from ringstead.api.core.fields import NUMBER_MAX, Fields
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.network.collection import (
     NOTES,
-    OWNER,
     Collection,
-    common_fields,
     given_flag,
     given_text,
     key_of,
@@ -26,6 +24,7 @@ from scheduler.records.networks import Direction
 from scheduler.records.qos import BandwidthLimitRecord
 from scheduler.requests import qos_policies as qos
 from scheduler.requests.answers.networks import QosPolicyDetails
+from scheduler.requests.answers.neutron import OWNER, common_fields
 
 EXTENSIONS: Final = {
     "qos": "QoS policies with bandwidth limits",

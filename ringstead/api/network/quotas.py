@@ -7,7 +7,7 @@ from typing import Final
 
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.routes import Routes, Rule
-from ringstead.api.network.collection import owned_by
+from scheduler.requests.answers.neutron import owned_by
 from scheduler.requests.answers.projects import NetworkQuota
 from scheduler.requests.projects import ListNetworkQuotas, SetNetworkQuota, ShowNetworkQuota
 

@@ -16,28 +16,31 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.network.collection import (
     NOTES,
-    OWNER,
     Collection,
-    common_fields,
     given_flag,
     given_text,
     key_of,
     notes_of,
-    owned_by,
     owner_of,
     scope,
     update_notes,
 )
-from ringstead.api.network.ports import INTERFACE, PORTS, has_addresses, ports_of_router, wanted_addresses
+from ringstead.api.network.ports import PORTS, ports_of_router, wanted_addresses
 from ringstead.api.network.released import released_status
 from ringstead.api.network.subnets import SUBNETS
 from ringstead.api.network.waiting import RETRY_S, WAIT_S_MAX, finish, in_turn
-from scheduler.networks.router_config import UNCONFIRMED
 from scheduler.requests import routers
-from scheduler.requests.answers.networks import Gateway, RouterDetails
-from scheduler.transactions.display_names import displayed
+from scheduler.requests.answers.networks import Gateway
+from scheduler.requests.answers.neutron import (
+    GATEWAY,
+    INTERFACE,
+    OWNER,
+    ROUTER_FIXED,
+    has_gateway,
+    owned_by,
+    router_view,
+)
 
-GATEWAY: Final = "external_gateway_info"
 EXTENSIONS: Final = {
     "expose-port-forwarding-in-fip": "Floating IPs list their port forwardings",
     "ext-gw-mode": "External gateways without source NAT",
@@ -48,31 +51,10 @@ EXTENSIONS: Final = {
     "floating-ip-port-forwarding-port-ranges": "Forwarding ranges of ports",
 }
 """The extensions of the routers that libvirt hosts run."""
-_FIXED: Final[Json] = {
-    "distributed": False,
-    "availability_zone_hints": [],
-}
-
-
-def _router(details: RouterDetails) -> Json:
-    record, addresses = details.record, [{"subnet_id": a.subnet_id, "ip_address": a.address} for a in details.outside]
-    gateway = {"network_id": record.network_id, "enable_snat": record.snat, "external_fixed_ips": addresses}
-    return {
-        **common_fields(details.record),
-        "name": displayed(details.record),
-        "status": "BUILD" if details.starting else "ACTIVE" if details.problem in ("", UNCONFIRMED) else "ERROR",
-        GATEWAY: gateway if details.address else None,
-        "routes": [{"destination": destination, "nexthop": hop} for destination, hop in record.routes],
-        "admin_state_up": record.up,
-        "ha": record.on_hosts,
-        "availability_zones": [],
-        "ringstead:problem": details.problem,
-        **_FIXED,
-    }
 
 
 async def _read(call: Call, item_id: str) -> list[Json]:
-    return [_router(each) for each in await call.ask(routers.ListRouters(scope(call), item_id))]
+    return [router_view(each) for each in await call.ask(routers.ListRouters(scope(call), item_id))]
 
 
 ROUTERS: Final = Collection("router", "Router", _read, routers.UpdateRouter)
@@ -93,13 +75,6 @@ def _routes(body: Fields) -> tuple[tuple[str, str], ...]:
     return tuple((each.text("destination"), each.text("nexthop")) for each in parts)
 
 
-def _is_present(gateway: Gateway, info: Json | None) -> bool:
-    if info is None:
-        return not gateway.network
-    wanted = tuple(gateway.addresses)
-    return gateway.network == info["network_id"] and (not wanted or has_addresses(info["external_fixed_ips"], wanted))
-
-
 async def _await_boot(call: Call) -> None:
     """A guest takes a NIC only once its tools run."""
     with trio.move_on_after(WAIT_S_MAX):
@@ -110,7 +85,9 @@ async def _await_boot(call: Call) -> None:
 @routes.post("", Rule.MEMBER, 201)
 async def create_router(call: Call) -> Json:
     """A VM has the image and flavor that the operator has set for routers. Clients send `ha` false by default."""
-    body = (await ROUTERS.body(call)).only("name", "ha", "admin_state_up", GATEWAY, *OWNER, *NOTES, **_FIXED, routes=[])
+    body = (await ROUTERS.body(call)).only(
+        "name", "ha", "admin_state_up", GATEWAY, *OWNER, *NOTES, **ROUTER_FIXED, routes=[]
+    )
     gateway = _gateway(body)
     create = routers.CreateRouter(
         body.text("name", ""),
@@ -136,7 +113,7 @@ async def create_router(call: Call) -> Json:
 async def update_router(call: Call) -> Json:
     """An empty or null gateway is none."""
     item, body = await ROUTERS.change(call, "name", "routes", "admin_state_up", GATEWAY)
-    gateway = _gateway(body) if GATEWAY in body and not _is_present(_gateway(body), item[GATEWAY]) else None
+    gateway = _gateway(body) if GATEWAY in body and not has_gateway(_gateway(body), item[GATEWAY]) else None
     static = _routes(body) if "routes" in body else None
     name, notes, up = given_text(body, "name"), update_notes(call, body), given_flag(body, "admin_state_up")
     update = routers.UpdateRouter(*key_of(item), name, gateway, notes, _snat(body), static, up)

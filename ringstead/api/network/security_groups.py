@@ -12,17 +12,13 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.network.collection import (
     NOTES,
-    OWNER,
     Collection,
-    common_fields,
     given_flag,
     given_text,
     key_of,
     notes_of,
-    owned_by,
     owner_of,
     scope,
-    stamps_of,
     update_notes,
 )
 from scheduler.drivers.network_plan import ANY
@@ -30,47 +26,13 @@ from scheduler.errors import ServiceError
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.ports import DEFAULT_GROUP
 from scheduler.networks.rules import NewRule, is_icmp
-from scheduler.records.networks import Direction, RuleRecord
+from scheduler.records.networks import Direction
 from scheduler.records.store import NameTaken
 from scheduler.requests import security_groups as groups
-from scheduler.requests.answers.networks import SecurityGroupDetails
+from scheduler.requests.answers.neutron import OWNER, group_view, owned_by, rule_view
 from scheduler.requests.network_batches import AddRulesToGroups, CreateSecurityGroups
-from scheduler.transactions.display_names import displayed
 
 _VERSIONS: Final = {"ipv4": 4, "ipv6": 6}
-
-
-def _rule(record: RuleRecord, project: str) -> Json:
-    protocol = record.given_protocol or record.protocol
-    first, last = (record.port_min, record.port_max) if record.port_min else (record.icmp_type, record.icmp_code)
-    return {
-        "id": record.id,
-        **owned_by(project),
-        "description": record.description,
-        "tags": [],
-        **stamps_of(record),
-        "security_group_id": record.group_id,
-        "direction": record.direction.value,
-        "ethertype": f"IPv{record.ip_version}",
-        "protocol": None if protocol == "any" else protocol,
-        "port_range_min": None if first == ANY else first,
-        "port_range_max": None if last == ANY else last,
-        "remote_ip_prefix": (record.remote_cidr if record.given_cidr is None else record.given_cidr) or None,
-        "normalized_cidr": None if record.given_cidr == "" else record.remote_cidr or None,
-        "remote_group_id": record.remote_group_id or None,
-        "remote_address_group_id": None,
-    }
-
-
-def _group(details: SecurityGroupDetails) -> Json:
-    rules = [_rule(each.record, details.record.project) for each in details.rules]
-    return {
-        **common_fields(details.record),
-        "name": displayed(details.record),
-        "stateful": details.stateful,
-        "shared": False,
-        "security_group_rules": rules,
-    }
 
 
 async def _read_groups(call: Call, item_id: str) -> list[Json]:
@@ -79,12 +41,12 @@ async def _read_groups(call: Call, item_id: str) -> list[Json]:
     wanted = groups.ListSecurityGroups(
         call.project if own else scope(call), default_of="" if item_id else call.project, with_servers=False, id=item_id
     )
-    return [_group(each) for each in await call.ask(wanted)]
+    return [group_view(each) for each in await call.ask(wanted)]
 
 
 async def _read_rules(call: Call, item_id: str) -> list[Json]:
     wanted = groups.ListSecurityGroups(scope(call), "" if item_id else call.project, with_servers=False, rule=item_id)
-    return [rule for group in await call.ask(wanted) for rule in _group(group)["security_group_rules"]]
+    return [rule for group in await call.ask(wanted) for rule in group_view(group)["security_group_rules"]]
 
 
 GROUPS: Final = Collection("security_group", "SecurityGroup", _read_groups, groups.UpdateSecurityGroup)
@@ -148,7 +110,7 @@ async def create_rules(call: Call) -> Json:
             raise ApiError(409, str(error), "SecurityGroupRuleExists") from error
         raise
     by_group = {key: iter([each for each in added if each.group_id == key]) for key in projects}
-    rules = [_rule(next(by_group[key]), projects[key]) for key in group_ids]
+    rules = [rule_view(next(by_group[key]), projects[key]) for key in group_ids]
     return {"security_group_rules": rules} if bulk else {"security_group_rule": rules[0]}
 
 

@@ -9,9 +9,7 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.network.collection import (
     NOTES,
-    OWNER,
     Collection,
-    common_fields,
     given_flag,
     given_text,
     key_of,
@@ -23,6 +21,7 @@ from ringstead.api.network.collection import (
 from scheduler.networks.operations.subnet_pools import PoolSettings
 from scheduler.records.networks import SubnetPoolRecord
 from scheduler.requests import networks
+from scheduler.requests.answers.neutron import OWNER, common_fields
 
 _NUMBERS: Final = ("min_prefixlen", "default_prefixlen", "max_prefixlen", "default_quota")
 _WRITABLE: Final = ("name", "prefixes", "is_default", *_NUMBERS)

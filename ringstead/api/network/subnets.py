@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-from ipaddress import ip_address
 from typing import Final
 
 from ringstead.api.core.call import Call, Json
@@ -12,63 +10,25 @@ from ringstead.api.core.routes import Rule
 from ringstead.api.network.collection import (
     NOTES,
     Collection,
-    common_fields,
     given_flag,
     given_text,
     key_of,
     notes_of,
-    owned_by,
     scope,
     update_notes,
 )
-from ringstead.api.network.networks import EXTERNAL, NETWORKS
+from ringstead.api.network.networks import NETWORKS
 from ringstead.api.network.released import released_status
 from ringstead.api.network.subnet_pools import SUBNET_POOLS
-from scheduler.networks.addresses import parse_cidr, version_of
+from scheduler.networks.addresses import parse_cidr
 from scheduler.networks.operations.subnets import NewSubnet, SubnetChange
-from scheduler.records.networks import SubnetRecord
 from scheduler.requests import networks
-from scheduler.requests.answers.networks import SubnetDetails
+from scheduler.requests.answers.neutron import SUBNET_FIXED, owned_by, subnet_view
 from scheduler.requests.network_batches import CreateSubnets
-from scheduler.transactions.display_names import displayed
 
 _WRITABLE: Final = ("name", "gateway_ip", "allocation_pools", "dns_nameservers", "enable_dhcp", "host_routes")
 _MODES: Final = ("ipv6_address_mode", "ipv6_ra_mode")
 _FROM_POOL: Final = ("subnetpool_id", "use_default_subnetpool", "prefixlen")
-_FIXED: Final[Json] = {
-    "service_types": [],
-    "dns_publish_fixed_ip": False,
-}
-
-
-def _subnet(details: SubnetDetails) -> Json:
-    record = details.record
-    return {
-        **common_fields(record),
-        "name": displayed(record),
-        "network_id": record.network_id,
-        "cidr": record.cidr,
-        "ip_version": version_of(record),
-        "gateway_ip": record.gateway or None,
-        "enable_dhcp": record.dhcp_asked,
-        "allocation_pools": _pools(record),
-        "dns_nameservers": list(record.dns),
-        "host_routes": [{"destination": to, "nexthop": by} for to, by in record.routes],
-        "ipv6_address_mode": record.ipv6_address_mode or None,
-        "ipv6_ra_mode": record.ipv6_ra_mode or None,
-        "subnetpool_id": record.subnet_pool_id or None,
-        EXTERNAL: details.external,
-        **_FIXED,
-    }
-
-
-def _pools(record: SubnetRecord) -> list[Json]:
-    gateway, parts = ip_address(record.gateway or 0), []
-    for start, end in (map(ip_address, each) for each in record.ranges):
-        parts += (
-            [(start, gateway - 1), (gateway + 1, end)] if int(start) <= int(gateway) <= int(end) else [(start, end)]
-        )
-    return [{"start": str(first), "end": str(last)} for first, last in parts if int(first) <= int(last)]
 
 
 def _ranges(body: Fields) -> list[tuple[str, str]]:
@@ -80,7 +40,7 @@ def _routes(body: Fields) -> tuple[tuple[str, str], ...]:
 
 
 async def _read(call: Call, item_id: str) -> list[Json]:
-    return [_subnet(each) for each in await call.ask(networks.ListSubnets(scope(call), item_id))]
+    return [subnet_view(each) for each in await call.ask(networks.ListSubnets(scope(call), item_id))]
 
 
 SUBNETS: Final = Collection("subnet", "Subnet", _read, networks.UpdateSubnet)
@@ -102,7 +62,7 @@ async def create_subnet(call: Call) -> Json:
 async def _new_subnet(call: Call, body: Fields) -> networks.CreateSubnet:
     network_id, project = key_of(await NETWORKS.find(call, body.text("network_id")))
     known = ("network_id", "cidr", "ip_version", *_FROM_POOL, *_WRITABLE, *_MODES, *NOTES)
-    body.only(*known, **_FIXED, **owned_by(project))
+    body.only(*known, **SUBNET_FIXED, **owned_by(project))
     pool_id, by_default = body.text("subnetpool_id", ""), body.flag("use_default_subnetpool", False)
     cidr = body.text("cidr", "" if pool_id or by_default else None)
     if cidr or not (pool_id or by_default):
@@ -144,9 +104,7 @@ async def update_subnet(call: Call) -> Json:
         any_next_hop=True,
     )
     if body.values.get("allocation_pools") not in (None, item["allocation_pools"]):
-        if not (ranges := _ranges(body)):
-            raise body.wrong("allocation_pools", "needs at least one range")
-        change = replace(change, range_start=ranges[0][0], range_end=ranges[0][1], more_ranges=tuple(ranges[1:]))
+        change = change.with_ranges(_ranges(body))
     await call.ask(networks.UpdateSubnet(*key_of(item), given_text(body, "name"), change, update_notes(call, body)))
     return await SUBNETS.answer(call)
 

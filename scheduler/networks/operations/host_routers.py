@@ -119,16 +119,16 @@ def remove_subnet(connection: Connection, router: RouterRecord, name: str) -> No
                 store.remove(connection, AddressRecord, f"{subnet.network_id}/{each.address}")
                 return
             if each.subnet.id == subnet.id:
-                ports.remove_port(connection, port.record.id)
+                ports.release_port(connection, port.record.id)
                 return
     raise RequestError(f"router {router.name} is not on subnet {subnet.name}")
 
 
 def remove_port(connection: Connection, router: RouterRecord, port: PortRecord) -> None:
-    """Delete one of its inner ports. RequestError."""
+    """Give up one of its inner ports. RequestError."""
     if port.server_id != router.id or port.network_id == router.network_id:
         raise RequestError(f"port {port.name or port.id} is not an interface of router {router.name}")
-    ports.remove_port(connection, port.id)
+    ports.release_port(connection, port.id)
 
 
 def parse_routes(routes: Iterable[tuple[str, str]]) -> set[tuple[str, str]]:

@@ -101,12 +101,20 @@ def add_rule(transaction: TransactionContext, name: str, project: str, wanted: N
 
 
 def add_rules(
-    transaction: TransactionContext, name: str, project: str, wanted: Sequence[NewRule], *, ids: Sequence[str] = ()
+    transaction: TransactionContext,
+    name: str,
+    project: str,
+    wanted: Sequence[NewRule],
+    *,
+    ids: Sequence[str] = (),
+    removed: Sequence[str] = (),
 ) -> list[RuleRecord]:
     """As `add_rule`. XCP-ng's limits judge the rules together, so their order does not matter."""
     connection = transaction.connection
     lock(connection)
     group = references.owned(connection, SecurityGroupRecord, name, project)
+    for rule_id in removed:
+        store.remove(connection, RuleRecord, references.find_rule(connection, rule_id, group.id).id)
     rules = _add_rules(transaction, group, wanted, ids=ids)
     touch(transaction, group)
     for group_ids, whose in _bound_combinations(connection, group).items():

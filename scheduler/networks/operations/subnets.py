@@ -7,6 +7,7 @@ an address twice on one wire.
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
 from ipaddress import ip_network
 from itertools import pairwise
@@ -18,7 +19,7 @@ from ring.messages import short
 from scheduler import quotas, references
 from scheduler.drivers.network_plan import VNI_MAX
 from scheduler.errors import RequestError
-from scheduler.networks.addresses import Block, host_address, host_range, parse_address, parse_cidr
+from scheduler.networks.addresses import Block, has_ranges, host_address, host_range, parse_address, parse_cidr
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.operations import dhcp, subnet_pools
 from scheduler.networks.operations.errors import GatewayInUse, RangesOverlap, SubnetsOverlap
@@ -113,6 +114,14 @@ class SubnetChange:
     routes: tuple[tuple[str, str], ...] | None = None
     any_next_hop: bool = False
     more_ranges: tuple[tuple[str, str], ...] | None = None
+    no_ranges: bool = False
+    """The subnet then gives out only the addresses that requests name."""
+
+    def with_ranges(self, ranges: Sequence[tuple[str, str]]) -> SubnetChange:
+        """The change with exactly these allocation ranges."""
+        if not ranges:
+            return replace(self, no_ranges=True)
+        return replace(self, range_start=ranges[0][0], range_end=ranges[0][1], more_ranges=tuple(ranges[1:]))
 
 
 def check_network_name(name: str) -> None:
@@ -243,7 +252,7 @@ def create_subnet(
         network.project,
         network.id,
         str(block),
-        **_checked_values(block, wanted),
+        **checked_values(block, wanted),
         ipv6_address_mode=wanted.ipv6_address_mode,
         ipv6_ra_mode=wanted.ipv6_ra_mode,
         subnet_pool_id=pool_id,
@@ -271,9 +280,7 @@ def _drawn(connection: Connection, network: NetworkRecord, wanted: NewSubnet) ->
 
 def change_subnet(connection: Connection, subnet: SubnetRecord, change: SubnetChange) -> SubnetRecord:
     """Guests that their config drive configured keep their DNS servers and routes. RequestError, InUse, Unenforceable."""
-    merged = {key: getattr(subnet, key) if value is None else value for key, value in asdict(change).items()}
-    merged["any_next_hop"] |= change.routes is None
-    values = _checked_values(ip_network(subnet.cidr), NewSubnet(subnet.cidr, **merged))
+    values = _changed_values(subnet, change)
     is_in_use = dhcp.is_in_use(connection, subnet)
     was_served = bool(store.count_of(connection, AddressRecord, owner_id=subnet.id))
     if values["gateway"] != subnet.gateway and is_in_use:
@@ -283,14 +290,28 @@ def change_subnet(connection: Connection, subnet: SubnetRecord, change: SubnetCh
             if store.count_of(connection, AddressRecord, subnet_id=subnet.id, address=address):
                 raise GatewayInUse(f"{address} is in use in subnet {subnet.name}, so its gateway cannot change")
     subnet = changed(connection, subnet, **values)
-    if not is_in_use:  # the service address makes way for the gateway, and follows the range
+    is_in_the_way = store.count_of(connection, AddressRecord, owner_id=subnet.id, address=subnet.gateway)
+    if not is_in_use and (is_in_the_way or has_ranges(subnet)):  # the service address follows the range
         release_addresses(connection, subnet.id)
     if was_served or change.dhcp_asked is not None:  # release 0.2 stored `dhcp_asked` and took no address
         dhcp.set_service_address(connection, subnet, required=change.dhcp_required)
     return subnet
 
 
-def _checked_values(block: Block, wanted: NewSubnet) -> dict[str, Any]:
+def _changed_values(subnet: SubnetRecord, change: SubnetChange) -> dict[str, Any]:
+    block = ip_network(subnet.cidr)
+    merged = {key: getattr(subnet, key) if value is None else value for key, value in asdict(change).items()}
+    merged["any_next_hop"] |= change.routes is None
+    # Earlier releases need a first range, and allocate nothing from one that ends just before it starts.
+    empty = {"range_start": str(block[2]), "range_end": str(block[1]), "more_ranges": ()}
+    if merged.pop("no_ranges") or (not has_ranges(subnet) and empty.items() <= merged.items()):
+        whole = replace(NewSubnet(subnet.cidr, **merged), range_start="", range_end="", more_ranges=())
+        return checked_values(block, whole) | empty
+    return checked_values(block, NewSubnet(subnet.cidr, **merged))
+
+
+def checked_values(block: Block, wanted: NewSubnet) -> dict[str, Any]:
+    """The fields of a subnet's record that can change. RequestError."""
     first, last = host_range(block)
     gateway = str(first) if wanted.gateway is None else wanted.gateway and str(host_address(wanted.gateway, block))
     (start, end), *more = _checked_ranges(
@@ -323,19 +344,26 @@ def _checked_ranges(block: Block, written: list[tuple[str, str]]) -> list[tuple[
     return [(str(start), str(end)) for start, end in ranges]
 
 
-def _checked_block(connection: Connection, network: NetworkRecord, cidr: str) -> Block:
+def usable_block(cidr: str) -> Block:
+    """The block, if a subnet can have it. RequestError."""
     block = parse_cidr(cidr)
     if block.num_addresses < 4:
         raise RequestError(f"{block} is too small for a subnet; the smallest is a /{block.max_prefixlen - 2}")
     if special := next((each for each in _SPECIAL if block.overlaps(each)), None):
         raise RequestError(f"{block} overlaps {special}, which is reserved; use a block such as 10.0.0.0/24")
+    return block
+
+
+def check_carried(network: NetworkRecord, block: Block, *, has_libvirt: bool) -> None:
+    """RequestError or Unenforceable unless the network can have a subnet of this IP version."""
     _check_room(network, block)
-    if (
-        block.version == 6
-        and network.protection is Protection.SECURITY_GROUPS
-        and not pool_kinds(connection).has_libvirt
-    ):
+    if block.version == 6 and network.protection is Protection.SECURITY_GROUPS and not has_libvirt:
         raise Unenforceable(f"network {network.name} has security groups, and XCP-ng cannot enforce them on IPv6")
+
+
+def _checked_block(connection: Connection, network: NetworkRecord, cidr: str) -> Block:
+    block = usable_block(cidr)
+    check_carried(network, block, has_libvirt=pool_kinds(connection).has_libvirt)
     for other in store.all_of(connection, SubnetRecord, network_id=network.id):
         if block.overlaps(ip_network(other.cidr)):
             raise SubnetsOverlap(f"{block} overlaps subnet {other.name} ({other.cidr}); choose another block")

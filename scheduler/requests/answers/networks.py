@@ -67,6 +67,18 @@ class NetworkDetails:
 
 
 @dataclass(frozen=True, slots=True)
+class NetworkOffer:
+    """What a plan must know to foresee refusals. `protection` is that of a project's new network."""
+
+    has_libvirt: bool
+    is_libvirt_only: bool
+    has_free_vlan: bool
+    has_router_image: bool
+    protection: Protection
+    is_operator: bool
+
+
+@dataclass(frozen=True, slots=True)
 class NicWork:
     server: ServerDetails
     task_id: int

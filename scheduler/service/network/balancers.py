@@ -327,11 +327,15 @@ async def set_members(request: SetMembers, context: Context) -> tuple[str, ...]:
 
 @handles(UpdateMember)
 async def update_member(request: UpdateMember, context: Context) -> str:
-    return await _edit(
+    member_id = await _edit(
         context,
         request,
         lambda editor: editor.change_member(editor.member(request.member, request.member_pool), request.settings),
     )
+    if request.confirmed:
+        member = await context.read(lambda c: store.get(c, MemberRecord, member_id))
+        await keeper.apply_for(context.tools, [member.balancer_id])
+    return member_id
 
 
 @handles(RemoveMember)

@@ -40,6 +40,7 @@ async def add_router_port(request: AddRouterPort, context: Context) -> RouterWor
     def add(transaction: TransactionContext) -> RouterRecord:
         router, port = _router_and_port(transaction.connection, request.name, request.port, request.project)
         host_routers.add_port(transaction.connection, router, port)
+        store.change(transaction.connection, PortRecord, port.id, standalone=request.keep)
         return router
 
     found, network = await context.read(read)
@@ -54,6 +55,7 @@ async def add_router_port(request: AddRouterPort, context: Context) -> RouterWor
         ports.lock(transaction.connection)
         router, port = _router_and_port(transaction.connection, found.id, request.port, request.project)
         host_routers.add_port(transaction.connection, router, port)
+        store.change(transaction.connection, PortRecord, port.id, standalone=request.keep)
         return RouterWork(router, nic_task(transaction, "nic-add", server, port.mac).task_id)
 
     return await context.request(add_nic)

@@ -92,7 +92,9 @@ async def create_security_groups(request: CreateSecurityGroups, context: Context
 async def add_rules_to_groups(request: AddRulesToGroups, context: Context) -> tuple[RuleRecord, ...]:
     def add(transaction: TransactionContext) -> tuple[tuple[RuleRecord, ...], set[str]]:
         added = (
-            security_groups.add_rules(transaction, each.name, each.project, each.wanted, ids=each.ids)
+            security_groups.add_rules(
+                transaction, each.name, each.project, each.wanted, ids=each.ids, removed=each.removed
+            )
             for each in request.wanted
         )
         rules = tuple(rule for each in added for rule in each)

@@ -19,6 +19,7 @@ from scheduler.networks.operations import admin_state, hosts, keeper, overlays, 
 from scheduler.networks.operations.fabric import fabric_status, is_libvirt_only
 from scheduler.networks.operations.notes import annotate, rename
 from scheduler.networks.operations.subnets import NewNetwork
+from scheduler.networks.xcp_limits import pool_kinds
 from scheduler.pools.links import Pools
 from scheduler.records import store
 from scheduler.records.balancers import BalancerRecord
@@ -32,7 +33,7 @@ from scheduler.records.networks import (
     SubnetRecord,
 )
 from scheduler.records.types import ServerRecord
-from scheduler.requests.answers.networks import NetworkDetails, NetworkUser, SubnetDetails
+from scheduler.requests.answers.networks import NetworkDetails, NetworkOffer, NetworkUser, SubnetDetails
 from scheduler.requests.networks import (
     CreateNetwork,
     CreateProjectNetwork,
@@ -40,6 +41,7 @@ from scheduler.requests.networks import (
     ExtendNetwork,
     ListNetworks,
     ShowNetwork,
+    ShowNetworkOffer,
     UpdateNetwork,
 )
 from scheduler.service.repeats import repeatable, task_id_of
@@ -277,6 +279,20 @@ def _users(connection: Connection, network: NetworkRecord) -> list[NetworkUser]:
         server = names.get(port.server_id, port.server_id) or f"port {port.name or port.id}"
         found += [NetworkUser(address, port.project, server, port.mac) for address in addresses or [""]]
     return sorted(found, key=lambda user: int(ip_address(user.address or 0)))
+
+
+@handles(ShowNetworkOffer)
+async def show_network_offer(request: ShowNetworkOffer, context: Context) -> NetworkOffer:
+    offer = context.controller.self_service
+    kinds, networks = await context.read(lambda c: (pool_kinds(c), store.all_of(c, NetworkRecord, vni=0)))
+    return NetworkOffer(
+        kinds.has_libvirt,
+        kinds.is_libvirt_only,
+        has_free_vlan=bool(set(offer.vlans) - {each.vlan for each in networks}),
+        has_router_image=bool(offer.router_image),
+        protection=offer.protection,
+        is_operator=context.is_operator,
+    )
 
 
 @handles(UpdateNetwork)

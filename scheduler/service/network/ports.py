@@ -116,7 +116,8 @@ def record_port(request: CreatePort, context: Context, transaction: TransactionC
     )
     port = changed(connection, port, member_mac=bool(request.mac) and not context.is_operator)
     context.check_addresses(connection, network.id, request.project, *(each.address for each in request.addresses))
-    ports.assign(connection, network, port.id, request.addresses)
+    if request.addresses or not request.no_addresses:
+        ports.assign(connection, network, port.id, request.addresses)
     wanted = _Settings(names, request.protected, request.address_pairs, request.qos_policy)
     port = _configure(context, connection, port, network, wanted)
     port = admin_state.switch_port(connection, port, network, request.up)
@@ -212,14 +213,13 @@ def _with_device(connection: Connection, port: PortRecord, device_id: str | None
 def _readdress(
     connection: Connection, port: PortRecord, network: NetworkRecord, wanted: Sequence[ports.WantedAddress]
 ) -> None:
-    if not wanted:
-        raise RequestError("a port keeps at least one address; delete the port to free it")
     if port.server_id or any(
         store.count_of(connection, kind, port_id=port.id) for kind in (FloatingIpRecord, PortForwardingRecord)
     ):
         raise InUse("a port keeps its addresses while it has a server or a floating address; detach that first")
     ports.release_addresses(connection, port.id)
-    ports.assign(connection, network, port.id, wanted)
+    if wanted:
+        ports.assign(connection, network, port.id, wanted)
 
 
 @handles(DeletePort)

@@ -166,10 +166,14 @@ async def add_rule(request: AddRule, context: Context) -> RuleDetails:
 @handles(AddRules)
 @repeatable(RuleRecord, find=RULE_OF_GROUP, wait=RULE_ENFORCED, several=each_id)
 async def add_rules(request: AddRules, context: Context) -> tuple[RuleRecord, ...]:
-    added = await _change_rules(
-        context, lambda t: security_groups.add_rules(t, request.name, request.project, request.wanted, ids=request.ids)
-    )
-    return tuple(each.record for each in added)
+    def change(transaction: TransactionContext) -> list[RuleRecord]:
+        group = references.owned(transaction.connection, SecurityGroupRecord, request.name, request.project)
+        removed = [references.find_rule(transaction.connection, each, group.id) for each in request.removed]
+        return removed + security_groups.add_rules(
+            transaction, group.id, group.project, request.wanted, ids=request.ids, removed=request.removed
+        )
+
+    return tuple(each.record for each in await _change_rules(context, change))[len(request.removed) :]
 
 
 @handles(RemoveRule)

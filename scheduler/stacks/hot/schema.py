@@ -57,6 +57,8 @@ class Property:
     old_names: tuple[str, ...] = ()
     refers_to: str = ""
     secret: bool = False
+    if_null: Any = None
+    """What an explicit null gives, if that is not the default."""
 
 
 @dataclass(frozen=True, slots=True)

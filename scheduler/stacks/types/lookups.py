@@ -40,7 +40,7 @@ T = TypeVar("T")
 
 TASK_WAIT_S: Final = 20.0
 NAMES_SHOWN_MAX: Final = 8
-_UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +100,7 @@ async def resolve(cloud: Cloud, constraint: str, name: str | None) -> str:
 async def find(cloud: Cloud, constraint: str, name: str) -> Any:
     """The record of that name or id. Raises ServiceError: NOT_FOUND, or CONFLICT if several have the name."""
     kind = KINDS[constraint]
-    for id_ in (name, "") if _UUID.fullmatch(name) else ("",):
+    for id_ in (name, "") if UUID.fullmatch(name) else ("",):
         answer = await or_none(cloud.ask(kind.request(cloud.project, id_))) or ()
         records = [each for item in (answer if isinstance(answer, tuple) else [answer]) for each in kind.records(item)]
         if by_id := [each for each in records if each.id == name]:
@@ -122,7 +122,7 @@ def shown_name(record: Any) -> str:
 
 
 def _advice(name: str, records: Iterable[Any]) -> str:
-    names = [] if _UUID.fullmatch(name) else sorted({shown_name(each) for each in records} - {""})
+    names = [] if UUID.fullmatch(name) else sorted({shown_name(each) for each in records} - {""})
     if near := difflib.get_close_matches(short(name), names, n=1):
         return f"; did you mean {near[0]!r}?"
     return f"; use one of {', '.join(names)}" if 0 < len(names) <= NAMES_SHOWN_MAX else ""

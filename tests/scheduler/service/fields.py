@@ -27,7 +27,7 @@ REFERENCES = {
     "security-group": "security_groups remote_group ChangeServerGroups.add ChangeServerGroups.remove",
     "qos-policy": "qos_policy",
     "subnet-pool": "subnet_pool",
-    "rule": "rule",
+    "rule": "rule AddRules.removed",
     "forwarding": "forwarding",
     **{each.kind: each.references for each in samples()},
     "listener": "listener",

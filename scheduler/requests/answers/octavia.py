@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from typing import Final
 
-from ringstead.api.balancer import bodies
-from ringstead.api.core.call import Json, time_z
-from ringstead.api.network.collection import owned_by
 from scheduler.networks.balancers.rules import HTTP_CHECKS
 from scheduler.networks.balancers.status import COUNTERS
+from scheduler.public_names import time_z
 from scheduler.records.balancers import (
     BalancerRecord,
     Common,
@@ -18,7 +17,69 @@ from scheduler.records.balancers import (
     MonitorRecord,
 )
 from scheduler.requests.answers.networks import BalancerDetails
+from scheduler.requests.answers.neutron import Json, owned_by
 from scheduler.transactions.display_names import displayed
+
+Table = Mapping[str, str]
+"""The fields of a record, by Octavia's names."""
+
+COMMON: Final[Table] = {
+    "admin_state_up": "enabled",
+    "description": "description",
+    "tags": "tags",
+}
+LISTENER: Final[Table] = {
+    **COMMON,
+    "allowed_cidrs": "allowed_cidrs",
+    "connection_limit": "connections_max",
+    "insert_headers": "headers",
+    "timeout_client_data": "client_timeout_ms",
+    "timeout_member_connect": "connect_timeout_ms",
+    "timeout_member_data": "member_timeout_ms",
+}
+POOL: Final[Table] = {**COMMON, "lb_algorithm": "algorithm"}
+MEMBER: Final[Table] = {
+    **COMMON,
+    "weight": "weight",
+    "backup": "backup",
+    "monitor_address": "monitor_address",
+    "monitor_port": "monitor_port",
+}
+MONITOR: Final[Table] = {
+    **COMMON,
+    "delay": "delay_s",
+    "timeout": "timeout_s",
+    "max_retries": "rise",
+    "max_retries_down": "fall",
+    "http_method": "method",
+    "url_path": "path",
+    "expected_codes": "codes",
+    "http_version": "http_version",
+    "domain_name": "domain",
+}
+BALANCER_FIXED: Final[Mapping[str, object]] = {
+    "additional_vips": [],
+    "availability_zone": None,
+    "flavor_id": None,
+    "vip_qos_policy_id": None,
+    "vip_vnic_type": "normal",
+}
+"""What is not offered, as it is shown. A request may repeat these values, or send an empty one."""
+_TLS_FIXED: Final = dict.fromkeys(("alpn_protocols", "tls_ciphers", "tls_versions"))
+LISTENER_FIXED: Final[Mapping[str, object]] = {
+    **_TLS_FIXED,
+    **dict.fromkeys(("client_ca_tls_container_ref", "client_crl_container_ref", "hsts_max_age")),
+    "client_authentication": "NONE",
+    "hsts_include_subdomains": False,
+    "hsts_preload": False,
+    "l7policies": [],
+    "timeout_tcp_inspect": 0,
+}
+POOL_FIXED: Final[Mapping[str, object]] = {
+    **_TLS_FIXED,
+    **dict.fromkeys(("tls_container_ref", "ca_tls_container_ref", "crl_container_ref")),
+    "tls_enabled": False,
+}
 
 
 def time_text(time_s: float) -> str | None:
@@ -35,8 +96,8 @@ def _status(details: BalancerDetails, record: Common) -> Json:
     }
 
 
-def _common(details: BalancerDetails, record: Common, table: bodies.Table) -> Json:
-    values = {name: getattr(record, field) for name, (field, _) in table.items()}
+def _common(details: BalancerDetails, record: Common, table: Table) -> Json:
+    values = {name: getattr(record, field) for name, field in table.items()}
     if isinstance(record, MemberRecord | MonitorRecord):  # Octavia's have no description
         values["ringstead:description"] = values.pop("description")
     return {
@@ -54,8 +115,8 @@ def _ids(records: Iterable[Common]) -> list[Json]:
 
 def balancer(details: BalancerDetails, record: BalancerRecord) -> Json:
     return {
-        **_common(details, record, bodies.COMMON),
-        **bodies.BALANCER_FIXED,
+        **_common(details, record, COMMON),
+        **BALANCER_FIXED,
         "provider": record.provider,
         "vip_address": record.address,
         "vip_network_id": record.network_id,
@@ -82,8 +143,8 @@ def listener(details: BalancerDetails, record: ListenerRecord) -> Json:
     """References to certificates read as they were written."""
     references = [written for _, written in record.certificates]
     return {
-        **_common(details, record, bodies.LISTENER),
-        **bodies.LISTENER_FIXED,
+        **_common(details, record, LISTENER),
+        **LISTENER_FIXED,
         "loadbalancers": _ids([details.record]),
         "protocol": record.protocol,
         "protocol_port": record.port,
@@ -101,8 +162,8 @@ def pool(details: BalancerDetails, record: MemberPoolRecord) -> Json:
     persistence = {"type": record.persistence, "cookie_name": record.cookie or None}
     persistence |= dict.fromkeys(("persistence_timeout", "persistence_granularity"))
     return {
-        **_common(details, record, bodies.POOL),
-        **bodies.POOL_FIXED,
+        **_common(details, record, POOL),
+        **POOL_FIXED,
         "loadbalancers": _ids([details.record]),
         "listeners": _ids(configuration.listeners_of(record.id)),
         "members": _ids(configuration.members_of(record.id)),
@@ -115,7 +176,7 @@ def pool(details: BalancerDetails, record: MemberPoolRecord) -> Json:
 def member(details: BalancerDetails, record: MemberRecord) -> Json:
     """What is not set is null."""
     return {
-        **_common(details, record, bodies.MEMBER),
+        **_common(details, record, MEMBER),
         "address": record.address,
         "protocol_port": record.port,
         "subnet_id": record.subnet_id or None,
@@ -128,7 +189,7 @@ def member(details: BalancerDetails, record: MemberRecord) -> Json:
 def monitor(details: BalancerDetails, record: MonitorRecord) -> Json:
     """Only an HTTP or HTTPS check shows a request."""
     return {
-        **_common(details, record, bodies.MONITOR),
+        **_common(details, record, MONITOR),
         **dict.fromkeys(() if record.kind in HTTP_CHECKS else ("http_method", "url_path", "expected_codes")),
         "type": record.kind,
         "pools": [{"id": record.pool_id}],

@@ -1,0 +1,177 @@
+"""Floating IPs and their associations, in Neutron's form and in Nova's older one."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable
+from dataclasses import replace
+from typing import Final
+
+from scheduler.networks.addresses import parse_address
+from scheduler.networks.operations.errors import NoRouter
+from scheduler.requests import routers as requests
+from scheduler.requests.answers.neutron import floating_ip_view
+from scheduler.requests.networks import ListNetworks
+from scheduler.stacks.hot.schema import BadProperty, Property, Values
+from scheduler.stacks.resource_type import Cloud, Preview, Resource, Step
+from scheduler.stacks.types.lookups import differences, or_none
+from scheduler.stacks.types.network.base import (
+    NetworkType,
+    ask_patiently,
+    blaming,
+    first,
+    notes_of,
+    shown,
+    updatable,
+    value_specs,
+)
+from scheduler.stacks.types.network.networks import NETWORK
+from scheduler.stacks.types.network.routers import ROUTED, check_external
+
+_PORT: Final = updatable("string", "The port that it leads to.", refers_to="neutron.port")
+_FIXED: Final = updatable("string", "Which of the port's addresses it leads to.")
+_FLOATING: Final = updatable("string", "The floating IP.", required=True, refers_to="neutron.floatingip")
+_LINK: Final = ("port_id", "server_id", "router_id", "fixed_ip_address")
+
+
+async def _view(cloud: Cloud, floating_id: str | None) -> Values | None:
+    found = await first(cloud, requests.ListFloatingIps(cloud.project, floating_id)) if floating_id else None
+    if found is None:
+        return None
+    return floating_ip_view(found) | {"ip": found.record.name, "pool": found.network, "server_id": found.server_id}
+
+
+class _Routed(NetworkType):
+    volatile = _LINK
+
+    def waits_for(self, properties: Values) -> Iterable[Hashable]:
+        return [*ROUTED, ("subnet on", properties.get("floating_network"))]
+
+    def check(self, settings: Values) -> None:
+        if settings.get("fixed_ip_address") and not settings["port_id"]:
+            raise BadProperty("fixed_ip_address needs port_id", "fixed_ip_address")
+        for key in filter(settings.get, ("fixed_ip_address", "floating_ip_address")):
+            with blaming(key):
+                parse_address(settings[key])
+
+    def drift(self, settings: Values, found: Values) -> dict[str, str]:
+        return differences(settings, {key: found[key] for key in _LINK if settings.get(key)})
+
+
+class FloatingIp(_Routed):
+    """An address on an external network, which a router translates to a port's."""
+
+    name = "OS::Neutron::FloatingIP"
+    properties = {
+        "floating_network": replace(NETWORK, old_names=("floating_network_id",)),
+        "floating_subnet": Property("string", "The subnet that it comes from.", refers_to="neutron.subnet"),
+        "floating_ip_address": Property("string", "By default any free address."),
+        "port_id": _PORT,
+        "fixed_ip_address": _FIXED,
+        "value_specs": value_specs({}),
+    }
+    attributes = shown("router_id tenant_id floating_network_id fixed_ip_address floating_ip_address port_id")
+    quotas = ("floating_ips",)
+
+    async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+        await check_external(preview, settings["floating_network"], "floating_network")
+
+    async def read(self, resource: Resource) -> Values | None:
+        return await _view(resource, resource.id)
+
+    async def make(self, step: Step, settings: Values) -> None:
+        where = settings["floating_ip_address"] or "", step.project, settings["floating_network"]
+        await step.ask(
+            requests.CreateFloatingIp(*where, settings["floating_subnet"] or "", notes=notes_of(settings), id=step.id)
+        )
+        if settings["port_id"]:
+            await self.change(step, settings, settings)
+
+    async def change(self, step: Step, settings: Values, changes: Values) -> None:
+        update = requests.UpdateFloatingIp(step.id, step.project, notes=notes_of(changes))
+        if changes.keys() & _LINK:
+            update = replace(update, port=settings["port_id"] or "", fixed_address=settings["fixed_ip_address"] or "")
+        await ask_patiently(step, update, NoRouter)
+
+    def clashes(self, found: Values, successor: Values) -> bool:
+        return any(found[key] and found[key] == successor.get(key) for key in ("port_id", "floating_ip_address"))
+
+    async def give_way(self, step: Step, found: Values, successor: Values) -> None:
+        if found["ip"] == successor["floating_ip_address"]:
+            await self.delete(step)
+        else:
+            await step.ask(requests.UpdateFloatingIp(step.id, step.project, ""))
+
+    async def restore(self, step: Step, settings: Values, before: Values) -> None:
+        await self.make(step, {**settings, **{key: before[key] for key in (*_LINK, "floating_ip_address")}})
+
+    async def delete(self, step: Step) -> None:
+        await or_none(step.ask(requests.DeleteFloatingIp(step.id, step.project, detach=True)))
+
+
+class NovaFloatingIp(FloatingIp):
+    """A floating IP, as older templates write it."""
+
+    name = "OS::Nova::FloatingIP"
+    properties = {"pool": Property("string", "By default the only external network.", refers_to="neutron.network")}
+    attributes = {"ip": "The address.", "pool": "The name of its network."}
+
+    async def _network(self, cloud: Cloud) -> str:
+        found = [each.record.id for each in await cloud.ask(ListNetworks(cloud.project)) if each.record.external]
+        if len(found) != 1:
+            raise BadProperty(f"this cloud has {len(found)} external networks; name one as pool")
+        return found[0]
+
+    async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+        await check_external(preview, settings["pool"] or await self._network(preview), "pool")
+
+    async def make(self, step: Step, settings: Values) -> None:
+        await step.ask(
+            requests.CreateFloatingIp("", step.project, settings["pool"] or await self._network(step), id=step.id)
+        )
+
+
+class Association(_Routed):
+    """Points a floating IP at a port. Deleting it leaves alone an address that leads elsewhere by then."""
+
+    name = "OS::Neutron::FloatingIPAssociation"
+    properties = {"floatingip_id": _FLOATING, "port_id": replace(_PORT, required=True), "fixed_ip_address": _FIXED}
+    floating_key, target_key = "floatingip_id", "port_id"
+
+    async def read(self, resource: Resource) -> Values | None:
+        found = await _view(resource, resource.data.get("floating"))
+        return {key: found[key] for key in _LINK} if found else None
+
+    async def make(self, step: Step, settings: Values) -> None:
+        floating, target = settings[self.floating_key], settings[self.target_key]
+        if step.data.get("floating") not in (None, floating):
+            await self.delete(step)
+        # Until the request has succeeded, the address may still lead to the earlier target.
+        now, own = (await _view(step, floating) or {}).get(self.target_key), step.data.get("own", ())
+        await step.save(floating=floating, own=[now] * (now in own) + [target] * (now != target or bool(own)))
+        attach = requests.UpdateFloatingIp if self.target_key == "port_id" else requests.AttachFloatingIp
+        await ask_patiently(
+            step, attach(floating, step.project, target, settings.get("fixed_ip_address") or ""), NoRouter
+        )
+        await step.save(own=[target] * (target in step.data["own"]))
+
+    def clashes(self, found: Values, successor: Values) -> bool:
+        return True
+
+    async def delete(self, step: Step) -> None:
+        if (found := await self.read(step)) and found[self.target_key] in step.data["own"]:
+            await or_none(step.ask(requests.UpdateFloatingIp(step.data["floating"], step.project, "")))
+        await step.save(own=[])
+
+
+class NovaAssociation(Association):
+    """Points a floating IP at a server's first NIC that a router reaches."""
+
+    name = "OS::Nova::FloatingIPAssociation"
+    properties = {
+        "floating_ip": _FLOATING,
+        "server_id": updatable("string", "The server.", required=True, refers_to="nova.server"),
+    }
+    floating_key, target_key = "floating_ip", "server_id"
+
+
+TYPES: Final = (FloatingIp(), NovaFloatingIp(), Association(), NovaAssociation())

@@ -1,0 +1,147 @@
+"""The members of pools, and their health monitors.
+
+A member is first disabled. Once its host has confirmed that, open requests get DRAIN_S to end. Counting them was rejected:
+HAProxy's old worker serves them, and hosts report only the new one.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+import trio
+
+from scheduler.drivers import network_plan
+from scheduler.errors import ErrorKind
+from scheduler.networks.addresses import parse_address
+from scheduler.networks.balancers import wanted
+from scheduler.networks.operations.balancer_parts import with_settings
+from scheduler.records.balancers import (
+    MemberPoolRecord,
+    MemberRecord,
+    MonitorRecord,
+)
+from scheduler.requests import balancers as requests
+from scheduler.requests.answers import octavia
+from scheduler.stacks.hot.schema import Property, Values
+from scheduler.stacks.resource_type import Outcome, Preview, Resource, Step
+from scheduler.stacks.types.lookups import differences, ignoring
+from scheduler.stacks.types.network.balancers import PORT, OctaviaType, check_parts, choice, key_of, protocol_of
+from scheduler.stacks.types.network.base import (
+    ENABLED,
+    OWNER,
+    TAGS,
+    blaming,
+    shown,
+    updatable,
+)
+from scheduler.stacks.types.network.ports import SUBNET
+
+DRAIN_S: Final = 10.0
+_POOL: Final = Property("string", "Its pool.", required=True, refers_to="octavia.pool")
+
+
+class PoolMember(OctaviaType):
+    """An address and port in a pool. When it is deleted, it gets no new connections, and open ones have 10 s to end."""
+
+    name = "OS::Octavia::PoolMember"
+    properties = {
+        "pool": _POOL,
+        "address": Property("string", "Its IP address.", required=True),
+        "protocol_port": PORT,
+        "subnet": SUBNET,
+        "weight": updatable("integer", "Its share of the connections.", default=1, minimum=0, maximum=256),
+        "monitor_address": updatable("string", "Where it is checked; by default at its address.", default=""),
+        "monitor_port": updatable("integer", "0 is its own port.", default=0, minimum=0, maximum=65535),
+        "admin_state_up": ENABLED,
+        "tags": TAGS,
+    }
+    attributes = shown("address operating_status")
+    record, table, view = MemberRecord, octavia.MEMBER, staticmethod(octavia.member)
+    compared = ("weight",)
+
+    def check(self, settings: Values) -> None:
+        for key in filter(settings.get, ("address", "monitor_address")):
+            with blaming(key):
+                parse_address(settings[key])
+
+    async def make(self, step: Step, settings: Values) -> None:
+        where = settings["address"], settings["protocol_port"], "", settings["subnet"] or ""
+        new = wanted.NewMember(*where, wanted.MemberSettings(**self.values(settings)))
+        await step.ask(
+            requests.AddMembers(*await key_of(step, settings["pool"]), (new,), settings["pool"], ids=(step.id,))
+        )
+
+    async def change(self, step: Step, settings: Values, changes: Values) -> None:
+        new = wanted.MemberSettings(**self.values(changes))
+        await step.ask(requests.UpdateMember(*await key_of(step, step.id), step.id, settings=new))
+
+    async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
+        found = await super().observe(resource, last)
+        if found is None or found.attributes["operating_status"] != "ERROR":
+            return found
+        return replace(found, fault=f"it fails its health check: {found.attributes['ringstead:problem'] or 'down'}")
+
+    def clashes(self, found: Values, successor: Values) -> bool:
+        other = successor["pool"], str(parse_address(successor["address"])), successor["protocol_port"]
+        return (found["pool_id"], found["address"], found["protocol_port"]) == other
+
+    async def give_way(self, step: Step, found: Values, successor: Values) -> None:
+        await step.ask(requests.RemoveMember(*await key_of(step, step.id), step.id))
+
+    async def delete(self, step: Step) -> None:
+        with ignoring(ErrorKind.NOT_FOUND):
+            key, off = await key_of(step, step.id), wanted.MemberSettings(enabled=False)
+            await step.ask(requests.UpdateMember(*key, step.id, settings=off, confirmed=True))
+            await trio.sleep(DRAIN_S)
+            await step.ask(requests.RemoveMember(*key, step.id))
+
+
+class HealthMonitor(OctaviaType):
+    """Checks a pool's members. Those that fail get no connections."""
+
+    name = "OS::Octavia::HealthMonitor"
+    properties = {
+        "pool": _POOL,
+        "type": choice("The kind of check.", network_plan.CheckKind),
+        "delay": updatable("integer", "The seconds between checks.", required=True),
+        "timeout": updatable("integer", "The seconds that a check may take.", required=True),
+        "max_retries": updatable("integer", "The good checks after which a member is up.", required=True),
+        "http_method": updatable("string", "The method of an HTTP check.", default="GET"),
+        "url_path": updatable("string", "The path of an HTTP check.", default="/"),
+        "expected_codes": updatable("string", "Good statuses, such as 200,204 or 200-299.", default="200"),
+        "admin_state_up": ENABLED,
+        "tenant_id": OWNER,
+    }
+    attributes = shown("pools")
+    record, table, view = MonitorRecord, octavia.MONITOR, staticmethod(octavia.monitor)
+
+    async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+        usual = "UDP" if settings["type"] == "UDP-CONNECT" else "TCP"
+        protocol = await protocol_of(preview, "octavia.pool", settings["pool"]) or usual
+        draft = MonitorRecord(id="monitor", balancer_id="", pool_id="pool", kind=settings["type"])
+        draft = with_settings(draft, wanted.MonitorSettings(**self.values(settings)))
+        check_parts(draft, MemberPoolRecord(id="pool", balancer_id="", protocol=protocol))
+
+    async def make(self, step: Step, settings: Values) -> None:
+        new = wanted.NewMonitor(settings["type"], wanted.MonitorSettings(**self.values(settings)))
+        await step.ask(requests.AddMonitor(*await key_of(step, settings["pool"]), settings["pool"], new, id=step.id))
+
+    async def change(self, step: Step, settings: Values, changes: Values) -> None:
+        if found := await self.read(step):
+            new = wanted.MonitorSettings(**self.values(changes))
+            await step.ask(requests.UpdateMonitor(*await key_of(step, step.id), found["pool_id"], new))
+
+    def drift(self, settings: Values, found: Values) -> dict[str, str]:
+        return differences(settings, {key: found[key] for key in self.table if found.get(key) is not None})
+
+    def clashes(self, found: Values, successor: Values) -> bool:
+        return bool(found["pool_id"] == successor["pool"])
+
+    async def delete(self, step: Step) -> None:
+        if found := await self.read(step):
+            with ignoring(ErrorKind.NOT_FOUND):
+                await step.ask(requests.RemoveMonitor(*await key_of(step, step.id), found["pool_id"]))
+
+
+TYPES: Final = (PoolMember(), HealthMonitor())

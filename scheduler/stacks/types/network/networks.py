@@ -1,0 +1,160 @@
+"""Networks, and the drafts by which a plan judges what is to be on them."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any, Final
+
+from scheduler.networks.operations import subnets
+from scheduler.networks.operations.subnets import NewNetwork
+from scheduler.records.networks import NetworkRecord, Protection
+from scheduler.requests import networks as requests
+from scheduler.requests.answers.networks import NetworkOffer
+from scheduler.requests.answers.neutron import (
+    EXTERNAL,
+    PHYSICAL,
+    SEGMENT,
+    TYPE,
+    network_view,
+)
+from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
+from scheduler.stacks.resource_type import Preview, Resource, ResourceFailed, Step
+from scheduler.stacks.types.lookups import finish, or_none, resolve, shown_name
+from scheduler.stacks.types.network.base import (
+    ENABLED,
+    NAME,
+    OWNER,
+    QOS_POLICY,
+    TAGS,
+    NetworkType,
+    first,
+    notes_of,
+    offer_of,
+    shown,
+    updatable,
+    value_specs,
+)
+
+NETWORK: Final = Property(
+    "string", "Its network.", required=True, old_names=("network_id",), refers_to="neutron.network"
+)
+
+
+def _is_provided(settings: Values) -> bool:
+    return bool(settings[TYPE] == "flat" or settings[PHYSICAL] or settings[SEGMENT])
+
+
+def _new_network(settings: Values) -> NewNetwork:
+    wanted = NewNetwork(
+        protection=Protection.NONE, shared=settings["shared"], external=settings[EXTERNAL], mtu=settings["mtu"] or 0
+    )
+    physical, segment = settings[PHYSICAL] or "", settings[SEGMENT]
+    if settings[TYPE] == "vxlan":
+        return replace(wanted, overlay=True, vni=segment or 0, device=physical)
+    if settings[TYPE] == "flat":
+        return replace(wanted, pool_network=physical, vlan=segment)
+    return replace(wanted, vlan=segment or 0, device=physical)
+
+
+def _draft(settings: Values, project: str, offer: NetworkOffer) -> NetworkRecord:
+    """The record that a network would have, apart from its id and tag. Raises RequestError."""
+    wanted = _new_network(settings)
+    if not _is_provided(settings):
+        overlay = wanted.overlay or (not settings[TYPE] and offer.is_libvirt_only)
+        wanted = replace(wanted, overlay=overlay, vni=int(overlay), vlan=None if overlay else 1)
+    if settings["port_security_enabled"]:
+        wanted = replace(wanted, protection=offer.protection)
+    return subnets.new_network("", "of this stack", project, wanted)
+
+
+async def network_of(preview: Preview, reference: Any) -> NetworkRecord | None:
+    """The network that a plan refers to, as a draft if it is planned. None if that is not known."""
+    if isinstance(reference, str):
+        network_id = await or_none(resolve(preview, "neutron.network", reference))
+        found = await first(preview, requests.ListNetworks(preview.project, network_id)) if network_id else None
+        return found.record if found else None
+    kind, properties = preview.planned(reference) or (None, {})
+    if not isinstance(kind, Net) or first_unknown(dict(properties)):
+        return None
+    return _draft(kind.merged(properties), preview.project, await offer_of(preview))
+
+
+class Net(NetworkType):
+    """A network. It is not deleted while it has a subnet that is retained or not the stack's."""
+
+    name = "OS::Neutron::Net"
+    properties = {
+        "name": NAME,
+        "admin_state_up": ENABLED,
+        "shared": updatable("boolean", "Whether all projects can use it. For administrators.", default=False),
+        "port_security_enabled": Property("boolean", "Whether hosts filter its ports.", default=True),
+        "qos_policy": QOS_POLICY,
+        "tags": TAGS,
+        "tenant_id": OWNER,
+        "value_specs": value_specs(
+            {
+                "mtu": updatable("integer", minimum=subnets.MTU_MIN, maximum=subnets.MTU_MAX),
+                "port_security_enabled": Property("boolean"),
+                EXTERNAL: updatable("boolean", default=False),
+                TYPE: Property(allowed=("vlan", "flat", "vxlan")),
+                PHYSICAL: Property(),
+                SEGMENT: Property("integer"),
+            }
+        ),
+    }
+    attributes = shown("status name subnets admin_state_up tenant_id port_security_enabled mtu qos_policy_id")
+    quotas, volatile, compared = ("networks",), ("subnets",), ("shared", "mtu", EXTERNAL)
+
+    def check(self, settings: Values) -> None:
+        if "=" in (settings["name"] or ""):
+            raise BadProperty("a network's name can't contain an equals sign", "name")
+        if settings[TYPE] == "flat" and not settings[PHYSICAL]:
+            raise BadProperty(f"a flat network needs {PHYSICAL}", "value_specs")
+
+    async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+        offer = await offer_of(preview)
+        draft, before = _draft(settings, preview.project, offer), self.merged(old.properties if old else {})
+        if not offer.is_operator and any(
+            settings[key] != before[key] for key in ("shared", EXTERNAL, PHYSICAL, SEGMENT)
+        ):
+            raise BadProperty("only administrators may set up a shared, external or provider network")
+        if draft.vlan and not (old or _is_provided(settings) or offer.has_free_vlan):
+            raise BadProperty("this cloud has no free VLAN for projects; use a shared network, or ask an administrator")
+        asked = {"vxlan": draft.vni, "mtu": draft.mtu, "admin_state_up": not settings["admin_state_up"]}
+        for feature, is_asked in asked.items():
+            if is_asked and not (offer.has_libvirt if draft.vni or _is_provided(settings) else offer.is_libvirt_only):
+                raise BadProperty(f"XCP-ng pools can't have a network with {feature}; leave it out")
+
+    async def read(self, resource: Resource) -> Values | None:
+        found = await first(resource, requests.ListNetworks(resource.project, resource.id))
+        return network_view(found, admin=_is_provided(self.merged(resource.properties))) if found else None
+
+    async def make(self, step: Step, settings: Values) -> None:
+        wanted, protected = _new_network(settings), settings["port_security_enabled"]
+        common = {"name": settings["name"], "project": step.project, "notes": notes_of(settings), "any_name": True}
+        common |= {"qos_policy": settings["qos_policy"], "up": settings["admin_state_up"], "id": step.id}
+        if _is_provided(settings):
+            made = await step.ask(requests.CreateNetwork(wanted=wanted, usual_protection=protected, **common))
+        else:
+            common |= {"shared": wanted.shared, "external": wanted.external, "mtu": wanted.mtu}
+            kind: Any = "overlay" if wanted.overlay else settings[TYPE] or ""
+            made = await step.ask(requests.CreateProjectNetwork(protected=protected, kind=kind, **common))
+        await finish(step, made.task_id)
+
+    async def change(self, step: Step, settings: Values, changes: Values) -> None:
+        access = changes["name"], changes["shared"], changes[EXTERNAL]
+        traffic = changes["qos_policy"], changes["mtu"], changes["admin_state_up"]
+        await step.ask(requests.UpdateNetwork(step.id, step.project, *access, notes_of(changes), *traffic))
+
+    async def delete(self, step: Step) -> None:
+        if (found := await first(step, requests.ListNetworks(step.project, step.id))) is None:
+            return
+        for each in found.subnets:
+            raise ResourceFailed(
+                f"the network still has subnet {shown_name(each.record)}; delete that first, or retain the network"
+            )
+        if deleted := await or_none(step.ask(requests.DeleteNetwork(step.id, step.project))):
+            await finish(step, deleted.task_id)
+
+
+TYPES: Final = (Net(),)

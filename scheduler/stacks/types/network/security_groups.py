@@ -1,0 +1,254 @@
+"""Security groups and their rules.
+
+Problem: a group's rules come from its own list, from separate resources and from outside. And XCP-ng judges them as a
+whole, so it may refuse every order of adding and removing.
+
+Idea: one request makes the whole change. A rule's id tells where it came from: that of a listed rule follows from the
+group and the rule, and that of a separate resource ends in a checksum. Any other rule is reported as drift, and stays.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Hashable
+from dataclasses import replace
+from typing import Any, Final
+
+from scheduler.drivers.network_plan import ANY
+from scheduler.errors import RequestError
+from scheduler.networks.flows import check_enforceable
+from scheduler.networks.operations.notes import check_text
+from scheduler.networks.operations.security_groups import RULES_MAX
+from scheduler.networks.ports import DEFAULT_GROUP
+from scheduler.networks.rules import NewRule, default_rules, is_icmp, meaning, new_rule, traffic_text
+from scheduler.records.networks import Direction, RuleRecord
+from scheduler.requests import security_groups as requests
+from scheduler.requests.answers.networks import SecurityGroupDetails
+from scheduler.requests.answers.neutron import group_view, rule_view
+from scheduler.stacks.hot.schema import BadProperty, Property, Values
+from scheduler.stacks.resource_type import Cloud, Demand, Outcome, Preview, Resource, Step
+from scheduler.stacks.types.lookups import or_none
+from scheduler.stacks.types.network.base import (
+    DESCRIPTION,
+    NAME,
+    NetworkType,
+    blaming,
+    first,
+    is_decided,
+    notes_of,
+    offer_of,
+    one_line,
+    updatable,
+)
+
+BATCH_RULES: Final = 250
+"""The ids that one request may choose."""
+GROUP: Final = Property("string", "A security group.", refers_to="neutron.security_group")
+_TRAFFIC: Final = {
+    "description": Property("string", "What it is for."),
+    "direction": Property("string", "Who opens the connection.", default="ingress", allowed=("ingress", "egress")),
+    "ethertype": Property("string", "The IP version.", default="IPv4", allowed=("IPv4", "IPv6")),
+    "protocol": Property("string", "A name, a number or `any`."),
+    "port_range_min": Property("integer", "The first port, or the ICMP type.", minimum=0, maximum=65535),
+    "port_range_max": Property("integer", "The last port, or the ICMP code.", minimum=0, maximum=65535),
+    "remote_ip_prefix": Property("string", "The CIDR of the remote end."),
+}
+_MODE: Final = Property(
+    "string", "`remote_group_id` without a group means this group.", allowed=("remote_ip_prefix", "remote_group_id")
+)
+_RULE: Final = Property("map", fields={**_TRAFFIC, "remote_mode": _MODE, "remote_group_id": GROUP})
+
+
+def _rule(values: Values, remote_group: object) -> NewRule:
+    rule = NewRule(
+        Direction(values["direction"]),
+        values["protocol"] or "any",
+        remote_cidr=values["remote_ip_prefix"] or "",
+        remote_group=str(remote_group or ""),
+        description=check_text("description", one_line(values["description"] or "")),
+        ip_version=int(values["ethertype"][-1]),
+        host_bits=True,
+    )
+    low, high = (ANY if values[key] is None else values[key] for key in ("port_range_min", "port_range_max"))
+    if is_icmp(rule.protocol):
+        return replace(rule, icmp_type=low, icmp_code=high)
+    if (low == ANY) != (high == ANY):
+        raise RequestError("give both port_range_min and port_range_max, or neither")
+    return rule if low == ANY else replace(rule, ports=(low, high))
+
+
+def _listed_rule(values: Values, group_id: str) -> NewRule:
+    """Heat ignores a group that comes without its mode, and so opens the port to everybody. Here the group counts."""
+    if values["remote_mode"] == "remote_group_id":
+        return replace(_rule(values, values["remote_group_id"] or group_id), remote_cidr="")
+    return _rule(values, values["remote_group_id"])
+
+
+def _record(rule: NewRule) -> RuleRecord:
+    return new_rule("", "", rule, rule.remote_group)
+
+
+def _wanted(listed: Any, group_id: str, *, stateful: bool) -> dict[Hashable, NewRule]:
+    """By their meaning, without those that a plan does not know yet. All egress is allowed unless a rule is about it."""
+    rules = [
+        _listed_rule(each, group_id) for each in (listed if isinstance(listed, list) else ()) if is_decided(_RULE, each)
+    ]
+    if stateful and all(each.direction is Direction.INGRESS for each in rules):
+        rules += default_rules()
+    return {meaning(_record(each)): each for each in rules}
+
+
+def _listed_id(group: Resource, rule: RuleRecord) -> str:
+    ends = f"{rule.direction.value} {rule.remote_cidr or rule.remote_group_id}"
+    return group.part_id(f"{ends} {traffic_text(rule)}: {rule.description}")
+
+
+def _separate_id(resource_id: str) -> str:
+    return f"{resource_id[:-8]}{zlib.crc32(resource_id[:-8].encode()):08x}"
+
+
+def _text(rule: RuleRecord) -> str:
+    way = "from" if rule.direction is Direction.INGRESS else "to"
+    return f"{traffic_text(rule)} {way} {rule.remote_cidr or rule.remote_group_id}"
+
+
+async def _group(cloud: Cloud, group_id: str) -> SecurityGroupDetails | None:
+    return await first(cloud, requests.ListSecurityGroups(cloud.project, with_servers=False, id=group_id))
+
+
+def planned_rules(preview: Preview, group: object) -> list[RuleRecord]:
+    """The listed rules of a group that the plan creates on XCP-ng."""
+    _, properties = preview.planned(group) or (None, {})
+    return [*map(_record, _wanted(properties.get("rules"), str(group), stateful=False).values())]
+
+
+class SecurityGroup(NetworkType):
+    """A security group. Its rules change in one step. A rule that was added outside is reported, and stays."""
+
+    name = "OS::Neutron::SecurityGroup"
+    properties = {
+        "name": NAME,
+        "description": DESCRIPTION,
+        "rules": updatable("list", "The traffic that it allows.", default=[], items=_RULE),
+        "stateful": Property("boolean", "Must be true with only libvirt hosts, and else false."),
+    }
+    volatile = ("security_group_rules",)
+
+    def check(self, settings: Values) -> None:
+        if settings["name"] == DEFAULT_GROUP:
+            raise BadProperty("every project has its default security group already; choose another name", "name")
+        if len(settings["rules"]) > RULES_MAX:
+            raise BadProperty(f"a security group has at most {RULES_MAX} rules", "rules")
+        for index, each in enumerate(settings["rules"]):
+            with blaming("rules", index):
+                _record(_listed_rule(each, "itself"))
+
+    async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
+        offer = await offer_of(preview)
+        stateful = offer.is_libvirt_only
+        if properties["stateful"] is (not stateful):
+            raise BadProperty(f"this cloud's groups are {'' if stateful else 'not '}stateful; leave it out", "stateful")
+        with blaming("rules"):
+            wanted = _wanted(properties["rules"], "itself", stateful=stateful)
+            if not offer.has_libvirt:
+                check_enforceable(map(_record, wanted.values()))
+        before = _wanted(old.properties["rules"], "itself", stateful=stateful) if old else {}
+        return Demand({"security_groups": int(not old), "rules": max(0, len(wanted) - len(before))})
+
+    async def read(self, resource: Resource) -> Values | None:
+        return group_view(found) if (found := await _group(resource, resource.id)) else None
+
+    async def make(self, step: Step, settings: Values) -> None:
+        wanted = settings["name"], step.project, notes_of(settings), settings["stateful"]
+        await step.ask(requests.CreateSecurityGroup(*wanted, any_name=True, id=step.id))
+        await self._set_rules(step, settings["rules"], is_new=True)
+
+    async def change(self, step: Step, settings: Values, changes: Values) -> None:
+        await step.ask(requests.UpdateSecurityGroup(step.id, step.project, changes["name"], notes_of(changes), True))
+        if "rules" in changes:
+            await self._set_rules(step, settings["rules"], is_new=False)
+
+    async def _set_rules(self, step: Step, listed: list[Values], *, is_new: bool) -> None:
+        """A new group's default rules, and equal rules from elsewhere, are replaced by the group's own."""
+        if (group := await _group(step, step.id)) is None:
+            return
+        wanted = _wanted(listed, step.id, stateful=group.stateful)
+        by_id = {_listed_id(step, _record(each)): each for each in wanted.values()}
+        present = {each.record.id: each.record for each in group.rules}
+        missing = tuple(key for key in by_id if key not in present)
+        own = (
+            key for key, each in present.items() if is_new or key == _listed_id(step, each) or meaning(each) in wanted
+        )
+        removed = tuple(key for key in own if key not in by_id)
+        while missing or removed:
+            ids = missing[:BATCH_RULES]
+            rules = tuple(by_id[key] for key in ids)
+            await step.ask(requests.AddRules(step.id, step.project, rules, ids=ids, removed=removed))
+            missing, removed = missing[BATCH_RULES:], ()
+
+    async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
+        outcome, group = await super().observe(resource, last), await _group(resource, resource.id)
+        if outcome is None or group is None:
+            return None
+        listed = (await self.settings(resource, resource.properties))["rules"]
+        wanted = _wanted(listed, resource.id, stateful=group.stateful)
+        present = {meaning(each.record): each.record for each in group.rules}
+        drift = [f"{_text(_record(each))} is missing" for key, each in wanted.items() if key not in present]
+        others = (each for key, each in present.items() if key not in wanted and each.id != _separate_id(each.id))
+        drift += [f"{_text(each)} is not in the template: revoke it, or add it there" for each in others]
+        return replace(outcome, differences={**outcome.differences, "rules": "; ".join(drift)}) if drift else outcome
+
+    async def delete(self, step: Step) -> None:
+        await or_none(step.ask(requests.DeleteSecurityGroup(step.id, step.project)))
+
+
+class SecurityGroupRule(NetworkType):
+    """One rule of a security group. With it, two groups can refer to each other."""
+
+    name = "OS::Neutron::SecurityGroupRule"
+    properties = {
+        "security_group": replace(GROUP, required=True),
+        **_TRAFFIC,
+        "protocol": replace(_TRAFFIC["protocol"], default="tcp"),
+        "remote_group": GROUP,
+    }
+    quotas = ("rules",)
+
+    def check(self, settings: Values) -> None:
+        _record(_rule(settings, settings["remote_group"]))
+
+    async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+        if not (await offer_of(preview)).has_libvirt:
+            group = settings["security_group"]
+            found = await _group(preview, group) if isinstance(group, str) else None
+            # Narrower rules may be about to go, but a wide one can make this one redundant.
+            wide = [each.record for each in found.rules if not each.record.port_min] if found else []
+            check_enforceable(
+                [*wide, *planned_rules(preview, group), _record(_rule(settings, settings["remote_group"]))]
+            )
+
+    async def read(self, resource: Resource) -> Values | None:
+        for rule_id in (_separate_id(resource.id), resource.id):  # the second is that of an external rule
+            group = await first(
+                resource, requests.ListSecurityGroups(resource.project, with_servers=False, rule=rule_id)
+            )
+            for each in group.rules if group else ():
+                if each.record.id == rule_id:
+                    return rule_view(each.record, resource.project)
+        return None
+
+    async def make(self, step: Step, settings: Values) -> None:
+        rule = _rule(settings, settings["remote_group"])
+        await step.ask(requests.AddRule(settings["security_group"], step.project, rule, id=_separate_id(step.id)))
+
+    def clashes(self, found: Values, successor: Values) -> bool:
+        own, other = _rule(found, found["remote_group_id"]), _rule(successor, successor["remote_group"])
+        is_beside = found["security_group_id"] == successor["security_group"]
+        return bool(is_beside) and meaning(_record(own)) == meaning(_record(other))
+
+    async def delete(self, step: Step) -> None:
+        if found := await self.read(step):
+            await or_none(step.ask(requests.RemoveRule(found["security_group_id"], step.project, found["id"])))
+
+
+TYPES: Final = (SecurityGroup(), SecurityGroupRule())

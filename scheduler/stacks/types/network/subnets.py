@@ -1,0 +1,176 @@
+"""Subnets. One whose replacement overlaps it is deleted first, which works only while it is unused."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable
+from dataclasses import replace
+from ipaddress import ip_network
+from typing import Final
+
+from scheduler.networks.addresses import parse_cidr
+from scheduler.networks.operations import dhcp, subnets
+from scheduler.networks.operations.subnets import NewSubnet, SubnetChange
+from scheduler.requests import networks as requests
+from scheduler.requests.answers.neutron import (
+    allocation_pools,
+    subnet_view,
+)
+from scheduler.stacks.hot.schema import BadProperty, Property, Values
+from scheduler.stacks.resource_type import Preview, Resource, Step
+from scheduler.stacks.types.lookups import differences, or_none
+from scheduler.stacks.types.network.base import (
+    NAME,
+    OWNER,
+    ROUTE,
+    TAGS,
+    NetworkType,
+    as_tuple,
+    blaming,
+    first,
+    notes_of,
+    offer_of,
+    route_of,
+    shown,
+    updatable,
+    value_specs,
+)
+from scheduler.stacks.types.network.networks import NETWORK, network_of
+
+
+def _ranges(settings: Values) -> list[tuple[str, str]]:
+    return [(each["start"], each["end"]) for each in settings["allocation_pools"] or ()]
+
+
+def _new_subnet(settings: Values) -> NewSubnet:
+    (start, end), *more = _ranges(settings) or [("", "")]
+    return NewSubnet(
+        settings["cidr"] or "",
+        settings["gateway_ip"],
+        start,
+        end,
+        tuple(settings["dns_nameservers"]),
+        settings["enable_dhcp"],
+        routes=tuple(map(route_of, settings["host_routes"])),
+        ipv6_address_mode=settings["ipv6_address_mode"] or "",
+        ipv6_ra_mode=settings["ipv6_ra_mode"] or "",
+        any_next_hop=True,
+        more_ranges=tuple(more),
+        subnet_pool=settings["subnetpool"] or "",
+        prefix_length=settings["prefixlen"] or 0,
+    )
+
+
+class Subnet(NetworkType):
+    """A block of addresses on a network. As in Heat, an update that drops the gateway or the pools leaves it none."""
+
+    name = "OS::Neutron::Subnet"
+    properties = {
+        "name": NAME,
+        "network": NETWORK,
+        "cidr": Property("string", "Its block, such as 10.0.0.0/24."),
+        "subnetpool": Property("string", "The pool that its block comes from.", refers_to="neutron.subnetpool"),
+        "prefixlen": Property("integer", "The length of the block from the pool.", minimum=0, maximum=128),
+        "ip_version": Property("integer", "The IP version of `cidr`.", default=4, allowed=(4, 6)),
+        "gateway_ip": updatable("string", "By default the first address. Null or empty is no gateway.", if_null=""),
+        "enable_dhcp": updatable("boolean", "Whether libvirt hosts serve DHCP.", default=True),
+        "dns_nameservers": updatable("list", "The DNS servers of its guests.", default=[], items=Property()),
+        "allocation_pools": updatable(
+            "list",
+            "The ranges from which ports get addresses.",
+            items=Property("map", fields={"start": Property(required=True), "end": Property(required=True)}),
+        ),
+        "host_routes": updatable("list", "The routes of its guests.", default=[], items=ROUTE),
+        "ipv6_address_mode": Property("string", "How guests get IPv6 addresses.", allowed=dhcp.IPV6_MODES),
+        "ipv6_ra_mode": Property("string", "What routers advertise.", allowed=dhcp.IPV6_MODES),
+        "tags": TAGS,
+        "tenant_id": OWNER,
+        "value_specs": value_specs({}),
+    }
+    attributes = shown(
+        "name network_id tenant_id allocation_pools gateway_ip host_routes ip_version cidr dns_nameservers enable_dhcp"
+    )
+    changes_attributes = {"gateway_ip": ("allocation_pools",)}
+    quotas, compared = ("subnets",), ("enable_dhcp",)
+
+    def provides(self, properties: Values) -> Iterable[Hashable]:
+        return [("subnet on", properties["network"])]
+
+    def check(self, settings: Values) -> None:
+        wanted = _new_subnet(settings)
+        if not wanted.subnet_pool and (wanted.prefix_length or not wanted.cidr):
+            raise BadProperty("a subnet needs either cidr, or subnetpool with an optional prefixlen")
+        if not wanted.cidr:
+            return
+        with blaming("cidr"):
+            block = subnets.usable_block(wanted.cidr)
+        if block.version != settings["ip_version"]:
+            raise BadProperty(f"{block} needs ip_version: {block.version}", "cidr")
+        dhcp.check_ipv6_modes(block, wanted.ipv6_address_mode, wanted.ipv6_ra_mode)
+        for key in ("gateway_ip", "allocation_pools", "dns_nameservers", "host_routes"):
+            if settings[key]:
+                with blaming(key):
+                    subnets.checked_values(block, _new_subnet(self.merged({key: settings[key]})))
+
+    async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+        network, offer = await network_of(preview, settings["network"]), await offer_of(preview)
+        if old or network is None or not settings["cidr"]:
+            return
+        if network.project != preview.project:
+            raise BadProperty(f"network {network.name} is another project's; use one of your own", "network")
+        block = parse_cidr(settings["cidr"])
+        subnets.check_carried(network, block, has_libvirt=offer.has_libvirt)
+        has_dhcp = settings["enable_dhcp"] and (network.vni or offer.is_libvirt_only)
+        if (settings["ipv6_address_mode"] or settings["ipv6_ra_mode"]) and not has_dhcp:
+            raise BadProperty("IPv6 modes need DHCP, which only libvirt hosts serve; leave them out")
+        found = await first(preview, requests.ListNetworks(preview.project, network.id)) if network.id else None
+        for each in found.subnets if found else ():  # an unused one may be the one that this replaces
+            if block.overlaps(ip_network(each.record.cidr)) and each.used_count > bool(each.service_address):
+                raise BadProperty(f"{block} overlaps {each.record.cidr}, which is in use; choose another block", "cidr")
+
+    async def read(self, resource: Resource) -> Values | None:
+        found = await first(resource, requests.ListSubnets(resource.project, resource.id))
+        return subnet_view(found) if found else None
+
+    async def make(self, step: Step, settings: Values) -> None:
+        if given := [key for key in ("gateway_ip", "allocation_pools") if settings[key]]:
+            await step.save(given=given)
+        wanted = settings["network"], _new_subnet(settings), notes_of(settings)
+        await step.ask(requests.CreateSubnet(settings["name"], step.project, *wanted, any_name=True, id=step.id))
+
+    async def change(self, step: Step, settings: Values, changes: Values) -> None:
+        change = SubnetChange(
+            changes["gateway_ip"],
+            dns=as_tuple(changes["dns_nameservers"]),
+            dhcp_asked=changes["enable_dhcp"],
+            routes=as_tuple(changes["host_routes"], route_of),
+            any_next_hop=True,
+        )
+        # A subnet that began with a default gets it back. Else a rollback would leave it without addresses.
+        given = step.data.get("given", ())
+        if "gateway_ip" in changes and change.gateway is None and (found := await self.read(step)):
+            change = replace(change, gateway="" if "gateway_ip" in given else str(ip_network(found["cidr"])[1]))
+        if "allocation_pools" in changes:
+            is_default = changes["allocation_pools"] is None and "allocation_pools" not in given
+            change = change.with_ranges([("", "")] if is_default else _ranges(changes))
+        await step.ask(requests.UpdateSubnet(step.id, step.project, changes["name"], change, notes_of(changes)))
+
+    def drift(self, settings: Values, found: Values) -> dict[str, str]:
+        normal = subnets.checked_values(ip_network(found["cidr"]), _new_subnet(settings))
+        ranges = [(normal["range_start"], normal["range_end"]), *normal["more_ranges"]]
+        wanted = {
+            "gateway_ip": settings["gateway_ip"] and normal["gateway"],
+            "allocation_pools": allocation_pools(ranges, found["gateway_ip"]) if _ranges(settings) else None,
+            "dns_nameservers": normal["dns"],
+            "host_routes": [{"destination": to, "nexthop": by} for to, by in normal["routes"]],
+        }
+        return differences(wanted, {**found, "gateway_ip": found["gateway_ip"] or ""})
+
+    def clashes(self, found: Values, successor: Values) -> bool:
+        is_beside = successor["network"] == found["network_id"] and bool(successor["cidr"])
+        return is_beside and parse_cidr(successor["cidr"]).overlaps(ip_network(found["cidr"]))
+
+    async def delete(self, step: Step) -> None:
+        await or_none(step.ask(requests.DeleteSubnet(step.id, step.project)))
+
+
+TYPES: Final = (Subnet(),)
