@@ -40,7 +40,9 @@ INSIDE: dict[str, frozenset[str]] = {
     "control_data": frozenset({"settings", "processes", "rings", "one_machine"}),
     "alerts": frozenset({"health", "control_data", "settings", "processes"}),
     "services": frozenset({"settings", "processes", "rings", "one_machine"}),
-    "services/controller": frozenset({"control_data", "settings", "processes", "rings", "one_machine", "api"}),
+    "services/controller": frozenset(
+        {"alerts", "control_data", "settings", "processes", "rings", "one_machine", "api"}
+    ),
     "services/daemons": frozenset({"alerts", "settings", "processes", "rings"}),
     "services/storage": frozenset({"settings", "processes", "rings"}),
     "node": frozenset({"settings", "processes", "rings", "one_machine"}),

@@ -6,6 +6,7 @@ from typing import Final
 
 from starlette.types import ASGIApp
 
+from ringstead.api.alarming.api import API as ALARMING
 from ringstead.api.balancer.api import API as BALANCER
 from ringstead.api.balancer.key_manager import API as KEY_MANAGER
 from ringstead.api.compute.api import API as COMPUTE
@@ -20,7 +21,7 @@ from ringstead.api.network.api import API as NETWORK
 from ringstead.api.usage.api import API as USAGE
 from ringstead.api.volume.api import API as VOLUME
 
-OPENSTACK_APIS: Final = (IDENTITY, USAGE, COMPUTE, VOLUME, IMAGE, NETWORK, PLACEMENT, BALANCER, KEY_MANAGER)
+OPENSTACK_APIS: Final = (IDENTITY, USAGE, COMPUTE, VOLUME, IMAGE, NETWORK, PLACEMENT, BALANCER, KEY_MANAGER, ALARMING)
 
 
 def make_app(backend: Backend) -> ASGIApp:

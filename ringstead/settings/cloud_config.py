@@ -55,6 +55,12 @@ def _check_allow_list(entries: tuple[str, ...]) -> None:
         AllowList.parse(entries)
 
 
+def _check_recipients(patterns: tuple[str, ...]) -> None:
+    for pattern in patterns:
+        if not re.fullmatch(r"[\w.+'=*-]+@[\w.*-]+", pattern, re.ASCII):
+            raise ValueError(f"{short(pattern)!r} is not an address like ops@example.org or *@example.org")
+
+
 def _check_forwarders(addresses: tuple[str, ...]) -> None:
     if len(addresses) > 3:
         raise ValueError("name at most 3 DNS servers")
@@ -192,6 +198,18 @@ class ControllerConfig(ServiceConfig):
         "URL prefixes from which projects may import images, such as https://cloud.debian.org/images/. If such a "
         "host has no public address, also list its network. Empty: imports from URLs are refused.",
         check=_check_allow_list,
+    )
+    alarm_webhook_allow: tuple[str, ...] = setting(
+        (),
+        "URL prefixes that projects' alarms may call, such as https://hooks.example.org/. If such a host has no "
+        "public address, also list its network. Empty: webhooks are refused.",
+        check=_check_allow_list,
+    )
+    alarm_mail_allow: tuple[str, ...] = setting(
+        (),
+        "Addresses to which projects' alarms may send mail, such as ops@example.org or *@example.org. It goes through "
+        "the mail server of the cluster's alerts. Empty: mail is refused.",
+        check=_check_recipients,
     )
     router_image: str = setting(
         "",

@@ -76,7 +76,7 @@ def public_part(url: str) -> str:
     return re.sub(r"//[^/]*@", "//", url, count=1).partition("?")[0]
 
 
-class _ListedOnly(urllib.request.AbstractHTTPHandler):
+class ListedOnly(urllib.request.AbstractHTTPHandler):
     """Opens the first URL and each redirect, if the allow list admits it."""
 
     def __init__(self, allowed: AllowList, connected: Connected) -> None:
@@ -125,7 +125,7 @@ def _opener(allowed: AllowList | None, connected: Connected) -> urllib.request.O
     if allowed is None:
         return urllib.request.build_opener()
     opener, stock = urllib.request.OpenerDirector(), urllib.request
-    listed = _ListedOnly(allowed, connected)
+    listed = ListedOnly(allowed, connected)
     for handler in (listed, _Redirects(), stock.HTTPErrorProcessor(), stock.HTTPDefaultErrorHandler()):
         opener.add_handler(handler)
     return opener

@@ -18,6 +18,8 @@ class SelfService:
     image_bytes_max   what the images of one project may take in the object store before uploads are refused
     ssh_keys          public keys that every new server from an image gets besides its own
     image_imports     from where projects may import images
+    alarm_webhooks    the URLs that projects' alarms may call
+    alarm_recipients  patterns of the addresses that they may send mail to
     """
 
     vlans: range = range(0)
@@ -28,6 +30,8 @@ class SelfService:
     image_bytes_max: int = 100 << 30
     ssh_keys: tuple[str, ...] = ()
     image_imports: AllowList = field(default_factory=AllowList)
+    alarm_webhooks: AllowList = field(default_factory=AllowList)
+    alarm_recipients: tuple[str, ...] = ()
 
     def usual_protection(self, *, shared: bool, external: bool) -> Protection:
         """The protection of a network whose request names none.

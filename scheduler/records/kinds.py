@@ -290,6 +290,17 @@ KINDS: Final = (
         ),
     ),
     Kind(
+        "alarm",
+        Stored("scheduler.records.alarms.AlarmRecord", "alarms", NAME_IN_PROJECT, wide="description reason"),
+        name="alarm",
+        owner=Owner.PROJECT,
+        quota=Quota("alarms", default=2000),
+        listing=Listing("ListAlarms"),
+        command=Command(
+            "alarm", "ringstead.commands.cloud.compute.alarms", SERVERS, "Alarms on load, events and health."
+        ),
+    ),
+    Kind(
         "zone",
         None,
         name="zone",
@@ -335,6 +346,10 @@ KINDS: Final = (
     Kind("BMC", Stored("scheduler.records.bmcs.BmcRecord", "host_bmcs", wide="url verify")),
     Kind("list of failures", Stored("scheduler.records.host_failures.HostFailuresRecord", "host_failures")),
     Kind("record of guest services", Stored("scheduler.records.guest_services.GuestServicesRecord", "guest_services")),
+    Kind("history entry", Stored("scheduler.records.alarms.AlarmHistoryRecord", "alarm_history", ("alarm_id number",))),
+    Kind("message", Stored("scheduler.records.alarms.AlarmMessageRecord", "alarm_messages", indexed="alarm_id")),
+    Kind("lease", Stored("scheduler.records.alarms.AlarmLeaseRecord", "alarm_leases")),
+    Kind("cursor", Stored("scheduler.records.alarms.AlarmCursorRecord", "alarm_cursors")),
     Kind("deleted image", Stored("scheduler.records.deleted_images.DeletedImageRecord", "deleted_images")),
     Kind("snapshot", Stored("scheduler.records.types.SnapshotRecord", "snapshots", indexed="server_id volume_id")),
     Kind("zone record", Stored("scheduler.records.zones.ReportedZonesRecord", "reported_zones", wide="zones")),

@@ -99,6 +99,7 @@ class Resource(Cloud, Protocol):
     """A UUID; for an external resource, its `external_id`."""
     name: str
     stack_id: str
+    stack_name: str
     default_name: str
     """`STACK-RESOURCE-SUFFIX`, for what the template does not name. Valid as the name of a host or bucket."""
     properties: Values

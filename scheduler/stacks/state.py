@@ -197,6 +197,7 @@ class RecordedResource:
         self.tree, self.node, self._ask = tree, node, ask
         self.id, self.name, self.stack_id = node.state.external_id or node.id, node.name, node.record.stack_id
         self.project, self.default_name, self.data = tree.stack.project, tree.default_name(node.record), node.data
+        self.stack_name = tree.stack_name(self.stack_id)
         # A later release may have added properties.
         defaults = {name: each.default for name, each in (node.type.properties or {}).items()}
         self.properties: Values = {**defaults, **node.state.properties} if properties is None else properties

@@ -39,6 +39,8 @@ def _services(call: Call) -> list[Service]:
         Service("load-balancer", "octavia", f"{call.url}/balancer"),
         Service("key-manager", "barbican", f"{call.url}/keymanager"),
         Service("orchestration", "heat", f"{call.url}/orchestration/v1/{project}", yields=True),
+        Service("alarming", "aodh", f"{call.url}/alarming", yields=True),
+        Service("metric", "gnocchi", f"{call.url}/alarming", yields=True),
     ]
     return [
         Service("identity", "keystone", f"{call.url}/identity"),

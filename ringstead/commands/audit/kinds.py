@@ -21,7 +21,7 @@ _WITHOUT_CLUSTER: Final = frozenset(
 """These run services or work on local files, with all their subcommands. `rebalance start` applies a changed ring."""
 
 READING: Final = frozenset({
-    "notify alerts test",
+    "alarm history", "notify alerts test",
     "network trace", "node agent", "node may-stop", "node run", "node run-network", "notify test", "rebalance",
     "rebalance watch", "server log", "server place", "server ssh", "task wait", "usage", "volume storage", "zone lose",
 })  # fmt: skip

@@ -137,6 +137,8 @@ def controller_settings(config: ControllerConfig) -> ControllerSettings:
         router_image=config.router_image,
         router_flavor=config.router_flavor,
         image_imports=AllowList.parse(config.image_import_allow),
+        alarm_webhooks=AllowList.parse(config.alarm_webhook_allow),
+        alarm_recipients=config.alarm_mail_allow,
         image_bytes_max=config.project_images_gib << 30,
         ssh_keys=_default_keys(config.default_ssh_key_file),
     )

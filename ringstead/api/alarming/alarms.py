@@ -1,0 +1,189 @@
+"""Alarms, their states and their history."""
+
+from __future__ import annotations
+
+import json
+from typing import Final
+
+from starlette.responses import Response
+
+from ring.messages import short
+from ringstead.api.alarming.queries import body_query, filter_of, ordered, own_project, paged, url_terms
+from ringstead.api.core.call import Call, Json, json_response, time_us
+from ringstead.api.core.cloud import references, searched_project
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.fields import Fields
+from ringstead.api.core.routes import Routes, Rule
+from scheduler.alarms.settings import RULES, SETTINGS, settings_of
+from scheduler.errors import ErrorKind, ServiceError
+from scheduler.records.alarms import ACTION_LISTS, AlarmHistoryRecord, AlarmRecord
+from scheduler.requests.alarms import CreateAlarm, DeleteAlarm, ListAlarmHistory, ListAlarms, UpdateAlarm
+from scheduler.requests.answers.alarms import AlarmDetails
+from scheduler.transactions.display_names import displayed
+
+FOUND_ENTRIES_MAX: Final = 10_000
+"""The answer to a search in the history of all alarms."""
+_FILTERS: Final = ("alarm_id", "name", "type", "state", "severity", "enabled", "project_id", "user_id")
+_FIELDS: Final = (*_FILTERS, "description", "repeat_actions", "state_reason", "timestamp", "state_timestamp")
+_ENTRY_FIELDS: Final = (
+    *("alarm_id", "event_id", "type", "detail", "severity"),
+    *("project_id", "on_behalf_of", "user_id", "timestamp"),
+)
+_READ_ONLY: Final = ("alarm_id", "user_id", "state_reason", "timestamp", "state_timestamp", "evaluate_timestamp")
+"""Clients send back what they have read."""
+
+routes = Routes("/v2")
+
+
+def _view(details: AlarmDetails) -> Json:
+    alarm = details.record
+    settings = settings_of(alarm, details.actions)
+    return {
+        "alarm_id": alarm.id,
+        "name": displayed(alarm),
+        f"{alarm.type}_rule": settings.pop("rule"),
+        **settings,
+        "project_id": alarm.project,
+        "user_id": alarm.creator,
+        "state": alarm.state,
+        "state_reason": alarm.reason,
+        "state_timestamp": time_us(alarm.state_s),
+        "timestamp": time_us(alarm.updated_s),
+    }
+
+
+async def _find(call: Call, alarm_id: str = "") -> AlarmDetails:
+    alarm_id = alarm_id or call.path("alarm")
+    if not (found := await call.ask(ListAlarms(searched_project(call), alarm_id))):
+        raise ApiError(404, f"Alarm {short(alarm_id)} not found")
+    return found[0]
+
+
+async def _views(call: Call, project: str) -> list[Json]:
+    """The latest change first."""
+    return [_view(each) for each in sorted(await call.ask(ListAlarms(project)), key=lambda a: -a.record.updated_s)]
+
+
+def _settings(body: Fields) -> Json:
+    """All of them: what the body leaves out gets its default."""
+    rule = f"{body.choice('type', tuple(RULES))}_rule"
+    body.only("name", "state", "project_id", rule, *SETTINGS.keys() - {"rule"}, *_READ_ONLY)
+    if not body.text("name"):
+        raise body.wrong("name", "must not be empty")
+    return {key: body.values.get(key) for key in SETTINGS} | {"rule": body.part(rule).values}
+
+
+@routes.get("/alarms", Rule.READER)
+async def list_alarms(call: Call) -> Response:
+    terms, project = url_terms(call), searched_project(call)
+    for field, comparison, value in terms:
+        if field in ("all_projects", "project_id") and comparison != "eq":
+            raise ApiError(400, f"{field} can only be compared with eq")
+        if field == "project_id":
+            own_project(call, value)
+        elif field == "all_projects" and not Fields({field: value}).flag(field):
+            project = call.project
+        elif field == "all_projects" and not call.admin:
+            raise ApiError(403, "all_projects needs the role admin")
+    wanted = filter_of([each for each in terms if each[0] != "all_projects"], _FILTERS)
+    return paged(call, list(filter(wanted, await _views(call, project))), _FIELDS, "alarm_id")
+
+
+@routes.post("/query/alarms", Rule.READER)
+async def query_alarms(call: Call) -> Response:
+    wanted, order, limit = await body_query(call, _FIELDS)
+    found = list(filter(wanted, await _views(call, searched_project(call))))
+    return json_response(ordered(found, order, _FIELDS)[:limit])
+
+
+@routes.post("/alarms", Rule.MEMBER, 201)
+async def create_alarm(call: Call) -> Response:
+    body = await call.body()
+    project = own_project(call, body.text("project_id", call.project))
+    if body.text("user_id", "") not in ("", call.user.full_name):
+        raise body.wrong("user_id", "must be your own; leave it out")
+    with references():
+        request = CreateAlarm(body.text("name"), project, _settings(body), body.text("state", ""), any_name=True)
+        alarm = await call.ask(request)
+    location = f"{call.url}/alarming/v2/alarms/{alarm.id}"
+    return json_response(_view(await _find(call, alarm.id)), 201, {"location": location})
+
+
+@routes.get("/alarms/{alarm}", Rule.READER)
+async def show_alarm(call: Call) -> Json:
+    return _view(await _find(call))
+
+
+@routes.put("/alarms/{alarm}", Rule.MEMBER)
+async def update_alarm(call: Call) -> Json:
+    alarm, body = (await _find(call)).record, await call.body()
+    for name, value in (("project_id", alarm.project), ("user_id", alarm.creator)):
+        if body.text(name, value) != value:
+            raise body.wrong(name, "can't be changed")
+    state, name = body.text("state", ""), body.text("name")
+    with references():
+        await call.ask(UpdateAlarm(alarm.id, alarm.project, _settings(body), state, name, any_name=True))
+    return _view(await _find(call))
+
+
+@routes.delete("/alarms/{alarm}", Rule.MEMBER, 204)
+async def delete_alarm(call: Call) -> None:
+    alarm = (await _find(call)).record
+    await call.ask(DeleteAlarm(alarm.id, alarm.project))
+
+
+@routes.get("/alarms/{alarm}/state", Rule.READER)
+async def show_state(call: Call) -> Response:
+    return json_response((await _find(call)).record.state)
+
+
+@routes.put("/alarms/{alarm}/state", Rule.MEMBER)
+async def set_state(call: Call) -> Response:
+    alarm = (await _find(call)).record
+    state = Fields({"state": await call.json()}).choice("state", tuple(ACTION_LISTS))
+    return json_response((await call.ask(UpdateAlarm(alarm.id, alarm.project, state=state))).state)
+
+
+async def _history(call: Call, alarm: AlarmRecord) -> list[Json]:
+    def detail(entry: AlarmHistoryRecord) -> str:
+        results = [{"action": url, "result": result} for url, result in entry.results]
+        return json.dumps({**entry.detail, **({"actions": results} if results else {})}, ensure_ascii=False)
+
+    return [
+        {
+            "alarm_id": alarm.id,
+            "event_id": entry.id,
+            "type": entry.type,
+            "detail": detail(entry),
+            "severity": alarm.severity,
+            "project_id": alarm.project,
+            "on_behalf_of": alarm.project,
+            "user_id": entry.user or None,
+            "timestamp": time_us(entry.time_s),
+        }
+        for entry in await call.ask(ListAlarmHistory(alarm.id, alarm.project))
+    ]
+
+
+@routes.get("/alarms/{alarm}/history", Rule.READER)
+async def show_history(call: Call) -> Response:
+    entries = await _history(call, (await _find(call)).record)
+    return paged(call, list(filter(filter_of(url_terms(call), _ENTRY_FIELDS), entries)), _ENTRY_FIELDS, "event_id")
+
+
+@routes.post("/query/alarms/history", Rule.READER)
+async def query_history(call: Call) -> Response:
+    """Reads one alarm at a time, so that neither the database nor the memory is tied up."""
+    wanted, order, limit = await body_query(call, _ENTRY_FIELDS)
+    order, found = order or [("timestamp", "desc")], list[Json]()
+    for each in await call.ask(ListAlarms(searched_project(call))):
+        try:
+            found += filter(wanted, await _history(call, each.record))
+        except ServiceError as error:
+            if error.kind is not ErrorKind.NOT_FOUND:
+                raise
+        if limit and len(found) > 2 * limit:
+            found = ordered(found, order, _ENTRY_FIELDS)[:limit]
+        if min(len(found), limit or len(found)) > FOUND_ENTRIES_MAX:
+            raise ApiError(400, f"more than {FOUND_ENTRIES_MAX} entries match; narrow the filter, or set a lower limit")
+    return json_response(ordered(found, order, _ENTRY_FIELDS)[:limit])

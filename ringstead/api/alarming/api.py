@@ -1,0 +1,76 @@
+"""The Alarming API: its version document, capabilities and quotas, and Gnocchi's search for servers."""
+
+from __future__ import annotations
+
+import json
+from typing import Final
+
+from starlette.responses import Response
+
+from ringstead.api.alarming.queries import own_project, paged
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.cloud import searched_project
+from ringstead.api.core.discovery import routes_beside
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.routes import Api, Routes, Rule
+from scheduler.alarms.resources import FIELDS
+from scheduler.requests.alarms import SearchServers
+from scheduler.requests.answers.projects import NetworkQuota
+from scheduler.requests.projects import SetNetworkQuota, ShowNetworkQuota
+
+routes = Routes()
+
+
+def aodh_body(error: ApiError) -> Json:
+    """The error as Aodh writes it."""
+    code = "Client" if error.status < 500 else "Server"
+    return {"error_message": {"faultcode": code, "faultstring": str(error), "debuginfo": None}}
+
+
+@routes.get("/", Rule.PUBLIC)
+async def versions(call: Call) -> Json:
+    """Aodh lists XML too, and Tempest compares the list. Only JSON is served."""
+    media_types = [
+        {"base": f"application/{form}", "type": f"application/vnd.openstack.telemetry-v2+{form}"}
+        for form in ("json", "xml")
+    ]
+    version = {"id": "v2", "status": "stable", "updated": "2013-02-13T00:00:00Z", "media-types": media_types}
+    return {"versions": {"values": [version | {"links": [{"rel": "self", "href": f"{call.url}/alarming/v2"}]}]}}
+
+
+@routes.get("/v2/capabilities", Rule.READER)
+async def capabilities(call: Call) -> Json:
+    api = {f"{of}:query:{kind}": True for of in ("alarms", "alarms:history") for kind in ("simple", "complex")}
+    return {"api": api, "alarm_storage": {"storage:production_ready": True}}
+
+
+def _quota(project: str, quota: NetworkQuota) -> Json:
+    return {"project_id": project, "quotas": [{"resource": "alarms", "limit": quota.limits.get("alarms", -1)}]}
+
+
+@routes.get("/v2/quotas", Rule.READER)
+async def show_quota(call: Call) -> Json:
+    project = own_project(call, call.query.text("project_id", call.project))
+    return _quota(project, await call.ask(ShowNetworkQuota(project)))
+
+
+@routes.post("/v2/quotas", Rule.ADMIN, 201)
+async def set_quota(call: Call) -> Json:
+    """-1 restores the default."""
+    body = (await call.body()).only("project_id", "quotas")
+    limits = {each.choice("resource", ("alarms",)): each.integer("limit", minimum=-1) for each in body.parts("quotas")}
+    return _quota(body.text("project_id"), await call.ask(SetNetworkQuota(body.text("project_id"), limits)))
+
+
+@routes.post("/v1/search/resource/instance", Rule.READER)
+async def search_servers(call: Call) -> Response:
+    call.query.only("sort", "limit", "marker", "details")
+    try:
+        query = json.dumps(await call.json())
+    except RecursionError:
+        raise ApiError(400, "the query is nested too deeply") from None
+    found = await call.ask(SearchServers(searched_project(call), query))
+    return paged(call, [dict(each) for each in found], FIELDS, "id")
+
+
+API: Final = Api("alarming", [routes, *routes_beside(__name__, Routes)], aodh_body)

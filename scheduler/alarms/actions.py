@@ -1,0 +1,80 @@
+"""The URLs of actions: what each means, whether the operator allows it, and how it is kept.
+
+Invariants:
+- A URL's path and query are secrets. They are sealed at rest, and appear in no history, log or error.
+- A URL that looks like a stack's signal is never requested, whatever its host. It is resolved in the alarm's project.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Mapping, Sequence
+from enum import Enum
+from fnmatch import fnmatchcase
+from typing import Any, Final
+
+from ring.messages import short
+from scheduler.errors import RequestError
+from scheduler.lifecycle.self_service import SelfService
+from scheduler.records.alarms import ACTION_LISTS, AlarmRecord
+from scheduler.records.secrets import PoolSecrets
+
+_ORIGIN: Final = re.compile(r"([\w+]+://)(?:[^/?#]*@)?([^/?#]*)")
+
+
+class ActionKind(Enum):
+    """The first pattern that matches a whole URL decides."""
+
+    LOG = r"log:(//)?"
+    MAIL = r"mailto:(?=.{,254}$)[\w+'=-]+(\.[\w+'=-]+)*@[\w-]+(\.[\w-]+)*"
+    REPLACE_MEMBERS = r"(trust\+)?heat://"
+    SIGNAL = r"(trust\+)?https?://[!-~]+/(signal/[0-9a-f-]{36}/[\w-]+|stacks/[^/]+/[^/]+/resources/[^/]+/signal)"
+    WEBHOOK = r"https?://[!-~]+"
+
+
+def kind_of(url: str) -> ActionKind:
+    """Raises RequestError."""
+    for kind in ActionKind:
+        if re.fullmatch(kind.value, url, re.ASCII):
+            return kind
+    if url.startswith("mailto:"):
+        raise RequestError(f"{short(url[7:])!r} is not a mail address; write one like ops@example.org, in ASCII")
+    raise RequestError(
+        f"the action {short(_origin(url))!r} is not supported; use a scaling policy's signal_url, https://HOST/PATH, "
+        "mailto:ADDRESS, log:// or trust+heat://"
+    )
+
+
+def without_secret(url: str) -> str:
+    kind = kind_of(url)
+    return _origin(url) + "/signal" * (kind is ActionKind.SIGNAL) if url.startswith(("http", "trust+http")) else url
+
+
+def _origin(url: str) -> str:
+    return f"{found[1]}{found[2]}/..." if (found := _ORIGIN.match(url)) else url
+
+
+def receiver_of(url: str) -> str:
+    """Tells an alarm's actions apart in the outbox."""
+    return hashlib.sha256(url.encode()).hexdigest()[:16]
+
+
+def check_allowed(url: str, allowed: SelfService) -> None:
+    """Raises RequestError."""
+    kind, address = kind_of(url), url.removeprefix("mailto:")
+    if kind is ActionKind.WEBHOOK and not allowed.alarm_webhooks.admits_url(url):
+        raise RequestError(
+            f"alarms may not call {short(_origin(url))}; ask the operator to add it to alarm_webhook_allow"
+        )
+    if kind is ActionKind.MAIL and not any(fnmatchcase(address.lower(), p.lower()) for p in allowed.alarm_recipients):
+        raise RequestError(f"alarms may not send mail to {address}; ask the operator to add it to alarm_mail_allow")
+
+
+def seal_actions(secrets: PoolSecrets, alarm_id: str, settings: Mapping[str, Any]) -> bytes:
+    return secrets.seal_json(f"action list of alarm {alarm_id}", {key: settings[key] for key in ACTION_LISTS.values()})
+
+
+def open_actions(secrets: PoolSecrets, alarm: AlarmRecord) -> dict[str, Sequence[str]]:
+    """The URLs by the name of their setting. Raises SecretUnreadable."""
+    return dict(secrets.open_json(f"action list of alarm {alarm.id}", alarm.sealed_actions or b""))

@@ -1,0 +1,129 @@
+"""Derives events from what the database records anyway: tasks, and the states of servers.
+
+Problem: event alarms need each event once, also across a restart. Other work should not pay for them.
+
+Idea: a cursor says which tasks were seen to start and to end, and which state each server had. It is committed together
+with the alarms that fire. On PostgreSQL a task can be committed after one with a higher number, so the cursor keeps
+looking at the latest numbers.
+
+Rejected: a table of events. Every operation would have to write to it, and controllers of the previous release would not.
+
+Limit: a state that comes and goes between two rounds is not seen. The task that caused it is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from sqlalchemy import Connection, func, select
+
+from scheduler.alarms.event_types import OPERATIONS, STATE_CHANGE, Event
+from scheduler.alarms.resources import GROUP_KEY
+from scheduler.lifecycle.backups.operations import queue_of
+from scheduler.records import store
+from scheduler.records.alarms import AlarmCursorRecord
+from scheduler.records.tables import TASKS
+from scheduler.records.types import ServerRecord, TaskRecord, TaskState
+from scheduler.tasks.task_data.common import Uses
+from scheduler.tasks.task_data.servers import PowerData
+from scheduler.transactions.display_names import displayed
+
+LATE_TASKS_MAX: Final = 200
+"""How many tasks may overtake one whose transaction is still open."""
+NEW_TASKS_MAX: Final = 1000
+"""In one round. The rest waits for the next."""
+_ROW: Final = "events"
+
+
+def take_events(
+    connection: Connection, servers: Mapping[str, ServerRecord], since_s: float, now_s: float
+) -> list[Event]:
+    """The events that were not taken before, oldest first. Tasks that ended before `since_s` are skipped."""
+    stored = store.find(connection, AlarmCursorRecord, _ROW)
+    cursor = stored or AlarmCursorRecord(_ROW)
+    floor, ended = _task_states(connection, cursor, since_s)
+    changed = [int(key) for key, has_ended in ended.items() if cursor.tasks.get(key) != has_ended]
+    events = [
+        event
+        for task in sorted(store.find_all(connection, TaskRecord, changed), key=lambda task: task.id)
+        for event in _of_task(task, servers, is_new=str(task.id) not in cursor.tasks, has_ended=ended[str(task.id)])
+    ]
+    states = {key: server.state.value for key, server in servers.items()}
+    for key, server in servers.items():
+        if (old := cursor.server_states.get(key, "building")) != states[key]:
+            events.append(Event(STATE_CHANGE, server.project, now_s, _traits(server) | {"old_state": old}))
+
+    tasks = {key: has_ended for key, has_ended in ended.items() if int(key) > floor or not has_ended}
+    if (moved := AlarmCursorRecord(_ROW, floor, tasks, states)) != stored:
+        store.remove(connection, AlarmCursorRecord, _ROW)
+        store.add(connection, moved)
+    return sorted(events, key=lambda event: event.time_s)
+
+
+def watch_project(connection: Connection, project: str) -> None:
+    """Note the present states, for a project's first event alarm. The caller holds the evaluator's lock."""
+    if (cursor := store.find(connection, AlarmCursorRecord, _ROW)) is None:
+        store.add(connection, cursor := AlarmCursorRecord(_ROW))
+    states = {each.id: each.state.value for each in store.all_of(connection, ServerRecord, project=project)}
+    store.change(connection, AlarmCursorRecord, _ROW, server_states={**cursor.server_states, **states})
+
+
+def _task_states(connection: Connection, cursor: AlarmCursorRecord, since_s: float) -> tuple[int, dict[str, bool]]:
+    """The next floor, and whether each task of interest has ended."""
+    newest = connection.scalar(select(func.max(TASKS.c.id))) or 0
+    has_ended = TASKS.c.state != TaskState.OPEN.value
+    query = select(TASKS.c.id, has_ended).where(~has_ended | (TASKS.c.finished_s >= since_s))
+    limit = LATE_TASKS_MAX + NEW_TASKS_MAX
+    above = connection.execute(query.where(TASKS.c.id > cursor.task_floor).order_by(TASKS.c.id).limit(limit)).all()
+    below = [int(key) for key in cursor.tasks if int(key) <= cursor.task_floor]
+    rows = [*above, *(connection.execute(query.where(TASKS.c.id.in_(below))) if below else ())]
+    floor = max(cursor.task_floor, (above[-1][0] if len(above) == limit else newest) - LATE_TASKS_MAX)
+    return floor, {str(number): bool(is_over) for number, is_over in rows}
+
+
+def _of_task(
+    task: TaskRecord, servers: Mapping[str, ServerRecord], *, is_new: bool, has_ended: bool
+) -> Iterator[Event]:
+    work = task.kind
+    if work == "power":
+        power = PowerData.of(task.data)
+        work = "shelve" if power.shelve or power.offload else power.action.value
+    if not (operation := OPERATIONS.get(work)):
+        return
+    subject, name = task.subject.removeprefix(queue_of("")), task.data.subject_name
+    traits = {
+        "resource_id": subject,
+        "instance_id": subject if operation.startswith("compute.") else Uses.of(task.data).server,
+        "name": name,
+        "display_name": name,
+        "state": "deleted" if operation.endswith(".delete") and task.state is TaskState.DONE else "",
+        "project_id": task.project,
+        "tenant_id": task.project,
+        "user_id": task.data.user,
+        "request_id": task.data.request,
+    }
+    traits = {key: value for key, value in traits.items() if value}
+    if subject in servers and servers[subject].project == task.project:
+        traits |= _traits(servers[subject])
+    if is_new:
+        yield Event(f"{operation}.start", task.project, task.created_s, traits)
+    if has_ended:
+        phase = "end" if task.state is TaskState.DONE else "error"
+        yield Event(f"{operation}.{phase}", task.project, task.finished_s, traits)
+
+
+def _traits(server: ServerRecord) -> dict[str, Any]:
+    return {
+        "resource_id": server.id,
+        "instance_id": server.id,
+        "name": displayed(server),
+        "display_name": displayed(server),
+        "state": server.state.value,
+        "instance_type": server.flavor,
+        "vcpus": server.vcpus,
+        "memory_mb": server.memory_mib,
+        "project_id": server.project,
+        "tenant_id": server.project,
+        **({"server_group": server.metadata[GROUP_KEY]} if GROUP_KEY in server.metadata else {}),
+    }

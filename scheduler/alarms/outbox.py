@@ -1,0 +1,142 @@
+"""Sends the mail and the webhooks' requests that alarms have left in the database.
+
+Problem: a receiver can be down or slow, and the controller can die while it sends.
+
+Idea: an attempt is committed first, with the time of the next one. So no other controller takes the message meanwhile, and
+the attempts are bounded even if each ends in a crash. A message can arrive twice; its id tells.
+
+Invariants:
+- One receiver gets an alarm's messages in order.
+- The operator's lists are checked again at each attempt.
+- Projects send side by side, so one project's slow receivers delay another's message by one round at most.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
+from itertools import chain
+from typing import Final
+
+import trio
+from sqlalchemy import Connection, select
+
+from scheduler.alarms.actions import ActionKind, check_allowed, kind_of, open_actions, receiver_of
+from scheduler.alarms.history import set_result
+from scheduler.errors import RequestError, SchedulerError
+from scheduler.lifecycle.controller import Controller
+from scheduler.records import store
+from scheduler.records.alarms import AlarmMessageRecord, AlarmRecord
+from scheduler.records.secrets import PoolSecrets
+
+PAUSES_S: Final = (15, 60, 120, 300, 900, 1800)
+"""After each failed attempt but the last."""
+SEND_S_MAX: Final = 40.0
+ROUND_S: Final = 15.0
+SENDERS_PER_PROJECT: Final = 4
+SENDERS_MAX: Final = 16
+MAILS_PER_HOUR_MAX: Final = 100
+"""For one project. Each controller counts in its memory."""
+Send = Callable[[str, str, AlarmMessageRecord], Awaitable[str]]
+"""Takes a project, a URL and the message. Returns why the receiver has not confirmed it, or an empty string."""
+_MESSAGES, _ALARMS = store.TABLES[AlarmMessageRecord], store.TABLES[AlarmRecord]
+_WAITING: Final = (
+    select(_ALARMS.c.project, *_MESSAGES.c["id", "alarm_id", "receiver", "due_s"])
+    .join_from(_MESSAGES, _ALARMS, _MESSAGES.c.alarm_id == _ALARMS.c.id)
+    .order_by(_MESSAGES.c.entry_number.desc(), _MESSAGES.c.id)
+)
+
+
+class Outbox:
+    def __init__(self, controller: Controller, secrets: PoolSecrets, send: Send) -> None:
+        self._controller = controller
+        self._now_s = controller.tools.now_s
+        self._secrets = secrets
+        self._send = send
+        self._woken = trio.Event()
+        self._senders = trio.Semaphore(SENDERS_MAX)
+        self._mailed_s: defaultdict[str, deque[float]] = defaultdict(lambda: deque(maxlen=MAILS_PER_HOUR_MAX))
+
+    def wake(self) -> None:
+        self._woken.set()
+
+    async def run(self) -> None:
+        await self._controller.tools.jobs.repeat("alarm-messages", self.run_once, ROUND_S, wake=self._until_woken)
+
+    async def _until_woken(self) -> None:
+        await self._woken.wait()
+        self._woken = trio.Event()
+
+    async def run_once(self) -> float:
+        queues, until_s = await self._controller.read(self._due), trio.current_time() + ROUND_S
+        async with trio.open_nursery() as nursery:
+            for project, queue in list(queues.items()) * SENDERS_PER_PROJECT:
+                nursery.start_soon(self._drain, project, queue, until_s)
+        return 0.0 if queues else ROUND_S
+
+    def _due(self, connection: Connection) -> dict[str, Iterator[str]]:
+        """By project: the ids of the messages whose turn it is, first attempts first."""
+        oldest = {(row.alarm_id, row.receiver): row for row in connection.execute(_WAITING)}
+        due = defaultdict[str, list[str]](list)
+        for row in sorted(oldest.values(), key=lambda row: row.due_s):
+            if self._is_due(row.due_s):
+                due[row.project].append(row.id)
+        return {project: iter(ids) for project, ids in due.items()}
+
+    def _is_due(self, due_s: float) -> bool:
+        """A time beyond the longest pause is from a clock that was wrong."""
+        return not 0 < due_s - self._now_s() <= 2 * PAUSES_S[-1]
+
+    async def _drain(self, project: str, queue: Iterator[str], until_s: float) -> None:
+        for message_id in queue:
+            async with self._senders:
+                if claimed := await self._controller.read(partial(self._claim, message_id)):
+                    url, message = claimed
+                    problem = f"the receiver did not answer within {SEND_S_MAX:.0f} seconds"
+                    with trio.move_on_after(SEND_S_MAX):
+                        problem = await self._send(project, url, message)
+                    await self._controller.read(partial(self._settle, message, problem))
+            if trio.current_time() > until_s:
+                return
+
+    def _claim(self, message_id: str, connection: Connection) -> tuple[str, AlarmMessageRecord] | None:
+        """The URL, and the message as it was before this attempt."""
+        message = store.find(connection, AlarmMessageRecord, message_id)
+        if message is None or not self._is_due(message.due_s):
+            return None
+        alarm = store.find(connection, AlarmRecord, message.alarm_id, lock=True)
+        if alarm is None or store.find(connection, AlarmMessageRecord, message_id) != message:
+            return None
+        try:
+            url = self._admit(alarm, message)
+        except SchedulerError as error:
+            set_result(connection, message, f"not sent: {error}")
+            store.remove(connection, AlarmMessageRecord, message.id)
+            return None
+        due_s = self._now_s() + 2 * SEND_S_MAX
+        store.change(connection, AlarmMessageRecord, message.id, attempts=message.attempts + 1, due_s=due_s)
+        return url, message
+
+    def _admit(self, alarm: AlarmRecord, message: AlarmMessageRecord) -> str:
+        """The message's URL. Raises SchedulerError."""
+        urls = chain.from_iterable(open_actions(self._secrets, alarm).values())
+        if not (url := next((each for each in urls if receiver_of(each) == message.receiver), "")):
+            raise RequestError("the action was removed")
+        if message.attempts > len(PAUSES_S):
+            raise RequestError("the controller stopped during the last attempt")
+        check_allowed(url, self._controller.self_service)
+        if kind_of(url) is ActionKind.MAIL and not message.attempts:
+            times_s = self._mailed_s[alarm.project]
+            if len(times_s) == MAILS_PER_HOUR_MAX and abs(self._now_s() - times_s[0]) < 3600:
+                raise RequestError(f"a project's alarms send at most {MAILS_PER_HOUR_MAX} mails an hour")
+            times_s.append(self._now_s())
+        return url
+
+    def _settle(self, message: AlarmMessageRecord, problem: str, connection: Connection) -> None:
+        store.find(connection, AlarmRecord, message.alarm_id, lock=True)
+        if problem and message.attempts < len(PAUSES_S):
+            store.change(connection, AlarmMessageRecord, message.id, due_s=self._now_s() + PAUSES_S[message.attempts])
+            set_result(connection, message, f"will be tried again: {problem}")
+        elif store.remove(connection, AlarmMessageRecord, message.id):
+            set_result(connection, message, f"failed {message.attempts + 1} times: {problem}" if problem else "sent")
