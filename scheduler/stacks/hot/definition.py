@@ -19,6 +19,9 @@ class Identity:
     stack_name: str | Unknown = UNKNOWN
     project_id: str | Unknown = UNKNOWN
 
+    def parameters(self) -> dict[str, Any]:
+        return {"OS::stack_id": self.stack_id, "OS::stack_name": self.stack_name, "OS::project_id": self.project_id}
+
 
 class Resolver(Protocol):
     """The resources of one stack, by name. Answers may hold `Unknown`. A BadProperty gets the caller's line."""

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import difflib
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import contextmanager
 from itertools import islice
 from typing import Any
 
@@ -85,3 +86,13 @@ def as_text(value: object, *path: Any) -> str:
     if not isinstance(value, str):
         raise BadProperty(f"expected a string, but this is {kind_of(value)}", *path)
     return value
+
+
+@contextmanager
+def within(*prefix: Any) -> Iterator[None]:
+    """Put these keys before the path of a BadProperty."""
+    try:
+        yield
+    except BadProperty as error:
+        error.path = (*prefix, *error.path)
+        raise

@@ -100,6 +100,8 @@ class Schema:
     attributes: Mapping[str, str] = {}
     """Descriptions by name. Every type also has `show`, a map of all that are not secret."""
     secret_attributes: tuple[str, ...] = ()
+    secret_reference: bool = False
+    """What `get_resource` gives is a secret."""
     reveals_properties: bool = False
     """All attributes are secret once a property is. Otherwise only the attribute of that property's name is."""
     update_policy: Mapping[str, Property] = {}

@@ -94,6 +94,7 @@ class RandomString(ResourceType):
     }
     attributes = {"value": "The string. `get_resource` also gives it."}
     secret_attributes = ("value",)
+    secret_reference = True
 
     def validate(self, properties: Values) -> None:
         if first_unknown(dict(properties)):

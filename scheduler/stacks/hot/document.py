@@ -1,0 +1,217 @@
+"""Reads YAML or JSON into plain JSON values, and finds the line of a path.
+
+Idea: values are built straight from libyaml's events, which lets limits stop a file early. They carry no positions: the
+text is read again when a mistake needs its line.
+
+Rejected: `yaml.load`. It is several times slower, accepts duplicate keys, and overflows the stack on deep nesting.
+
+Keys are always strings. Dates stay strings as in Heat, and so does whatever else JSON has no number for.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, Final
+
+import yaml
+
+from scheduler.stacks.hot.errors import Path, TemplateError, brief
+from scheduler.stacks.hot.limits import DEPTH_MAX, NODE_BYTES, PARSED_BYTES_MAX, TOO_DEEP, Meter
+from scheduler.stacks.hot.schema import BadProperty
+
+_Loader: Final[Any] = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+_WORDS: Final = {
+    spelling: value
+    for words, value in (("yes true on", True), ("no false off", False), ("null ~ ", None))
+    for word in words.split(" ")
+    for spelling in (word, word.title(), word.upper())
+}
+_INTEGER: Final = re.compile(r"[-+]?(0b[01]{1,63}|0x[0-9a-fA-F]{1,15}|(?P<octal>0[0-7]{0,20})|[1-9](_?[0-9]){0,17})")
+_FLOAT: Final = re.compile(r"([-+]?[0-9]{1,30}\.[0-9]{0,30}|\.[0-9]{1,30})([eE][-+][0-9]{1,2})?")
+_TAG: Final = "tag:yaml.org,2002:"
+_TEXT_TAGS: Final = {"!", f"{_TAG}str", f"{_TAG}timestamp"}
+_TAGS: Final = _TEXT_TAGS | {_TAG + name for name in ("int", "float", "bool", "null", "map", "seq")}
+
+
+class Document:
+    """A file whose top is a map. Raises TemplateError."""
+
+    def __init__(self, name: str, text: str, meter: Meter | None = None) -> None:
+        self.name, self._text = name, text.removeprefix("\ufeff")
+        if "\0" in text:
+            raise TemplateError("the file has NUL characters, as UTF-16 does; save it as UTF-8", name)
+        try:
+            data = self._parse(meter or Meter(PARSED_BYTES_MAX))
+        except BadProperty as error:
+            raise TemplateError(str(error), name) from None
+        except (yaml.YAMLError, UnicodeError) as error:
+            raise self._syntax_error(error) from None
+        if not isinstance(data, dict | None):
+            raise TemplateError("the file must be a YAML or JSON map of sections (`name: ...`)", name)
+        self.data: dict[str, Any] = data or {}
+
+    def _parse(self, meter: Meter) -> Any:
+        if self._text.lstrip().startswith("{"):
+            # It may still be YAML, whose reader also gives the line of a duplicate key.
+            with suppress(json.JSONDecodeError):
+                return parse_json(self._text, meter)
+        reader = _Reader(self._text, meter)
+        try:
+            return reader.document()
+        except BadProperty as error:
+            raise TemplateError(str(error), self.name, reader.event.start_mark.line + 1) from None
+
+    def _syntax_error(self, error: Exception) -> TemplateError:
+        """PyYAML's own message quotes the line, which may hold a secret."""
+        if not isinstance(error, yaml.MarkedYAMLError) or error.problem_mark is None:
+            line = self._text.encode(errors="replace").count(b"\n", 0, getattr(error, "position", 0)) + 1
+            return TemplateError("the file has a control character or is not UTF-8; remove it", self.name, line)
+        index = error.problem_mark.line
+        has_tab = "\t" in "".join(self._text.split("\n")[index : index + 1])
+        advice = "indent with spaces, not tabs" if has_tab else "check indentation, quotes and brackets"
+        if error.context_mark and error.context_mark.line != index and not has_tab:
+            advice += f" from line {error.context_mark.line + 1} on"
+        return TemplateError(f"this is not valid YAML: {error.problem}; {advice}", self.name, index + 1)
+
+    def line(self, path: Path) -> int:
+        """The line of as much of the path as is written out. 0 if there is none, or only one."""
+        if "\n" not in self._text.strip():
+            return 0
+        line, take = 0, _Loader(self._text).get_event
+        with suppress(yaml.YAMLError):
+            *_, event = take(), take(), take()
+            for key in path:
+                found = next((entry for entry in _entries(event, take) if entry[0] == str(key)), None)
+                if found is None:
+                    break
+                _, line, event = found
+        return line
+
+    def error(self, error: BadProperty, *prefix: Any) -> TemplateError:
+        path = (*prefix, *error.path)
+        return TemplateError(str(error), self.name, self.line(path), path, getattr(error, "hint", ""))
+
+    @contextmanager
+    def locating(self, *prefix: Any) -> Iterator[None]:
+        """Turn a BadProperty into a TemplateError."""
+        try:
+            yield
+        except BadProperty as error:
+            raise self.error(error, *prefix) from None
+
+
+def parse_json(text: str, meter: Meter) -> Any:
+    """Raises JSONDecodeError, or BadProperty for JSON that can't be used."""
+    try:
+        value = json.loads(text, object_pairs_hook=_unique, parse_constant=str, parse_int=_plain, parse_float=_finite)
+        meter.weigh(value)
+        json.dumps(value, ensure_ascii=False).encode()
+    except RecursionError:
+        raise BadProperty(TOO_DEEP) from None
+    except UnicodeError:
+        raise BadProperty("a string has half of a surrogate pair; write the whole character") from None
+    return value
+
+
+def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    if len(found := dict(pairs)) < len(pairs):
+        raise json.JSONDecodeError("a key appears twice", "", 0)
+    return found
+
+
+def _finite(text: str) -> float | str:
+    return number if math.isfinite(number := float(text)) else text
+
+
+def _plain(text: str) -> Any:
+    """The value of a scalar without quotes, by YAML 1.1."""
+    if text in _WORDS:
+        return _WORDS[text]
+    if text[0] > "9":
+        return text
+    if match := _INTEGER.fullmatch(text):
+        return int(text, 8 if match["octal"] else 0)
+    return float(text) if _FLOAT.fullmatch(text) else text
+
+
+def _entries(start: Any, take: Callable[[], Any]) -> Iterator[tuple[str, int, Any]]:
+    """The key or index, line and first event of each value of a collection."""
+    index, is_map = 0, isinstance(start, yaml.MappingStartEvent)
+    while isinstance(start, yaml.CollectionStartEvent) and not isinstance(first := take(), yaml.CollectionEndEvent):
+        event = take() if is_map else first
+        yield getattr(first, "value", "") if is_map else str(index), first.start_mark.line + 1, event
+        index, depth = index + 1, int(isinstance(event, yaml.CollectionStartEvent))
+        while depth:
+            event = take()
+            depth += isinstance(event, yaml.CollectionStartEvent) - isinstance(event, yaml.CollectionEndEvent)
+
+
+class _Reader:
+    """`event` is the last one taken, which gives a mistake its line."""
+
+    def __init__(self, text: str, meter: Meter) -> None:
+        self._get_event, self._meter = _Loader(text).get_event, meter
+        self._anchors: dict[str, Any] = {}
+        self.event: Any = self._get_event()
+
+    def _take(self) -> Any:
+        self.event = self._get_event()
+        return self.event
+
+    def document(self) -> Any:
+        if isinstance(self._take(), yaml.StreamEndEvent):
+            return None
+        value = self._value(self._take(), 0)
+        self._take()
+        if not isinstance(self._take(), yaml.StreamEndEvent):
+            raise BadProperty("a second YAML document begins here; remove the `---`")
+        return value
+
+    def _value(self, event: Any, depth: int, *, is_key: bool = False) -> Any:
+        kind = type(event)
+        self._meter.spend(NODE_BYTES)
+        if kind is yaml.AliasEvent:
+            if event.anchor not in self._anchors:
+                raise BadProperty("this alias has no complete anchor before it; quote a string that begins with `*`")
+            self._meter.weigh(self._anchors[event.anchor], depth)
+            return self._anchors[event.anchor]
+        if event.tag and event.tag not in _TAGS:
+            raise BadProperty("YAML tags are not supported; write `{function: ...}`, or quote a string with `!`")
+        if kind is yaml.ScalarEvent:
+            is_text = is_key or (event.tag in _TEXT_TAGS if event.tag else event.style)
+            value = event.value if is_text else _plain(event.value)
+        elif depth >= DEPTH_MAX:
+            raise BadProperty(TOO_DEEP)
+        elif kind is yaml.MappingStartEvent:
+            value = self._map(depth + 1)
+        else:
+            value = []
+            while type(item := self._take()) is not yaml.SequenceEndEvent:
+                value.append(self._value(item, depth + 1))
+        if event.anchor:
+            self._anchors[event.anchor] = value
+        return value
+
+    def _map(self, depth: int) -> dict[str, Any]:
+        found: dict[str, Any] = {}
+        merged: list[Any] = []
+        while type(event := self._take()) is not yaml.MappingEndEvent:
+            key = self._value(event, depth, is_key=True)
+            if not isinstance(key, str):
+                raise BadProperty("a key must be a string; quote text with `{{`, or remove one pair of braces")
+            if key in found:
+                raise BadProperty(f"the key {brief(key)} appears twice; remove or rename one")
+            value = self._value(self._take(), depth)
+            if key == "<<" and not getattr(event, "style", ""):
+                merged += reversed(value) if isinstance(value, list) else [value]
+            else:
+                found[key] = value
+        if not merged:
+            return found
+        if not all(isinstance(each, dict) for each in merged):
+            raise BadProperty("`<<` merges maps only; write `<<: *anchor`")
+        return {key: value for each in (*merged, found) for key, value in each.items()}

@@ -1,0 +1,286 @@
+"""Evaluates the functions and conditions in a part of a template.
+
+Idea: one evaluator serves validation, plans and the engine. Without a resolver, whatever comes from a resource is
+`Unknown`. What it reads on the way gives the dependencies and the secrets, so no second walk can disagree with it.
+
+Invariant: the result of a function is data. A parameter or attribute that looks like a call is never evaluated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Set
+from dataclasses import dataclass, field
+from typing import Any, ClassVar, Final, NamedTuple
+
+from scheduler.stacks.hot.definition import Definition, Resolver
+from scheduler.stacks.hot.errors import BadName, Path, TooLarge, brief, suggestion, unknown
+from scheduler.stacks.hot.functions import PURE, BadArguments, Undecided, expect, known, positional
+from scheduler.stacks.hot.limits import DEPTH_MAX, NODE_BYTES, Meter
+from scheduler.stacks.hot.properties import mismatch
+from scheduler.stacks.hot.schema import BadProperty, Unknown, Values, first_unknown
+from scheduler.stacks.hot.template import Template
+from scheduler.stacks.hot.versions import CONDITION_FUNCTIONS, FUNCTIONS, WALLABY, calls, mistaken_call, needs
+
+_OMITTED: Final = object()
+"""From an `if` of two arguments whose condition is false."""
+_FACADE: Final = {"Metadata": "metadata", "DeletionPolicy": "deletion_policy", "UpdatePolicy": "update_policy"}
+
+
+class _MaybeOmitted(NamedTuple):
+    """From an `if` of two arguments whose condition is unknown. A list with it has no known length."""
+
+    value: Unknown
+
+
+class Read(NamedTuple):
+    """The call at `at` has used a resource, or a hidden value if `resource` is empty.
+
+    attribute    None for `get_resource`
+    is_certain   False in a branch that an `Unknown` may not choose
+    """
+
+    at: Path
+    resource: str = ""
+    attribute: list[Any] | None = None
+    is_certain: bool = True
+
+
+@dataclass(slots=True)
+class Context:
+    """What the functions of one stack can see. `facade` has the sections of the parent resource."""
+
+    template: Template
+    path: str
+    parameters: Values
+    hidden: Set[str]
+    resources: Mapping[str, Definition[Any]]
+    read_file: Callable[[str], str]
+    facade: Values | None
+    is_facade_secret: bool
+    conditions: dict[str, bool | Unknown] = field(default_factory=dict)
+
+
+class Evaluation:
+    """One use of a context. It raises BadProperty, with a path from the top of the template."""
+
+    def __init__(self, context: Context, resolver: Resolver | None = None) -> None:
+        self.meter = Meter()
+        self.reads: list[Read] = []
+        self.results: dict[Path, Any] = {}
+        """By the place of each call."""
+        self._context, self._resolver, self._version = context, resolver, context.template.version
+        self._calls = calls(self._version, False) if self._version else {}
+        self._is_certain = True
+        self._open_conditions: dict[str, int] = {}
+
+    def value(self, node: Any, at: Path) -> Any:
+        value = self._walk(node, at)
+        return None if value is _OMITTED else value.value if type(value) is _MaybeOmitted else value
+
+    def holds(self, body: Values, at: Path) -> bool | Unknown:
+        """The condition of a resource or output."""
+        return body.get("condition") is None or self.condition(body["condition"], (*at, "condition"))
+
+    def output(self, name: str) -> Any:
+        body, at = self._context.template.outputs[name], ("outputs", name, "value")
+        node, holds = body["value"], self.holds(body, at[:2])
+        if isinstance(holds, Unknown):
+            self._possible(node, at, holds)
+            return holds
+        # An output may be any map, so no type reveals a misspelt function.
+        key = next(iter(node)) if isinstance(node, dict) and len(node) == 1 else ""
+        if key.startswith(("get", "str_", "list_")) and key not in self._calls and (mistake := mistaken_call(node)):
+            raise BadName(mistake, *at)
+        return self.value(node, at) if holds else None
+
+    def _walk(self, node: Any, at: Path) -> Any:
+        if isinstance(node, dict):
+            if len(node) == 1 and (name := next(iter(node))) in self._calls:
+                return self._call(name, node[name], at)
+            self.meter.spend(NODE_BYTES * len(node) + sum(map(len, node)))
+            found = {}
+            for key, each in node.items():
+                if (value := self._walk(each, (*at, key))) is not _OMITTED:
+                    found[key] = value.value if type(value) is _MaybeOmitted else value
+            return found
+        if isinstance(node, list):
+            self.meter.spend(NODE_BYTES * len(node))
+            items = [self._walk(each, (*at, index)) for index, each in enumerate(node)]
+            for item in items:
+                if type(item) is _MaybeOmitted:
+                    return item.value
+            return [item for item in items if item is not _OMITTED]
+        if isinstance(node, str):
+            self.meter.spend(len(node))
+        return node
+
+    def _call(self, name: str, node: Any, at: Path) -> Any:
+        if refusal := self._calls[name]:
+            raise BadName(refusal, *at, name)
+        self.meter.spend(NODE_BYTES * 2)
+        if name == "if":
+            return self._if(node, (*at, name))
+        if name in ("not", "and", "or"):
+            return self._logic(name, node, (*at, name))
+        arguments = self.value(node, (*at, name))
+        try:
+            result = PURE[name](arguments, self.meter) if name in PURE else self._READERS[name](self, arguments, at)
+            self.meter.weigh(result)
+        except Undecided as undecided:
+            return undecided.result
+        except BadArguments as error:
+            raise _usage(name, str(error), at) from None
+        except BadProperty as error:
+            error.path = (*at, name, *error.path) if error.path else at
+            raise
+        self.results[at] = result
+        return result
+
+    def condition(self, node: Any, at: Path) -> bool | Unknown:
+        """Which branch a hidden parameter chooses is no secret."""
+        outer = self._calls, self.reads
+        self._calls, self.reads = calls(self._version, True), []
+        try:
+            value = self.value(node, at)
+        finally:
+            self._calls, self.reads = outer
+        if isinstance(value, str):
+            return self._named_condition(value, at)
+        if not isinstance(value, bool | Unknown):
+            raise mismatch("a condition's name, true, false or a function such as equals", value, *at)
+        return value
+
+    def _named_condition(self, name: str, at: Path) -> bool | Unknown:
+        decided, declared = self._context.conditions, self._context.template.conditions
+        if name not in decided:
+            if name not in declared:
+                raise unknown("condition", name, declared, *at)
+            if name in self._open_conditions:
+                raise BadName(f"the condition {name} depends on itself; remove this use of it", *at)
+            if sum(self._open_conditions.values()) > DEPTH_MAX:
+                raise TooLarge("conditions refer to each other too deeply; define each after those that it uses", *at)
+            self._open_conditions[name] = len(at)
+            try:
+                decided[name] = self.condition(declared[name], ("conditions", name))
+            finally:
+                del self._open_conditions[name]
+        return decided[name]
+
+    def _logic(self, name: str, node: Any, at: Path) -> bool | Unknown:
+        if name == "not":
+            value = self.condition(node, at)
+            return value if isinstance(value, Unknown) else not value
+        if not isinstance(node, list) or not node:
+            raise _usage(name, "needs a list", at)
+        values = [self.condition(each, (*at, index)) for index, each in enumerate(node)]
+        decisive = name == "or"
+        return decisive if decisive in values else first_unknown(values) or not decisive
+
+    def _if(self, node: Any, at: Path) -> Any:
+        if not isinstance(node, list) or len(node) not in (2, 3):
+            raise _usage("if", "needs a condition and its values", at)
+        if len(node) == 2 and self._version < WALLABY:
+            raise BadName(needs("`if` without a third argument", WALLABY), *at)
+        holds, node = self.condition(node[0], (*at, 0)), [*node, _OMITTED]
+        if not isinstance(holds, Unknown):
+            index = 1 if holds else 2
+            return self._walk(node[index], (*at, index))
+        result = Unknown(holds.resource)
+        first, second = (self._possible(node[index], (*at, index), result) for index in (1, 2))
+        if first == second and repr(first) == repr(second):  # 1 equals True
+            return first
+        may_omit = any(each is _OMITTED or type(each) is _MaybeOmitted for each in (first, second))
+        return _MaybeOmitted(result) if may_omit else result
+
+    def _possible(self, node: Any, at: Path, fallback: Unknown) -> Any:
+        """Evaluate what may never be used. Only a wrong name or size is a mistake for certain."""
+        was_certain, self._is_certain = self._is_certain, False
+        try:
+            return self._walk(node, at)
+        except (BadName, TooLarge):
+            raise
+        except BadProperty:
+            return fallback
+        finally:
+            self._is_certain = was_certain
+
+    def _get_param(self, arguments: Any, at: Path) -> Any:
+        name, *path = positional(arguments, 1) if isinstance(arguments, list) else [arguments]
+        parameters, hidden = self._context.parameters, self._context.hidden
+        if hidden and (not isinstance(name, str) or name in hidden):
+            self.reads.append(Read(at))
+        if expect(str, name) not in parameters:
+            error = BadName(f"The Parameter ({brief(name)}) was not provided.")
+            near = suggestion(name, parameters)
+            error.hint = f"D{near[1:]}" if near.endswith("?") else "Declare it under `parameters`."
+            raise error
+        value = parameters[name]
+        for key in path:
+            if isinstance(value, Unknown):
+                raise Undecided(value)
+            try:
+                value = value[str(known(key))] if isinstance(value, dict) else value[int(known(key))]
+            except (LookupError, TypeError, ValueError):
+                return ""  # as Heat
+        return value
+
+    def _resource(self, name: Any, attribute: list[Any] | None, at: Path) -> Definition[Any]:
+        where = (*at, "get_attr", 0) if attribute is not None else at
+        for read in reversed(self.reads):
+            if read.at[: len(at)] != at:
+                break
+            if read.resource and read.at[: len(where)] == where[: len(read.at)]:
+                raise BadName("a resource's name can't come from a resource; write the name itself")
+        if isinstance(name, Unknown):
+            self.reads.append(Read(at))  # it may turn out to be a secret
+        if expect(str, name) not in self._context.resources:
+            if name in self._context.template.resources:
+                raise BadProperty(f"the condition of {name} is false; use it within `if`, or under the same condition")
+            if name in self._context.parameters:
+                raise BadName(f"{name} is a parameter, not a resource; write {{get_param: {name}}}")
+            raise unknown("resource", name, self._context.resources)
+        self.reads.append(Read(at, name, attribute, self._is_certain))
+        return self._context.resources[name]
+
+    def _get_resource(self, name: Any, at: Path) -> Any:
+        self._resource(name, None, at)
+        return self._resolver.reference(name) if self._resolver else Unknown(self._context.path + name, True)
+
+    def _get_attr(self, arguments: Any, at: Path) -> Any:
+        name, *path = positional(arguments, 1)
+        schema = self._resource(name, path, at).schema
+        if path and not schema.has_attribute(expect(str, path[0])):
+            raise BadName(f"{name} has no attribute {brief(path[0])}; {suggestion(path[0], schema.attributes)}")
+        if not all(isinstance(key, str | int) for key in known(path)):
+            raise BadArguments("takes only strings and whole numbers")
+        return self._resolver.attribute(name, path) if self._resolver else Unknown(self._context.path + name)
+
+    def _ref(self, name: Any, at: Path) -> Any:
+        is_resource = expect(str, name) in self._context.resources
+        return self._get_resource(name, at) if is_resource else self._get_param(name, at)
+
+    def _get_file(self, name: Any, _: Path) -> str:
+        return self._context.read_file(expect(str, name))
+
+    def _facade(self, name: Any, at: Path) -> Any:
+        if (section := _FACADE.get(expect(str, name), name)) not in _FACADE.values():
+            raise unknown("section", name, _FACADE.values())
+        if self._context.facade is None:
+            raise BadProperty("resource_facade works only in a nested template; use a parameter")
+        if self._context.is_facade_secret:
+            self.reads.append(Read(at))
+        return self._context.facade[section]
+
+    _READERS: ClassVar[dict[str, Callable[[Any, Any, Path], Any]]] = {
+        "get_param": _get_param,
+        "get_resource": _get_resource,
+        "get_attr": _get_attr,
+        "get_file": _get_file,
+        "resource_facade": _facade,
+        "Ref": _ref,
+        "Fn::ResourceFacade": _facade,
+    }
+
+
+def _usage(name: str, problem: str, at: Path) -> BadProperty:
+    return BadProperty(f"{name} {problem}; write {name}: {(FUNCTIONS | CONDITION_FUNCTIONS)[name].usage}", *at)

@@ -1,0 +1,90 @@
+"""What all stacks of a tree share: the files, each parsed once, the environment, the types and the limits."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Generic
+
+from scheduler.records.stack_source import StackSource
+from scheduler.stacks.hot import limits
+from scheduler.stacks.hot.definition import S
+from scheduler.stacks.hot.document import Document
+from scheduler.stacks.hot.environment import Environment
+from scheduler.stacks.hot.errors import BadName, TemplateError, brief, suggestion
+from scheduler.stacks.hot.limits import Meter, Total
+from scheduler.stacks.hot.references import TEMPLATE_ENDINGS, find_file
+from scheduler.stacks.hot.schema import UNKNOWN, BadProperty, Values
+from scheduler.stacks.hot.template import NestedSchema, Template, parse_template
+
+
+class Library(Generic[S]):
+    """Raises TemplateError. Without `need_values`, a parameter that lacks a value is `Unknown`."""
+
+    def __init__(self, source: StackSource, types: Mapping[str, S], *, need_values: bool) -> None:
+        _check_size(source)
+        self.files, self.types, self.need_values = source.files, types, need_values
+        self.work = Total(limits.WORK_BYTES_MAX, limits.TOO_MUCH)
+        self.resources = {is_sample: Total(limits.RESOURCES_MAX, limits.TOO_MANY) for is_sample in (False, True)}
+        self.nested: dict[str, NestedSchema] = {}
+        self._meter = meter = Meter(limits.PARSED_BYTES_MAX)
+        self.root = parse_template(Document(source.name, source.template, meter), meter)
+        self.environment = Environment(self.root.parameters)
+        for each in source.environments:
+            if each not in self.files and each.endswith((*TEMPLATE_ENDINGS, ".env")) and len(each.split()) == 1:
+                raise TemplateError(f"the environment {brief(each)} was not sent; add it to the request's files")
+            name = each if each in self.files else "environment"
+            self.environment.add(Document(name, self.files.get(each, each), meter), self.files, meter)
+        for name, value in source.parameters.items():
+            if value is not None:
+                self.environment.parameters[name] = value
+                self.environment.origins.pop(("parameters", name), None)
+
+    def parameters(
+        self, template: Template, given: Values, locate: Callable[[str, BadProperty], TemplateError], total: Meter
+    ) -> dict[str, Any]:
+        """The checked values: those given, else the environment's defaults, else the template's."""
+        found, meter = {}, Meter()
+        for name in given:
+            if name not in template.parameters:
+                near = suggestion(name, template.parameters)
+                raise locate(name, BadName(f"The Parameter ({brief(name)}) was not defined in template; {near}"))
+        for name, parameter in template.parameters.items():
+            choices = (given.get(name), self.environment.parameter_defaults.get(name), parameter.default)
+            value = next((each for each in choices if each is not None), None if self.need_values else UNKNOWN)
+            if value is None:
+                raise locate(name, BadName(f"The Parameter ({name}) was not provided. Give it a value or a default."))
+            try:
+                found[name] = parameter.check(value, meter)
+            except BadProperty as error:
+                raise locate(name, error) from None
+        total.spend(meter.spent_bytes + len(found) * limits.NODE_BYTES * 2)
+        return found
+
+    def file_key(self, reference: str, referrer: str) -> str:
+        """Raises BadProperty."""
+        if (key := find_file(reference, referrer, self.files)) is None:
+            advice = "the controller fetches no URL, so send" if "://" in reference else "send"
+            raise BadName(f"the file {brief(reference)} is missing; {advice} it with the template")
+        return key
+
+    def template(self, reference: str, referrer: str) -> NestedSchema:
+        """What a type's name stands for, if it is none of `types`. Raises BadProperty and TemplateError."""
+        if not reference.endswith(TEMPLATE_ENDINGS) and not find_file(reference, referrer, self.files):
+            near = suggestion(reference, [*self.types, *self.environment.registry])
+            advice = near if near.endswith("?") else "`openstack orchestration resource type list` shows the types"
+            raise BadName(f"unknown resource type {brief(reference)}; {advice}")
+        if (key := self.file_key(reference, referrer)) not in self.nested:
+            template = parse_template(Document(key, self.files[key], self._meter), self._meter)
+            self.nested[key] = NestedSchema(template, self.environment.parameter_defaults)
+        return self.nested[key]
+
+
+def _check_size(source: StackSource) -> None:
+    if len(source.files) + len(source.environments) > limits.FILES_MAX:
+        raise TemplateError(f"a stack can have {limits.FILES_MAX:,} files; combine some")
+    environments = (source.files.get(each, each) for each in source.environments)
+    if sum(map(len, (source.template, *source.files, *source.files.values(), *environments))) > limits.SOURCE_BYTES_MAX:
+        raise TemplateError(
+            f"a template and its files can have {limits.SOURCE_BYTES_MAX // limits.MIB} MiB; "
+            "let servers download large files from a bucket"
+        )

@@ -1,0 +1,76 @@
+"""The limits of a stack's source, and the meter that enforces those on work.
+
+Problem: a few lines can describe gigabytes, through aliases, `repeat`, `str_replace` or templates that nest each other.
+
+Idea: one measure for time and memory. A value weighs its characters plus `NODE_BYTES` for each item, and whoever builds
+a value pays for it first. Rejected: a deadline, by which a stack would be valid on an idle controller only.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from typing import Final
+
+from scheduler.stacks.hot.errors import TooLarge
+
+MIB: Final = 1 << 20
+NODE_BYTES: Final = 64
+"""About what Python needs for an item of a list or map."""
+SOURCE_BYTES_MAX: Final = 8 * MIB
+FILES_MAX: Final = 1000
+PARSED_BYTES_MAX: Final = 32 * MIB
+"""All templates and environments, with their aliases expanded."""
+VALUE_BYTES_MAX: Final = 16 * MIB
+"""One resource, one output, or the parameters of one stack."""
+WORK_BYTES_MAX: Final = 128 * MIB
+DEPTH_MAX: Final = 64
+NESTING_MAX: Final = 10
+"""Heat allows 5. A group is a level."""
+RESOURCES_MAX: Final = 5000
+NAME_LENGTH_MAX: Final = 255
+
+TOO_DEEP: Final = f"lists and maps are nested more than {DEPTH_MAX} deep; flatten them"
+TOO_MANY: Final = f"a stack can have {RESOURCES_MAX:,} resources with those of its nested stacks; split it"
+TOO_MUCH: Final = f"the stack's values take more than {WORK_BYTES_MAX // MIB} MiB to compute; split the stack"
+
+
+class Meter:
+    """Counts what one task builds. Raises TooLarge."""
+
+    def __init__(self, limit_bytes: int = VALUE_BYTES_MAX) -> None:
+        self.limit_bytes, self.spent_bytes = limit_bytes, 0
+
+    def spend(self, size_bytes: int) -> None:
+        self.spent_bytes += size_bytes
+        if self.spent_bytes > self.limit_bytes:
+            raise TooLarge(
+                f"this expands to more than {self.limit_bytes // MIB} MiB or {self.limit_bytes // NODE_BYTES:,} "
+                "items; repeat less, or use smaller values"
+            )
+
+    def weigh(self, value: object, depth: int = 0) -> None:
+        """Pay for a value. A shared part counts each time, because it is stored each time."""
+        if isinstance(value, str):
+            self.spend(len(value))
+        elif isinstance(value, dict | list):
+            if depth >= DEPTH_MAX:
+                raise TooLarge(TOO_DEEP)
+            items = (*value, *value.values()) if isinstance(value, dict) else value
+            self.spend(NODE_BYTES * len(items))
+            for item in items:
+                self.weigh(item, depth + 1)
+
+
+class Total:
+    """A sum over a tree of stacks. A step that is repeated replaces its earlier share."""
+
+    def __init__(self, limit: int, refusal: str) -> None:
+        self._left, self._refusal = limit, refusal
+        self._shares: dict[Hashable, int] = {}
+
+    def set(self, key: Hashable, share: int) -> None:
+        """Raises TooLarge."""
+        self._left -= share - self._shares.get(key, 0)
+        self._shares[key] = share
+        if self._left < 0:
+            raise TooLarge(self._refusal)

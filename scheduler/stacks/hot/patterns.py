@@ -1,0 +1,96 @@
+"""Matches `allowed_pattern` with bounded work.
+
+Problem: `re` backtracks and can't be interrupted, so `(a+)+b` on forty characters would stop the controller for hours.
+
+Idea: `re` parses the pattern and tests single characters. We follow the set of all positions that a part can end at, so
+nothing is tried twice, and each step pays the meter.
+
+Rejected: RE2, which lacks the lookaheads of password rules; `regex` with a timeout, whose verdict depends on load.
+"""
+
+from __future__ import annotations
+
+import importlib
+import re
+from typing import Any, Final
+
+from scheduler.stacks.hot.errors import TooLarge
+from scheduler.stacks.hot.limits import DEPTH_MAX, NODE_BYTES, Meter
+from scheduler.stacks.hot.schema import BadProperty
+
+# These have no public names since Python 3.11.
+_parser: Final = importlib.import_module("re._parser")
+_compiler: Final = importlib.import_module("re._compiler")
+PATTERN_LENGTH_MAX: Final = 4096
+_Parts = list[tuple[Any, ...]]
+
+
+class Pattern:
+    """A Python regular expression. Raises BadProperty."""
+
+    def __init__(self, text: str, meter: Meter) -> None:
+        if len(text) > PATTERN_LENGTH_MAX:
+            raise BadProperty(f"a pattern can have {PATTERN_LENGTH_MAX:,} characters; shorten it")
+        meter.spend(len(text) * NODE_BYTES * 4)
+        try:
+            parsed = _parser.parse(text)
+            self._parts = _prepare(parsed, parsed.state.flags, meter, 0)
+        except (re.error, OverflowError, RecursionError, ValueError) as error:
+            raise BadProperty(f"this pattern can't be used: {error}") from None
+
+    def matches(self, text: str, meter: Meter) -> bool:
+        try:
+            return len(text) in _ends(self._parts, {0}, text, meter)
+        except TooLarge:
+            raise TooLarge("allowed_pattern takes too long on this value; simplify the pattern") from None
+
+
+def _prepare(parsed: Any, flags: int, meter: Meter, depth: int) -> _Parts:
+    if depth > DEPTH_MAX:
+        raise ValueError(f"it is nested more than {DEPTH_MAX} deep")
+    parts: _Parts = []
+    for code, value in parsed:
+        match str(code):
+            case "SUBPATTERN":
+                parts += _prepare(value[3], (flags | value[1]) & ~value[2], meter, depth + 1)
+            case "BRANCH":
+                parts.append(("any", [_prepare(each, flags, meter, depth + 1) for each in value[1]]))
+            case "MAX_REPEAT" | "MIN_REPEAT":
+                parts.append(("repeat", _prepare(value[2], flags, meter, depth + 1), value[0], value[1]))
+            case "ASSERT" | "ASSERT_NOT" as name:
+                back, widest = value[1].getwidth() if value[0] < 0 else (0, 0)
+                if back != widest:
+                    raise ValueError("a lookbehind must have a fixed width")
+                parts.append(("look", _prepare(value[1], flags, meter, depth + 1), back, name == "ASSERT"))
+            case "LITERAL" | "NOT_LITERAL" | "ANY" | "IN" | "AT" | "FAILURE" as name:
+                if name == "IN":  # the compiler visits each character of a range
+                    meter.spend(
+                        sum(min(each[1] - each[0], 1 << 16) * 4 for kind, each in value if str(kind) == "RANGE")
+                    )
+                parts.append(("one", _compiler.compile(_parser.SubPattern(_parser.State(), [(code, value)]), flags)))
+            case _:
+                raise ValueError("write it without backreferences, atomic groups and possessive repeats")
+    return parts
+
+
+def _ends(parts: _Parts, starts: set[int], text: str, meter: Meter) -> set[int]:
+    meter.spend(NODE_BYTES + len(starts))
+    for part in parts:
+        if not starts:
+            break
+        meter.spend(NODE_BYTES * len(starts))
+        match part:
+            case "one", compiled:
+                starts = {found.end() for at in starts if (found := compiled.match(text, at))}
+            case "any", branches:
+                starts = {at for each in branches for at in _ends(each, starts, text, meter)}
+            case "look", inner, back, wanted:
+                starts = {at for at in starts if bool(at >= back and _ends(inner, {at - back}, text, meter)) == wanted}
+            case "repeat", inner, least, most:
+                count, reached = 0, set[int]()
+                while starts and count <= most:
+                    if count >= least:
+                        reached |= starts
+                    count, starts = count + 1, _ends(inner, starts, text, meter) - reached
+                starts = reached
+    return starts

@@ -1,0 +1,82 @@
+"""Lists the files that a template or environment refers to, so that a client can send them. Cheap to import."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Container, Iterator
+from dataclasses import dataclass
+from typing import Any, Final
+
+from scheduler.stacks.hot.document import Document
+from scheduler.stacks.hot.errors import Path
+
+TEMPLATE_ENDINGS: Final = (".yaml", ".yml", ".template", ".json", ".hot")
+
+
+@dataclass(frozen=True, slots=True)
+class Reference:
+    """`key` is the file's name in `StackSource.files`. A URL stays as it is written."""
+
+    key: str
+    is_template: bool
+    document: Document
+    path: Path
+
+    @property
+    def where(self) -> str:
+        line = self.document.line(self.path)
+        return f"{self.document.name}:{line}" if line else self.document.name
+
+
+def file_key(reference: str, referrer: str) -> str:
+    """The name of a file, given the name of the file that refers to it."""
+    if "://" in reference:
+        return reference
+    scheme, separator, path = referrer.rpartition("://")
+    return scheme + separator + posixpath.normpath(posixpath.join(posixpath.dirname(path), reference))
+
+
+def find_file(reference: str, referrer: str, files: Container[str]) -> str | None:
+    """A file beside the referrer comes first, because two folders may each have one of that name."""
+    keys = (file_key(reference, referrer), reference, posixpath.normpath(reference))
+    return next((key for key in keys if key in files), None)
+
+
+def template_files(text: str, name: str) -> list[Reference]:
+    """Raises TemplateError."""
+    document = Document(name, text)
+    return [
+        Reference(file_key(value, name), path[-1] != "get_file", document, path)
+        for path, value in _strings(document.data, ())
+        if path[-1] == "get_file" or (_is_type(path) and value.endswith(TEMPLATE_ENDINGS))
+    ]
+
+
+def environment_files(text: str, name: str) -> list[Reference]:
+    """Raises TemplateError."""
+    document = Document(name, text)
+    return [
+        Reference(file_key(value, registry_base(document)), True, document, path)
+        for path, value in _strings(document.data.get("resource_registry"), ("resource_registry",))
+        if value.endswith(TEMPLATE_ENDINGS)
+    ]
+
+
+def registry_base(environment: Document) -> str:
+    """The referrer of the files in an environment's registry."""
+    registry = environment.data.get("resource_registry")
+    base = registry.get("base_url") if isinstance(registry, dict) else None
+    return f"{file_key(base, environment.name)}/" if isinstance(base, str) else environment.name
+
+
+def _is_type(path: Path) -> bool:
+    """Whether a resource, a group or a chain names a type there."""
+    return bool(path[0] == "resources" and (path[-1] == "type" or path[2:-1] == ("properties", "resources")))
+
+
+def _strings(value: Any, path: Path) -> Iterator[tuple[Path, str]]:
+    if isinstance(value, str):
+        yield path, value
+    elif isinstance(value, dict | list):
+        for key, each in value.items() if isinstance(value, dict) else enumerate(value):
+            yield from _strings(each, (*path, key))

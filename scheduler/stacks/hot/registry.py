@@ -1,0 +1,97 @@
+"""An environment's `resource_registry`, as one stack of a tree sees it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container
+from fnmatch import fnmatchcase
+from typing import Any, Final
+
+from scheduler.stacks.hot.errors import Path, as_list, as_map, as_text, brief, unknown
+from scheduler.stacks.hot.limits import NAME_LENGTH_MAX, NESTING_MAX, NODE_BYTES, Meter
+from scheduler.stacks.hot.references import TEMPLATE_ENDINGS
+from scheduler.stacks.hot.schema import BadProperty
+
+_MARKS: Final = {
+    "hooks": tuple(f"{when}-{action}" for when in ("pre", "post") for action in ("create", "update", "delete")),
+    "restricted_actions": ("update", "replace"),
+}
+
+
+def merge_registry(into: dict[str, Any], given: object, path: Path, file_key: Callable[[str], str]) -> None:
+    """Add one environment's entries. Null removes an entry. Raises BadProperty."""
+    is_top = len(path) == 1
+    for key, value in as_map(given, *path).items():
+        at = (*path, key)
+        if len(key) > NAME_LENGTH_MAX:
+            raise BadProperty(f"a name can have {NAME_LENGTH_MAX} characters", *at)
+        if key == "resources" if is_top else len(path) == 2 or (isinstance(value, dict) and key not in _MARKS):
+            if not isinstance(into.get(key), dict):
+                into[key] = {}
+            merge_registry(into[key], value, at, file_key)
+        elif value is None or key == "base_url":
+            into.pop(key, None)
+        elif key in _MARKS and not is_top:
+            for each in [value] if isinstance(value, str) else as_list(value, *at):
+                if each not in _MARKS[key]:
+                    raise unknown(key[:-1].replace("_", " "), each, _MARKS[key], *at)
+            into[key] = value if isinstance(value, str) else list(dict.fromkeys(value))
+        elif any(value in each for each in _MARKS.values()):
+            raise BadProperty(f"write this as `resources: {{NAME: {{{' or '.join(_MARKS)}: {value}}}}}`", *at)
+        else:
+            into[key] = file_key(as_text(value, *at))
+
+
+class Registry:
+    """`types` applies to every resource. `resources` has the entries for names and patterns at this level."""
+
+    def __init__(self, types: dict[str, str], resources: list[tuple[str, Any]], meter: Meter) -> None:
+        meter.spend((len(types) + len(resources)) * 8)
+        self._types, self._meter = types, meter
+        self._wildcards = sorted((key for key in types if key.endswith("*")), key=len, reverse=True)
+        self._named: dict[str, list[dict[str, Any]]] = {}
+        for key, entry in resources:
+            if isinstance(entry, dict):
+                self._named.setdefault(key, []).append(entry)
+        self._patterns = [key for key in self._named if any(sign in key for sign in "*?[")]
+
+    def entries(self, resource: str) -> list[dict[str, Any]]:
+        """Those that match a resource, the most specific last."""
+        keys = [key for key in self._patterns if key != resource and fnmatchcase(resource, key)]
+        found = [entry for key in (*keys, resource) for entry in self._named.get(key, ())]
+        self._meter.spend((len(self._patterns) + len(found)) * NODE_BYTES)
+        return found
+
+    def resolve(self, name: str, entries: list[dict[str, Any]], known: Container[str]) -> tuple[str, str]:
+        """The type or file that a type's name leads to, and the key of the last mapping. Raises BadProperty."""
+        key = ""
+        for _ in range(NESTING_MAX):
+            own = [each[name] for each in entries if isinstance(each.get(name), str)]
+            used, target = name, own[-1] if own else self._types.get(name)
+            if target is None and not (key and name.endswith(TEMPLATE_ENDINGS)):
+                used, target = self._by_wildcard(name, known)
+            if target is None or target == name:
+                return name, key
+            name, key = target, used
+        raise BadProperty(f"the resource_registry maps {brief(name)} in a circle; remove one of its entries")
+
+    def _by_wildcard(self, name: str, known: Container[str]) -> tuple[str, str | None]:
+        self._meter.spend(len(self._wildcards) * 8)
+        for key in self._wildcards:
+            if name.startswith(key[:-1]):
+                target = self._types[key]
+                if not target.endswith("*"):
+                    return key, target
+                if (target := target[:-1] + name[len(key) - 1 :]) in known or target in self._types:
+                    return key, target
+        return "", None
+
+    def below(self, resource: str, without: str, meter: Meter) -> Registry:
+        """For a nested stack. A template that stands for a type can use that type, so its mapping is left out."""
+        types = {key: each for key, each in self._types.items() if key != without}
+        return Registry(types, [item for entry in self.entries(resource) for item in entry.items()], meter)
+
+
+def marks(entries: list[dict[str, Any]], key: str) -> frozenset[str]:
+    """A resource's `hooks` or `restricted_actions`."""
+    values = (entry.get(key, ()) for entry in entries)
+    return frozenset(each for value in values for each in ([value] if isinstance(value, str) else value))

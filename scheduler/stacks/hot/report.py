@@ -1,0 +1,66 @@
+"""The answer of Heat's `/validate`. It repeats only what the same request has sent."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from scheduler.records.stack_source import StackSource
+from scheduler.stacks.hot.parameters import Parameter
+from scheduler.stacks.hot.references import TEMPLATE_ENDINGS
+from scheduler.stacks.hot.schema import Schema, first_unknown
+from scheduler.stacks.hot.scope import Scope, bind
+from scheduler.stacks.hot.validation import validate
+
+_SUFFIXES: Final = {"length": "Length", "range": "Value", "modulo": ""}
+
+
+def validation_report(source: StackSource, types: Mapping[str, Schema], show_nested: bool = False) -> dict[str, Any]:
+    """Parameters need no values. Raises TemplateError."""
+    scope = bind(source, types, need_values=False)
+    validate(scope)
+    environment = scope.environment.as_dict()
+    for each in scope.resources.values():
+        if each.type_name.endswith(TEMPLATE_ENDINGS):
+            environment["resource_registry"].setdefault(each.type_name, each.type_name)
+    return _stack(scope, show_nested) | {"Environment": environment}
+
+
+def _stack(scope: Scope[Schema], show_nested: bool) -> dict[str, Any]:
+    template, defaults = scope.template, scope.environment.parameter_defaults
+    parameters = {
+        name: _parameter(each, defaults.get(name, each.default), scope.given.get(name))
+        for name, each in template.parameters.items()
+    }
+    nested = {
+        name: _stack(sample[0], show_nested) | {"Type": each.type_name}
+        for name, each in scope.resources.items()
+        if show_nested and (sample := scope.sample(name))
+    }
+    optional = {"ParameterGroups": template.data.get("parameter_groups"), "NestedParameters": nested}
+    return {"Description": template.description, "Parameters": parameters} | {
+        key: each for key, each in optional.items() if each
+    }
+
+
+def _parameter(parameter: Parameter, default: Any, value: Any) -> dict[str, Any]:
+    found = {
+        "Type": _camel_case(parameter.type),
+        "Description": parameter.description,
+        "Label": parameter.label,
+        "NoEcho": str(parameter.hidden).lower(),
+        "Default": default,
+        "Value": None if first_unknown(value) else value,
+        "Tags": parameter.tags or None,
+        "ConstraintDescription": " ".join(filter(None, (each.description for each in parameter.constraints))) or None,
+    }
+    for each in parameter.constraints:
+        if each.kind in _SUFFIXES:
+            found |= {key.title() + _SUFFIXES[each.kind]: bound for key, bound in each.rule.items()}
+        else:
+            found[_camel_case(each.kind)] = each.rule
+    return {key: each for key, each in found.items() if each is not None}
+
+
+def _camel_case(name: str) -> str:
+    return name.title().replace("_", "")

@@ -1,0 +1,139 @@
+"""Evaluates the resources of one stack, and finds their order. Everything here raises BadProperty."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from scheduler.stacks.hot.definition import Definition, Evaluated
+from scheduler.stacks.hot.errors import BadName, Path, TooLarge, as_list, as_text, unknown, within
+from scheduler.stacks.hot.evaluation import Evaluation, Read
+from scheduler.stacks.hot.graph import ordered
+from scheduler.stacks.hot.limits import Meter
+from scheduler.stacks.hot.parameters import EMPTY
+from scheduler.stacks.hot.properties import check_fields
+from scheduler.stacks.hot.schema import UNKNOWN, BadProperty, Member, Schema, Unknown, Values
+from scheduler.stacks.hot.template import NestedSchema, Template
+
+
+@dataclass(frozen=True, slots=True)
+class Draft:
+    """A resource before any exists. `is_usable` is False if its values are wrong, but its condition may be false."""
+
+    values: Evaluated
+    reads: list[Read]
+    is_usable: bool = True
+
+
+def evaluate_resource(definition: Definition[Any], body: Values, evaluation: Evaluation, *, is_lax: bool) -> Evaluated:
+    """`is_lax` ignores the properties that a nested template does not declare."""
+    schema, at = definition.schema, ("resources", definition.name)
+    given, metadata, policy = (
+        evaluation.value(body[key], (*at, key)) or None if key in body else None
+        for key in ("properties", "metadata", "update_policy")
+    )
+    policy_fields = schema.update_policy if definition.type and schema.properties is not None else None
+    if isinstance(schema, NestedSchema) and isinstance(given, dict):
+        fields, declared = schema.properties or {}, schema.template.parameters
+        given = {
+            key: EMPTY[declared[key].type] if value is None and key in fields and fields[key].required else value
+            for key, value in given.items()
+            if key in fields or not is_lax
+        }
+    is_own = definition.external_id is None
+    evaluation.meter.spend(len(schema.properties or ()) * 16)
+    properties = check_fields(schema.properties, given, (*at, "properties"), require=is_own)
+    if is_own and not isinstance(given, Unknown):
+        with within(*at, "properties"):
+            schema.validate(properties)
+    return Evaluated(
+        properties,
+        check_fields(None, metadata, (*at, "metadata")),
+        check_fields(policy_fields, policy, (*at, "update_policy")),
+    )
+
+
+def draft_resource(definition: Definition[Any], body: Values, evaluation: Evaluation, *, is_lax: bool) -> Draft:
+    """Also sets the definition's deletion policy and external id."""
+    at, policies = ("resources", definition.name), definition.schema.deletion_policies
+    try:
+        if isinstance(policy := _setting(body, (*at, "deletion_policy"), evaluation), str):
+            if policy.title() not in policies:
+                problem = f"{definition.type_name} takes the deletion_policy {' or '.join(policies)}"
+                raise BadProperty(problem, *at, "deletion_policy")
+            definition.deletion_policy = policy.title()
+        definition.external_id = _setting(body, (*at, "external_id"), evaluation) or None
+        if definition.external_id and definition.type is None:
+            raise BadName("a nested template can't be external; remove external_id", *at, "external_id")
+        return Draft(evaluate_resource(definition, body, evaluation, is_lax=is_lax), evaluation.reads)
+    except BadProperty as error:
+        error.path = error.path or at
+        if definition.is_certain or isinstance(error, BadName | TooLarge):
+            raise
+    values = Evaluated(check_fields(definition.schema.properties, UNKNOWN, at), {}, {})
+    return Draft(values, evaluation.reads, is_usable=False)
+
+
+def _setting(body: Values, at: Path, evaluation: Evaluation) -> str | Unknown | None:
+    if at[-1] not in body:
+        return None
+    value = evaluation.value(body[at[-1]], at)
+    if any(read.resource for read in evaluation.reads):
+        raise BadName(f"{at[-1]} can't come from a resource; use a parameter", *at)
+    return value if isinstance(value, Unknown | None) else as_text(value, *at)
+
+
+def sample_members(schema: Schema, values: Evaluated) -> tuple[Mapping[str, Member], int]:
+    """Members that stand for all of a group's, and how many times. An empty group's definition is checked too."""
+    members = schema.members(values.properties, {}, values.update_policy) or {}
+    if not schema.member_property:
+        return members, int(bool(members))
+    for name, member in members.items():
+        return {name: member}, len(members)
+    body = _without(values.properties.get("index_var"), values.properties[schema.member_property])
+    if not isinstance(body, dict) or not isinstance(body.get("type"), str):
+        return {}, 0
+    return {"0": Member(body["type"], body.get("properties") or {}, body.get("metadata") or {})}, 0
+
+
+def _without(placeholder: object, value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _without(placeholder, each) for key, each in value.items()}
+    if isinstance(value, list):
+        return [_without(placeholder, each) for each in value]
+    return UNKNOWN if isinstance(value, str) and isinstance(placeholder, str) and placeholder in value else value
+
+
+def dependencies(
+    template: Template, definitions: Mapping[str, Definition[Any]], drafts: Mapping[str, Draft], meter: Meter
+) -> dict[str, frozenset[str]]:
+    """By resource, in an order in which they can be created."""
+    own = {name: each for name, each in drafts.items() if each.is_usable and definitions[name].external_id is None}
+    providers: dict[Hashable, list[str]] = {}
+    for name, draft in own.items():
+        for key in definitions[name].schema.provides(draft.values.properties):
+            providers.setdefault(key, []).append(name)
+    required, optional = {}, {}
+    for name, draft in drafts.items():
+        reads = [read for read in draft.reads if read.resource]
+        named = {each for each in _depends_on(template, name, meter) if each in definitions}
+        certain = named | {read.resource for read in reads if read.is_certain}
+        required[name] = certain if definitions[name].is_certain else set()
+        optional[name] = named | {read.resource for read in reads}
+        for key in definitions[name].schema.waits_for(draft.values.properties) if name in own else ():
+            meter.spend(len(providers.get(key, ())) * 32)
+            optional[name].update(providers.get(key, ()))
+    return ordered(required, optional, meter)
+
+
+def _depends_on(template: Template, name: str, meter: Meter) -> list[str]:
+    given, at = template.resources[name].get("depends_on"), ("resources", name, "depends_on")
+    meter.weigh(given)
+    names = [given] if isinstance(given, str | int | dict) else as_list(given, *at)
+    for index, each in enumerate(names):
+        if isinstance(each, dict):
+            raise BadProperty("depends_on takes no functions; write the resource's name", *at)
+        if str(each) not in template.resources:
+            raise unknown("resource", each, template.resources, *at, index)
+    return list(map(str, names))

@@ -1,0 +1,287 @@
+"""A template with the values of its parameters: one stack of a tree. The way into this package.
+
+Idea: binding evaluates each resource once, with `Unknown` for whatever comes from another. These drafts give the mistakes,
+the order and the secrets before anything exists. A nested stack is bound when its properties are known; until then a
+`sample` of it, bound to the draft, answers for it.
+
+Invariant: public methods raise only TemplateError, which shows no hidden value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from typing import Any, Generic, NamedTuple
+
+from scheduler.records.stack_source import StackSource
+from scheduler.stacks.hot.definition import Definition, Evaluated, Identity, Resolver, S
+from scheduler.stacks.hot.environment import MASK
+from scheduler.stacks.hot.errors import Path, TemplateError, TooLarge, as_text, within
+from scheduler.stacks.hot.evaluation import Context, Evaluation, Read
+from scheduler.stacks.hot.library import Library
+from scheduler.stacks.hot.limits import NESTING_MAX, NODE_BYTES, WORK_BYTES_MAX, Meter
+from scheduler.stacks.hot.registry import Registry, marks
+from scheduler.stacks.hot.resources import Draft, dependencies, draft_resource, evaluate_resource, sample_members
+from scheduler.stacks.hot.schema import UNKNOWN, BadProperty, Member, Unknown, Values, first_unknown
+from scheduler.stacks.hot.secrets import Secrets, below, redact
+from scheduler.stacks.hot.template import NestedSchema, Template
+
+
+class _Parent(NamedTuple):
+    """The resource whose nested stack a scope is."""
+
+    scope: Scope[Any]
+    name: str
+    values: Evaluated
+
+
+def bind(
+    source: StackSource, types: Mapping[str, S], identity: Identity | None = None, *, need_values: bool = True
+) -> Scope[S]:
+    """The top stack. `validation.validate` checks the outputs and what is nested."""
+    library = Library(source, types, need_values=need_values)
+    return Scope(library, library.root, identity or Identity(), None)
+
+
+class Scope(Generic[S]):
+    """One stack.
+
+    path        empty, or the names of the resources above it, each followed by `/`
+    given       the values that the user or the parent gave, before conversion
+    hidden      the parameters that are declared hidden, or were given a secret
+    resources   those whose conditions hold, each after its dependencies
+    outputs     descriptions by name
+    """
+
+    def __init__(
+        self,
+        library: Library[S],
+        template: Template,
+        identity: Identity,
+        parent: _Parent | None,
+        is_sample: bool = False,
+    ) -> None:
+        self.library, self.template, self.environment = library, template, library.environment
+        self.path: str = f"{parent.scope.path}{parent.name}/" if parent else ""
+        self.given: Values = parent.values.properties if parent else self.environment.parameters
+        passed = parent.scope.resources[parent.name].secret if parent else frozenset()
+        self.hidden = frozenset(name for name, each in template.parameters.items() if each.hidden or name in passed)
+        self.outputs = {
+            name: str(each.get("description") or "No description given") for name, each in template.outputs.items()
+        }
+        self.parameters: dict[str, Any] = {}
+        self.resources: dict[str, Definition[S]] = {}
+        self.drafts: dict[str, Draft] = {}
+        self.secrets: Secrets = Secrets(self)
+        self._parent, self._identity, self._is_sample = parent, identity, is_sample
+        # Heat's /validate does not look at properties below the top stack, and its tests rely on that.
+        self._is_lax = bool(parent and template.version and not library.need_values)
+        self._mapped_by: dict[str, str] = {}
+        self._samples: dict[str, tuple[Scope[S], int] | None] = {}
+        meter = Meter(WORK_BYTES_MAX)
+        with self._locating():
+            self.parameters = library.parameters(template, self.given, self.parameter_error, meter)
+            self._registry: Registry = (
+                parent.scope._registry.below(parent.name, parent.scope._mapped_by.get(parent.name, ""), meter)
+                if parent
+                else self.environment.top_registry(meter)
+            )
+            self._context = self._make_context()
+            self._define_resources(meter)
+            self._draft_resources(meter)
+
+    def _make_context(self) -> Context:
+        library, file = self.library, self.template.document.name
+        facade: Values | None = None
+        is_secret = False
+        if self._parent:
+            scope, name, values = self._parent
+            policy = {key: each for key, each in values.update_policy.items() if each is not None}
+            deletion = scope.resources[name].deletion_policy
+            facade = {"metadata": values.metadata, "update_policy": policy, "deletion_policy": deletion}
+            is_secret = any(path[:1] != ("properties",) for path in scope.secrets.places[name])
+        elif not library.need_values:
+            facade = dict.fromkeys(("metadata", "update_policy", "deletion_policy"), UNKNOWN)
+        return Context(
+            self.template,
+            self.path,
+            self._identity.parameters() | self.parameters,
+            self.hidden,
+            self.resources,
+            lambda reference: library.files[library.file_key(reference, file)],
+            facade,
+            is_secret,
+        )
+
+    def _define_resources(self, meter: Meter) -> None:
+        evaluation, types = Evaluation(self._context), self.library.types
+        for name in self.template.conditions:
+            evaluation.condition(name, ("conditions", name))
+        for name, body in self.template.resources.items():
+            if (holds := evaluation.holds(body, ("resources", name))) is False:
+                continue
+            with within("resources", name, "type"):
+                entries = self._registry.entries(name)
+                target, key = self._registry.resolve(as_text(body["type"]), entries, types)
+                schema = types.get(target) or self.library.template(target, "" if key else self.template.document.name)
+            self._mapped_by[name] = "" if target in types else key
+            self.resources[name] = each = Definition(name, body["type"], types.get(target), schema, holds is True)
+            if entries:
+                each.hooks, each.restricted_actions = marks(entries, "hooks"), marks(entries, "restricted_actions")
+        count = len(self.template.resources) + len(self.template.conditions) + len(self.outputs)
+        meter.spend(evaluation.meter.spent_bytes + count * NODE_BYTES * 8)
+        self.library.resources[self._is_sample].set(self.path, len(self.resources))
+
+    def _draft_resources(self, meter: Meter) -> None:
+        for name, definition in self.resources.items():
+            with self._evaluating(None, "resources", name) as evaluation:
+                body = self.template.resources[name]
+                self.drafts[name] = draft_resource(definition, body, evaluation, is_lax=self._is_lax)
+        inherited: set[Path] = set()
+        if self._parent and not self.template.version:
+            scope, group, _ = self._parent
+            key, places = scope.resources[group].schema.member_property, scope.secrets.places[group]
+            inherited = below(places, "properties", key) if key else {() for _ in places}
+        order = dependencies(self.template, self.resources, self.drafts, meter)
+        meter.spend(len(inherited) * len(order) * NODE_BYTES)
+        self.library.work.set(self.path, meter.spent_bytes)
+        for name, depends_on in order.items():
+            self.resources[name] = definition = self.resources.pop(name)
+            definition.depends_on, definition.secret = depends_on, self.secrets.trace(name, inherited)
+
+    def evaluate(self, name: str, resolver: Resolver) -> Evaluated:
+        """The resolver is asked only about the resource's dependencies."""
+        draft, definition = self.drafts[name], self.resources[name]
+        used = {read.resource for read in draft.reads if read.resource}
+        if not used or not draft.is_usable or not used <= definition.depends_on:
+            return draft.values
+        with self._evaluating(resolver, "resources", name) as evaluation:
+            return evaluate_resource(definition, self.template.resources[name], evaluation, is_lax=self._is_lax)
+
+    def output(self, name: str, resolver: Resolver | None) -> Any:
+        """None if its condition is false."""
+        with self._evaluating(resolver, "outputs", name) as evaluation:
+            return evaluation.output(name)
+
+    def output_reads(self, name: str) -> list[Read]:
+        """What an output uses, up to its first mistake."""
+        with self._evaluating(None, "outputs", name) as evaluation, suppress(BadProperty):
+            evaluation.output(name)
+        return evaluation.reads
+
+    def is_secret_output(self, name: str) -> bool:
+        return self.secrets.in_output(name)
+
+    def is_secret_attribute(self, name: str, path: Sequence[Any] | None) -> bool:
+        """An empty path asks about any attribute, and None about `get_resource`."""
+        return self.secrets.in_attribute(name, path)
+
+    def child(self, name: str, evaluated: Evaluated, identity: Identity, *, is_sample: bool = False) -> Scope[S]:
+        """The stack of a resource whose type is a template."""
+        schema = self.resources[name].schema
+        assert isinstance(schema, NestedSchema)
+        return self._nest(schema.template, identity, _Parent(self, name, evaluated), is_sample)
+
+    def group(
+        self, name: str, members: Mapping[str, Member], identity: Identity, *, is_sample: bool = False
+    ) -> Scope[S]:
+        """The stack of a group's members."""
+        bodies = {
+            key: {"type": each.type, "properties": each.properties, "metadata": each.metadata}
+            for key, each in members.items()
+        }
+        parent = _Parent(self, name, Evaluated({}, {}, {}))
+        return self._nest(Template(self.template.document, bodies), identity, parent, is_sample)
+
+    def _nest(self, template: Template, identity: Identity, parent: _Parent, is_sample: bool) -> Scope[S]:
+        if self.path.count("/") >= NESTING_MAX:
+            problem = f"stacks are nested more than {NESTING_MAX} deep; check that no template includes itself"
+            raise self.error(TooLarge(problem, "resources", parent.name, "type"))
+        return Scope(self.library, template, identity, parent, is_sample)
+
+    def sample(self, name: str) -> tuple[Scope[S], int] | None:
+        """A resource's nested stack as far as it is known now, and how many times the real one repeats it."""
+        if name not in self._samples:
+            definition, draft = self.resources[name], self.drafts[name]
+            identity, found = Identity(project_id=self._identity.project_id), None
+            if definition.type is None:
+                found = self.child(name, draft.values, identity, is_sample=True), 1
+            elif draft.is_usable and definition.external_id is None:
+                with self._locating(), within("resources", name, "properties"):
+                    members, count = sample_members(definition.schema, draft.values)
+                    self.library.work.set((self.path, "members", name), count * NODE_BYTES * 16)
+                found = (self.group(name, members, identity, is_sample=True), count) if members else None
+            self._samples[name] = found
+        return self._samples[name]
+
+    def shown_parameters(self) -> dict[str, str]:
+        """As the API shows them."""
+        pseudo = {name: "" if isinstance(each, Unknown) else each for name, each in self._identity.parameters().items()}
+        return pseudo | {
+            name: MASK if name in self.hidden else self.template.parameters[name].as_text(value)
+            for name, value in self.parameters.items()
+        }
+
+    def check_immutable(self, old: Values) -> None:
+        """`old` has the `parameters` before an update."""
+        changed = [
+            name
+            for name, value in self.parameters.items()
+            if self.template.parameters[name].immutable and not first_unknown(value) and old.get(name, value) != value
+        ]
+        if changed:
+            problem = f"The following parameters are immutable and may not be updated: {', '.join(changed)}"
+            raise self.parameter_error(changed[0], BadProperty(problem))
+
+    def redact(self, text: str, name: str = "", properties: Values | None = None) -> str:
+        """Mask the hidden parameters, and the secrets among these properties of a resource."""
+        secret = self.resources[name].secret if name in self.resources else frozenset()
+        values = [self.parameters.get(key) for key in self.hidden] + [(properties or {}).get(key) for key in secret]
+        text = redact(text, values)
+        return self._parent.scope.redact(text) if self._parent else text
+
+    def locate(self, name: str, error: BadProperty, properties: Values | None = None) -> TemplateError:
+        """Give a file and line to a mistake in a resource's properties."""
+        problem = self.redact(str(error), name, properties or self.drafts[name].values.properties)
+        return self.error(BadProperty(problem, "resources", name, "properties", *error.path))
+
+    def parameter_error(self, name: str, error: BadProperty) -> TemplateError:
+        """Report a mistake where the parameter's value was written."""
+        is_given = self.given.get(name) is not None
+        if is_given and self._parent:
+            return self._parent.scope.error(BadProperty(str(error), "resources", self._parent.name, "properties", name))
+        section = "parameters" if is_given else "parameter_defaults"
+        if document := self.environment.origins.get((section, name)):
+            return document.error(error, section, name)
+        return self.template.document.error(error, "parameters", name)
+
+    def error(self, error: BadProperty) -> TemplateError:
+        """The path begins at the top of the template. A member's mistake is reported in its group."""
+        error.args = (self.redact(str(error)),)
+        if self._parent and not (self.template.version and error.path):
+            scope, name, _ = self._parent
+            key = scope.resources[name].schema.member_property
+            error.path = ("resources", name, *(("properties", key, *error.path[2:]) if key and error.path else ()))
+            return scope.error(error)
+        return self.template.document.error(error)
+
+    @contextmanager
+    def _locating(self) -> Iterator[None]:
+        try:
+            yield
+        except BadProperty as error:
+            raise self.error(error) from None
+
+    @contextmanager
+    def _evaluating(self, resolver: Resolver | None, *at: str) -> Iterator[Evaluation]:
+        evaluation = Evaluation(self._context, resolver)
+        try:
+            self.library.work.set((self.path, *at), 0)
+            try:
+                yield evaluation
+            finally:
+                self.library.work.set((self.path, *at), evaluation.meter.spent_bytes)
+        except BadProperty as error:
+            error.path = error.path or at
+            error.args = (redact(str(error), self.secrets.among(evaluation)),)
+            raise self.error(error) from None

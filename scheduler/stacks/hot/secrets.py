@@ -1,0 +1,167 @@
+"""Which properties hold secrets, and how to keep those out of messages.
+
+Idea: secrecy follows the functions, not the values. So a password stays hidden after `digest` or `str_split`, and a plan
+knows what to hide before the value exists. Searching for values is only for messages, which types and the cloud write.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import takewhile
+from typing import Any, Final, Protocol
+
+from scheduler.stacks.hot.definition import Definition
+from scheduler.stacks.hot.environment import MASK
+from scheduler.stacks.hot.errors import Path, brief
+from scheduler.stacks.hot.evaluation import Evaluation, Read
+from scheduler.stacks.hot.properties import current_name
+from scheduler.stacks.hot.resources import Draft
+from scheduler.stacks.hot.schema import Property, Schema, Values, first_unknown
+from scheduler.stacks.hot.template import REFERENCE_OUTPUT
+from scheduler.stacks.hot.versions import FUNCTIONS
+
+_WORD_LENGTH_MAX: Final = 5
+"""A secret this short is masked only as a whole word, or a hidden `e` would ruin every message."""
+
+
+class _Stack(Protocol):
+    resources: dict[str, Definition[Any]]
+    drafts: dict[str, Draft]
+    outputs: dict[str, str]
+    secrets: Secrets
+
+    def sample(self, name: str) -> tuple[_Stack, int] | None: ...
+
+    def output_reads(self, name: str) -> list[Read]: ...
+
+
+class Secrets:
+    """Of one stack. `places` has, by resource, the paths within it at which it uses a secret."""
+
+    def __init__(self, stack: _Stack) -> None:
+        self.places: dict[str, set[Path]] = {}
+        self._stack = stack
+        self._outputs: dict[str, bool] = {}
+        self._attributes: dict[tuple[str, Path | None], bool] = {}
+
+    def trace(self, name: str, inherited: set[Path]) -> frozenset[str]:
+        """A resource's secret properties, once its dependencies are traced. A member inherits its group's places."""
+        draft, schema = self._stack.drafts[name], self._stack.resources[name].schema
+        self.places[name] = inherited | {read.at[2:] for read in draft.reads if self._in_read(read)}
+        found = _secret_properties(schema, draft.values.properties, self.places[name])
+        sample = self._stack.sample(name) if schema.member_property else None
+        if sample and any(each.secret for each in sample[0].resources.values()):
+            return found | {schema.member_property}
+        return found
+
+    def among(self, evaluation: Evaluation) -> list[Any]:
+        """The secrets that an evaluation has read, and what it has made of them."""
+        places = {read.at for read in evaluation.reads if self._in_read(read)}
+        around = {at[:length] for at in places for length in range(len(at) + 1)}
+        return [value for at, value in evaluation.results.items() if at in around]
+
+    def _in_read(self, read: Read) -> bool:
+        return read.resource not in self.places or self.in_attribute(read.resource, read.attribute)
+
+    def in_output(self, name: str) -> bool:
+        if name not in self._outputs:
+            self._outputs[name] = any(map(self._in_read, self._stack.output_reads(name)))
+        return self._outputs[name]
+
+    def in_attribute(self, name: str, path: Sequence[Any] | None) -> bool:
+        keys = None if path is None else tuple(map(str, takewhile(lambda key: not first_unknown(key), path)))
+        if (name, keys) not in self._attributes:
+            self._attributes[name, keys] = self._in_attribute(self._stack.resources[name], keys)
+        return self._attributes[name, keys]
+
+    def _in_attribute(self, definition: Definition[Any], path: Path | None) -> bool:
+        schema = definition.schema
+        if sample := self._stack.sample(definition.name):
+            inner = sample[0].secrets
+            return inner._in_members(schema, path) if definition.type else inner._in_template(path)
+        if path is None:
+            return schema.secret_reference
+        if schema.member_property or (schema.reveals_properties and definition.secret):
+            return True
+        secret = {each for each in definition.secret if each in schema.attributes}
+        if path[:1] == ("show",):
+            path = path[1:]
+        else:
+            secret.update(schema.secret_attributes)
+        return path[0] in secret if path else bool(secret)
+
+    def _in_template(self, path: Path | None) -> bool:
+        outputs = self._stack.outputs
+        if path is None:
+            return REFERENCE_OUTPUT in outputs and self.in_output(REFERENCE_OUTPUT)
+        if path and path[0] in outputs:
+            return self.in_output(path[0])
+        if path and path[0].startswith("resource."):
+            _, name, *rest = *path[0].split(".", 2), *path[1:]
+            return name in self._stack.resources and self.in_attribute(name, rest or None)
+        return any(map(self.in_output, outputs))
+
+    def _in_members(self, group: Schema, path: Path | None) -> bool:
+        """A group passes a path on to its members, after `resource.NAME` or an attribute such as `outputs`."""
+        if path is None or path[:1] in (("current_size",), ("removed_rsrc_list",)):
+            return False
+        if path[:1] in (("refs",), ("refs_map",)):
+            path = None
+        elif path and path[0].startswith("resource."):
+            path = (*path[0].split(".", 2)[2:], *path[1:]) or None
+        elif path and path[0] in (*group.attributes, "show"):
+            path = () if path[0] == "show" else path[1:]
+        return any(self.in_attribute(name, path) for name in self._stack.resources)
+
+
+def below(paths: Iterable[Path], *prefix: str) -> set[Path]:
+    """The secret places within a part of a resource. An empty path stands for all of it."""
+    found = set()
+    for path in paths:
+        for index, key in enumerate(prefix):
+            if index == len(path) or path[index] in FUNCTIONS:
+                found.add(path[:0])
+                break
+            if path[index] != key:
+                break
+        else:
+            found.add(path[len(prefix) :])
+    return found
+
+
+def _secret_properties(schema: Schema, properties: Values, places: Iterable[Path]) -> frozenset[str]:
+    """`places` are where the resource uses secrets."""
+    fields, used = schema.properties or {}, below(places, "properties")
+    if any(not path or (path[0] in FUNCTIONS and path[0] not in properties) for path in used):
+        return frozenset(properties)
+    marked = [name for name, value in properties.items() if value is not None and _is_marked(fields.get(name), value)]
+    return frozenset([*marked, *(current_name(fields, path[0]) for path in used)])
+
+
+def _is_marked(field: Property | None, value: Any) -> bool:
+    if field is None or value is None:
+        return False
+    if field.items and isinstance(value, list) and not field.secret:
+        return any(_is_marked(field.items, each) for each in value)
+    if field.fields and isinstance(value, dict) and not field.secret:
+        return any(_is_marked(field.fields.get(key), each) for key, each in value.items() if each is not None)
+    return field.secret
+
+
+def redact(text: str, secrets: list[Any]) -> str:
+    forms = {form for each in _leaves(secrets) for form in (each, repr(each)[1:-1], brief(each), each[:24])}
+    for secret in sorted((each for each in forms if each in text), key=lambda each: (-len(each), each)):
+        if len(secret) > _WORD_LENGTH_MAX:
+            text = text.replace(secret, MASK)
+        elif secret.strip("* "):
+            text = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", MASK, text)
+    return text
+
+
+def _leaves(value: Any) -> Iterator[str]:
+    if isinstance(value, dict | list):
+        for each in value.values() if isinstance(value, dict) else value:
+            yield from _leaves(each)
+    elif type(value) in (str, int, float) and value != "":
+        yield str(value)

@@ -1,0 +1,89 @@
+"""Checks a whole tree of stacks before anything is changed, and lists what only the cloud can check."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from scheduler.stacks.hot.constraints import FORMATS, format_problem
+from scheduler.stacks.hot.environment import MASK
+from scheduler.stacks.hot.errors import Path, TemplateError
+from scheduler.stacks.hot.limits import RESOURCES_MAX, TOO_MANY
+from scheduler.stacks.hot.schema import BadProperty, Property
+from scheduler.stacks.hot.scope import Scope
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class Lookup:
+    """A name or id that must exist in the cloud, as a resource of a kind such as `nova.flavor`.
+
+    is_parameter   it comes from a parameter's constraint. A property may name what the stack itself creates
+    """
+
+    constraint: str
+    value: str
+    is_parameter: bool
+    is_secret: bool
+    locate: Callable[[BadProperty], TemplateError]
+    path: Path = ()
+
+    def error(self, problem: str) -> TemplateError:
+        return self.locate(
+            BadProperty(f"{MASK} is no valid {self.constraint}" if self.is_secret else problem, *self.path)
+        )
+
+
+def validate(scope: Scope[Any]) -> list[Lookup]:
+    """Raises TemplateError. As in Heat, a wrong output of a nested template fails only when it is read."""
+    for name in scope.outputs:
+        scope.output(name, None)
+    found: list[Lookup] = []
+    _visit(scope, found)
+    distinct: dict[tuple[str, str, bool], Lookup] = {}
+    for each in found:
+        if each.constraint not in FORMATS:
+            distinct.setdefault((each.constraint, each.value, each.is_parameter), each)
+        elif problem := format_problem(each.constraint, each.value):
+            raise each.error(problem)
+    return list(distinct.values())
+
+
+def _visit(scope: Scope[Any], found: list[Lookup]) -> int:
+    """The number of resources in and below a stack."""
+    found += _parameter_lookups(scope)
+    count = len(scope.resources)
+    for name, definition in scope.resources.items():
+        if definition.is_certain and definition.external_id is None:
+            whole = Property("map", fields=definition.schema.properties)
+            for kind, value, path in _references(whole, scope.drafts[name].values.properties, ()):
+                found.append(
+                    Lookup(kind, value, False, path[0] in definition.secret, partial(scope.locate, name), path)
+                )
+        if sample := scope.sample(name):
+            nested, times = sample
+            count += times * _visit(nested, found if times and definition.is_certain else [])
+        if count > RESOURCES_MAX:
+            raise scope.error(BadProperty(TOO_MANY, "resources", name))
+    return count
+
+
+def _parameter_lookups(scope: Scope[Any]) -> Iterator[Lookup]:
+    for name, value in scope.parameters.items():
+        for constraint in scope.template.parameters[name].constraints:
+            if constraint.kind == "custom_constraint":
+                for kind, each, _ in _references(Property(refers_to=constraint.rule), value, ()):
+                    yield Lookup(kind, each, True, name in scope.hidden, partial(scope.parameter_error, name))
+
+
+def _references(field: Property, value: Any, path: Path) -> Iterator[tuple[str, str, Path]]:
+    if isinstance(value, str) and value and field.refers_to:
+        yield field.refers_to, value, path
+    elif isinstance(value, list) and (items := field if field.refers_to else field.items):
+        for index, each in enumerate(value):
+            yield from _references(items, each, (*path, index))
+    elif isinstance(value, dict) and field.fields:
+        for key, each in value.items():
+            if each:
+                yield from _references(field.fields[key], each, (*path, key))
