@@ -140,9 +140,10 @@ def ignoring(*kinds: ErrorKind) -> Iterator[None]:
 
 async def or_none(work: Awaitable[T]) -> T | None:
     """None instead of NOT_FOUND."""
+    answer = None
     with ignoring(ErrorKind.NOT_FOUND):
-        return await work
-    return None
+        answer = await work
+    return answer
 
 
 async def finish(cloud: Cloud, task_id: int | None) -> None:

@@ -112,6 +112,23 @@ async def test_a_subnet_takes_a_service_address_while_it_has_dhcp(api, hosts):
     assert await transact(api.cloud, lambda c: store.count_of(c, AddressRecord)) == 0
 
 
+async def test_a_subnet_may_have_no_pools_and_a_port_no_address(api):
+    """Heat empties both lists; named addresses still work, and other changes leave the pools empty."""
+    neutron = await api.user()
+    lan = {"network_id": (await post(neutron, NETWORKS))["id"]}
+    path = f"{SUBNETS}/{(await post(neutron, SUBNETS, **lan, cidr='10.0.0.0/24'))['id']}"
+    for change in ({"allocation_pools": []}, {"gateway_ip": "10.0.0.9"}):
+        assert (await neutron.put(path, json={"subnet": change})).json()["subnet"]["allocation_pools"] == []
+    assert (await neutron.post(PORTS, json={"port": lan})).status_code == 409
+    assert (await post(neutron, PORTS, **lan, fixed_ips=[]))["fixed_ips"] == []
+    for _ in range(2):
+        port = await post(neutron, PORTS, **lan, fixed_ips=[{"ip_address": "10.0.0.50"}])
+        answer = await neutron.put(f"{PORTS}/{port['id']}", json={"port": {"fixed_ips": []}})
+        assert answer.json()["port"]["fixed_ips"] == []
+    await neutron.put(path, json={"subnet": {"allocation_pools": [{"start": "10.0.0.70", "end": "10.0.0.79"}]}})
+    assert (await post(neutron, PORTS, **lan))["fixed_ips"][0]["ip_address"] == "10.0.0.71"
+
+
 async def test_bad_routes_and_modes_are_refused(api):
     """Each with its reason, and no subnet is left."""
     neutron = await api.user()
