@@ -16,7 +16,7 @@ Repeat = Callable[[Callable[[], Awaitable[float]], float], Awaitable[None]]
 
 @dataclass(frozen=True, slots=True)
 class BalancerStatus:
-    """`members` says by id whether each checked member is up. `listeners` has counters by Octavia's names."""
+    """`members` says by id whether each checked member is up. `listeners` has Octavia's counters and `requests`."""
 
     members: Mapping[str, bool] = field(default_factory=dict)
     listeners: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
@@ -40,6 +40,8 @@ class FabricStatus:
     """The addresses of each host's interfaces, by its uuid."""
     without_node_filter: tuple[str, ...] = ()
     """The names of the hosts whose release ignores `Cluster.node_filter`."""
+    answered_s: Mapping[str, float] = field(default_factory=dict, compare=False)
+    """When each host gave its status, by its uuid, on the controller's monotonic clock."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,6 +34,22 @@ class Load:
 
 
 LOAD_FIELDS: Final = tuple(each.name for each in fields(Load))
+VOLUME_FIELDS: Final = ("read_bytes_per_s", "written_bytes_per_s")
+
+
+@dataclass(frozen=True, slots=True)
+class BalancerLoad:
+    """The traffic between a load balancer and its clients, summed over its listeners. UDP is not counted."""
+
+    requests_per_s: float | None = None
+    """Only HTTP has requests."""
+    connections_per_s: float | None = None
+    open_connections: float | None = None
+    received_bytes_per_s: float | None = None
+    sent_bytes_per_s: float | None = None
+
+
+BALANCER_FIELDS: Final = tuple(each.name for each in fields(BalancerLoad))
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +59,8 @@ class Sample:
     span_s: float
     host: Load
     vms: Mapping[str, Load] = field(default_factory=dict)
+    disks: Mapping[tuple[str, str], Load] = field(default_factory=dict)
+    """The VOLUME_FIELDS of each disk, by its VM's uuid and its name in the guest."""
 
 
 class MetricVerbs(Protocol):
@@ -52,6 +70,22 @@ class MetricVerbs(Protocol):
         Calls for different hosts run at the same time, and none waits for another.
         """
         ...
+
+
+class MetricStore(Protocol):
+    """Keeps past measurements as objects that are written once. Every method raises TryAgain while it cannot."""
+
+    async def put(self, name: str, data: bytes) -> None:
+        """Returns once a majority has it. A write that failed may still appear."""
+        ...
+
+    async def get(self, name: str, start: int = 0, stop: int | None = None) -> bytes | None:
+        """That slice of the object; None if it was not found."""
+        ...
+
+    async def delete(self, name: str) -> None: ...
+
+    async def names(self) -> list[str]: ...
 
 
 def metric_verbs(hypervisor: Hypervisor) -> MetricVerbs | None:

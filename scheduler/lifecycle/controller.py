@@ -136,7 +136,7 @@ class Controller:
         self.fencer = None if secrets is None else Fencer(tools, secrets)
         self.failover = FailoverKeeper(tools, self.refresher, self.executor)
         self.summaries = Summaries(servers)
-        self.monitor = Monitor(tools.pools)
+        self.monitor = Monitor(tools)
         """Measures only while somebody runs it."""
         self.room = RoomCheck(tools)
         self._scopes: dict[str, trio.CancelScope] = {}

@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.drivers.metrics import BalancerLoad, Load
     from scheduler.lifecycle.health.report import CloudHealth, CloudLoss
     from scheduler.lifecycle.metrics.history import Period, Series
-    from scheduler.requests.answers.hosts import HostStats, ServerStats, StorageUsage
+    from scheduler.requests.answers.hosts import HostStats, ResourceStats, ServerStats, StorageUsage
 
 
 class ListServerStats(Request["tuple[ServerStats, ...]"], action="server.stats-list"):
@@ -19,7 +20,7 @@ class ListServerStats(Request["tuple[ServerStats, ...]"], action="server.stats-l
     host: str = ""
 
 
-class ShowServerStats(Request["tuple[ServerStats, Series]"], action="server.stats-show"):
+class ShowServerStats(Request["tuple[ServerStats, Series[Load]]"], action="server.stats-show"):
     """The statistics of one server, with its history."""
 
     name: str
@@ -31,10 +32,40 @@ class ListHostStats(Request["tuple[HostStats, ...]"], action="host.stats-list"):
     """List the statistics of all hosts."""
 
 
-class ShowHostStats(Request["tuple[HostStats, Series]"], action="host.stats-show"):
+class ShowHostStats(Request["tuple[HostStats, Series[Load]]"], action="host.stats-show"):
     """The statistics of one host, with its history."""
 
     name: str
+    period: Period = deferred(lambda: Period.HOUR)
+
+
+class ListVolumeStats(Request["tuple[ResourceStats[Load], ...]"], action="volume.stats-list"):
+    """The statistics of all volumes, or of a project's."""
+
+    project: str = ""
+
+
+class ShowVolumeStats(Request["tuple[ResourceStats[Load], Series[Load]]"], action="volume.stats-show"):
+    """The statistics of one volume, with its history."""
+
+    name: str
+    project: str = ""
+    period: Period = deferred(lambda: Period.HOUR)
+
+
+class ListBalancerStats(Request["tuple[ResourceStats[BalancerLoad], ...]"], action="load-balancer.stats-list"):
+    """The statistics of all load balancers, or of a project's."""
+
+    project: str = ""
+
+
+class ShowBalancerStats(
+    Request["tuple[ResourceStats[BalancerLoad], Series[BalancerLoad]]"], action="load-balancer.stats-show"
+):
+    """The statistics of one load balancer, with its history."""
+
+    name: str
+    project: str = ""
     period: Period = deferred(lambda: Period.HOUR)
 
 

@@ -26,6 +26,7 @@ from scheduler.drivers.hypervisor import (
     TryAgain,
     Unreachable,
 )
+from scheduler.drivers.metrics import MetricStore
 from scheduler.errors import ClaimStateError, Conflict, KeyReused, KeySpent, NoValidHost, QuotaExceeded, SchedulerError
 from scheduler.images.library import ImageLibrary as ImageLibrary
 from scheduler.images.library import ImageUnreadable as ImageUnreadable
@@ -149,6 +150,7 @@ class Tools:
     has_format_4: Callable[[], bool] = field(default=lambda: True)
     """Whether no node can go back to release 0.3, which must not see the ring."""
     jobs: PeriodicJobs = field(default_factory=PeriodicJobs)
+    metrics: MetricStore | None = None
 
 
 @dataclass(frozen=True)

@@ -1,11 +1,13 @@
-"""`ringstead server stats` and `host stats`: the present load."""
+"""The `stats` commands of servers, hosts, volumes and load balancers: the present load, or that of a period."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Final
+from datetime import UTC, datetime
+from itertools import dropwhile
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -13,21 +15,45 @@ from ringstead.commands.cloud.options import given, project_option
 from ringstead.commands.cloud.printing import table
 from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.settings.sizes import short_size_text
-from scheduler.requests.stats import ListHostStats, ListServerStats, ShowHostStats, ShowServerStats
+from scheduler.requests.stats import (
+    ListBalancerStats,
+    ListHostStats,
+    ListServerStats,
+    ListVolumeStats,
+    ShowBalancerStats,
+    ShowHostStats,
+    ShowServerStats,
+    ShowVolumeStats,
+)
 
 if TYPE_CHECKING:
-    from scheduler.drivers.metrics import Load
+    from scheduler.drivers.metrics import BalancerLoad, Load
+    from scheduler.lifecycle.metrics.history import L, Series
+    from scheduler.requests.answers.hosts import ResourceStats
 
 _FIGURES: Final = ("CPU", "MEMORY", "READ/S", "WRITE/S", "IN/S", "OUT/S")
+_VOLUME_FIGURES: Final = ("READ/S", "WRITE/S")
+_BALANCER_FIGURES: Final = ("REQUESTS/S", "CONNECTIONS/S", "OPEN", "IN/S", "OUT/S")
+
+_period_option = click.option(
+    "--period",
+    type=click.Choice(["hour", "day", "week", "month", "year"]),
+    help="Show the history of NAME over this period.",
+)
 
 
 @click.command(name="stats")
 @click.argument("name", required=False)
+@_period_option
 @project_option
 @pass_session
-def server_stats(session: Session, name: str | None, project: str | None) -> None:
+def server_stats(session: Session, name: str | None, period: str | None, project: str | None) -> None:
     """Show the CPU, memory, disk and network load of servers."""
     where = given(project=project)
+    if period:
+        server, series = session.send(ShowServerStats(**_history_of(name, period), **where), typed=True)
+        _print_history(session, series, _FIGURES, lambda load: _cells(load, server.vcpus))
+        return
     found = (
         [session.send(ShowServerStats(name, **where), typed=True)[0]]
         if name
@@ -47,9 +73,14 @@ def server_stats(session: Session, name: str | None, project: str | None) -> Non
 
 @click.command(name="stats")
 @click.argument("name", required=False)
+@_period_option
 @pass_session
-def host_stats(session: Session, name: str | None) -> None:
+def host_stats(session: Session, name: str | None, period: str | None) -> None:
     """Show the CPU, memory, disk and network load of hosts."""
+    if period:
+        found, series = session.send(ShowHostStats(**_history_of(name, period)), typed=True)
+        _print_history(session, series, _FIGURES, lambda load: _cells(load, found.host.processors))
+        return
     hosts = [session.send(ShowHostStats(name), typed=True)[0]] if name else session.send(ListHostStats(), typed=True)
     if session.as_json:
         listed = [
@@ -69,6 +100,84 @@ def host_stats(session: Session, name: str | None) -> None:
     for each in hosts:
         if each.problem:
             click.echo(f"note: {each.host.name} is not measured: {each.problem}", err=True)
+
+
+@click.command(name="stats")
+@click.argument("name", required=False)
+@_period_option
+@project_option
+@pass_session
+def volume_stats(session: Session, name: str | None, period: str | None, project: str | None) -> None:
+    """Show how much is read from volumes and written to them."""
+    where, columns = given(project=project), (_VOLUME_FIGURES, _volume_cells)
+    if period:
+        _, series = session.send(ShowVolumeStats(**_history_of(name, period), **where), typed=True)
+        _print_history(session, series, *columns)
+    elif name:
+        _print_present(session, [session.send(ShowVolumeStats(name, **where), typed=True)[0]], *columns)
+    else:
+        _print_present(session, session.send(ListVolumeStats(**where), typed=True), *columns)
+
+
+@click.command(name="stats")
+@click.argument("name", required=False)
+@_period_option
+@project_option
+@pass_session
+def balancer_stats(session: Session, name: str | None, period: str | None, project: str | None) -> None:
+    """Show the requests, connections and traffic of load balancers."""
+    where, columns = given(project=project), (_BALANCER_FIGURES, _balancer_cells)
+    if period:
+        _, series = session.send(ShowBalancerStats(**_history_of(name, period), **where), typed=True)
+        _print_history(session, series, *columns)
+    elif name:
+        _print_present(session, [session.send(ShowBalancerStats(name, **where), typed=True)[0]], *columns)
+    else:
+        _print_present(session, session.send(ListBalancerStats(**where), typed=True), *columns)
+
+
+def _history_of(name: str | None, period: str) -> dict[str, Any]:
+    if not name:
+        raise click.UsageError("--period shows the history of one resource: add its NAME")
+    return {"name": name, "period": period}
+
+
+def _print_present(
+    session: Session, found: Sequence[ResourceStats[L]], figures: Sequence[str], cells: Callable[[L], list[str]]
+) -> None:
+    found = sorted(found, key=lambda each: (each.project, each.name))
+    if session.as_json:
+        click.echo(json.dumps([asdict(each) for each in found]))
+        return
+    rows = [[each.name, each.project, *(cells(each.load) if each.load else ["-"] * len(figures))] for each in found]
+    table(["NAME", "PROJECT", *figures], rows, right=figures)
+
+
+def _print_history(
+    session: Session, series: Series[L], figures: Sequence[str], cells: Callable[[L], list[str]]
+) -> None:
+    """The table begins with the first measurement. JSON has every slot."""
+    if series.problem:
+        click.echo(f"note: {series.problem}; see `ringstead status`", err=True)
+    if session.as_json:
+        click.echo(json.dumps(asdict(series)))
+        return
+    slots = zip(series.times_s, series.loads, strict=True)
+    rows = [[f"{datetime.fromtimestamp(at_s, UTC):%Y-%m-%d %H:%M:%S}", *cells(load)] for at_s, load in slots]
+    if rows := list(dropwhile(lambda row: set(row[1:]) == {"-"}, rows)):
+        table(["FROM (UTC)", *figures], rows, right=figures)
+    else:
+        click.echo("no measurements in this period")
+
+
+def _volume_cells(load: Load) -> list[str]:
+    return [_size(load.read_bytes_per_s), _size(load.written_bytes_per_s)]
+
+
+def _balancer_cells(load: BalancerLoad) -> list[str]:
+    counts = (load.requests_per_s, load.connections_per_s, load.open_connections)
+    traffic = (load.received_bytes_per_s, load.sent_bytes_per_s)
+    return [*("-" if each is None else f"{each:.1f}" for each in counts), *map(_size, traffic)]
 
 
 def _cells(load: Load | None, cpu_count: int) -> list[str]:

@@ -49,6 +49,7 @@ from ringstead.services.controller.control_api import OPERATOR, console_operatio
 from ringstead.services.controller.failover import Failover, require_newest
 from ringstead.services.controller.figures import leave_cloud_figures
 from ringstead.services.controller.images import StoreImages
+from ringstead.services.controller.metric_store import StoreMetrics
 from ringstead.services.controller.own_hosts import HostList, add_pool
 from ringstead.services.controller.relayed import relay_server
 from ringstead.services.controller.replica_buckets import open_for_recovery
@@ -317,6 +318,7 @@ def _assemble(
         lambda: str(uuid.uuid4()),
         database_clock,
         backups=StoreBackups(objects),
+        metrics=StoreMetrics(objects),
         is_time_agreed=lambda: cluster.time.agreed_us() is not None,
         secrets=secrets,
         replica_buckets=partial(open_for_recovery, Sites(objects, Sealer(key, SEALING_PURPOSE))),

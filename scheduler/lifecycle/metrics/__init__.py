@@ -1,1 +1,1 @@
-"""The load of hosts and servers: sampled in the background, and kept in memory for a day."""
+"""The load of hosts, servers, volumes and load balancers: a day in memory, and 13 months in the object store."""

@@ -1,4 +1,4 @@
-"""Samples every live host, and keeps the histories of hosts and servers.
+"""Samples every live host, and keeps the histories of hosts, servers, volumes and load balancers.
 
 Problem: a host can take minutes to fail a request, and scrapes and pages must not wait for it.
 
@@ -6,96 +6,82 @@ Idea: only this background task talks to hosts, each in a task of its own. Reade
 
 Invariants:
 - A server is counted on the one host where its pool says it runs, also while a migration has it on two.
-- Figures older than FRESH_S are not shown as current.
-- A history is dropped once all of it is older than the longest period.
+- A sample belongs to the project that has the resource at that time.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping
-from typing import Final
+from typing import Any, Final, NamedTuple
 
 import structlog
 import trio
+from sqlalchemy import Connection, select
 
-from scheduler.drivers.hypervisor import HostFacts, HypervisorError
-from scheduler.drivers.metrics import Load, MetricVerbs, Sample, metric_verbs
-from scheduler.lifecycle.metrics.history import RETENTION_S, History, Period, Series, Totals
-from scheduler.pools.links import Pools
-from scheduler.records.types import ServerRecord, ServerState
+from scheduler.drivers.fabric import FabricStatus
+from scheduler.drivers.hypervisor import HostFacts, HypervisorError, VmFacts
+from scheduler.drivers.metrics import (
+    BALANCER_FIELDS,
+    LOAD_FIELDS,
+    VOLUME_FIELDS,
+    BalancerLoad,
+    Load,
+    MetricVerbs,
+    Sample,
+    metric_verbs,
+)
+from scheduler.lifecycle.metrics.balancers import Reading, load_between
+from scheduler.lifecycle.metrics.histories import INTERVAL_S, Histories
+from scheduler.lifecycle.metrics.points import Subject
+from scheduler.lifecycle.metrics.recorder import Recorder
+from scheduler.networks.operations.fabric import fabric_status
+from scheduler.records import store
+from scheduler.records.balancers import BalancerRecord
+from scheduler.records.types import ServerRecord, VolumeRecord
 from scheduler.tasks.periodic import PeriodicJobs
+from scheduler.tasks.tools import Tools
 
 log = structlog.get_logger("scheduler.metrics")
 
-INTERVAL_S: Final = 15.0
 SAMPLE_S_MAX: Final = 12.0
 """Less than the interval, so a host never has two requests open."""
-FRESH_S: Final = 3 * INTERVAL_S
 
 
-class Histories:
-    """The histories by the id of a host or server."""
+class Subjects(NamedTuple):
+    """What has a record, by id."""
 
-    def __init__(self) -> None:
-        self._by_id: dict[str, History] = {}
-        self._now_s = trio.current_time
+    servers: Mapping[str, Subject]
+    volumes: Mapping[str, Subject]
+    balancers: Mapping[str, Subject]
 
-    def add(self, key: str, span_s: float, load: Load, host: str) -> None:
-        """Take a sample that has just arrived."""
-        self._now_s = trio.lowlevel.current_clock().current_time  # `current` also runs in the database's thread
-        now_s = self._now_s()
-        if key not in self._by_id:
-            self._by_id[key] = History(now_s)
-        self._by_id[key].add(now_s, span_s, load, host)
 
-    def current(self, key: str, host: str) -> tuple[Load, Totals] | tuple[None, None]:
-        """The latest figures, if they are fresh and were measured on that host."""
-        found = self._by_id.get(key)
-        if found is None or found.host != host or self._now_s() - found.measured_s > FRESH_S:
-            return None, None
-        return found.latest, found.totals
-
-    def of_server(self, server: ServerRecord) -> tuple[Load, Totals] | tuple[None, None]:
-        """A server's load, unless it has stopped since."""
-        is_off = server.state in (ServerState.STOPPED, ServerState.SUSPENDED)
-        return (None, None) if is_off else self.current(server.id, server.host_id)
-
-    def series(self, key: str, period: Period) -> Series:
-        """All gaps for what was never measured."""
-        now_s = trio.current_time()
-        return (self._by_id.get(key) or History(now_s)).series(period, now_s)
-
-    def recent(self, server: ServerRecord, field: str, period_s: int, count: int) -> list[list[float]]:
-        """The measured values of a field of Load in each of the last periods, oldest first. A gap is an empty list."""
-        found = self._by_id.get(server.id)
-        return found.recent(field, period_s, count, self._now_s()) if found else [[] for _ in range(count)]
-
-    def means(self, server: ServerRecord, field: str, period_s: int, count: int) -> list[float | None]:
-        """The average in each of the last periods, oldest first. A gap is None."""
-        return [sum(each) / len(each) if each else None for each in self.recent(server, field, period_s, count)]
-
-    def expire(self) -> None:
-        """Forget what was not measured for a whole retention period."""
-        oldest_s = trio.current_time() - RETENTION_S
-        self._by_id = {key: each for key, each in self._by_id.items() if each.measured_s > oldest_s}
-
-    def __len__(self) -> int:
-        return len(self._by_id)
+def _read_subjects(connection: Connection) -> Subjects:
+    tables = (store.TABLES[kind] for kind in (ServerRecord, VolumeRecord, BalancerRecord))
+    queries = (select(table.c.id, table.c.project, table.c.created_s) for table in tables)
+    return Subjects(*({row.id: Subject(*row) for row in connection.execute(query)} for query in queries))
 
 
 class Monitor:
     """The monitor of one controller. Several controllers each measure for themselves."""
 
-    def __init__(self, pools: Pools) -> None:
-        self._pools = pools
-        self.hosts = Histories()
-        self.servers = Histories()
+    def __init__(self, tools: Tools) -> None:
+        self._pools, self._database = tools.pools, tools.database
+        self.hosts = Histories(b"h", Load, LOAD_FIELDS, tools.now_s)
+        self.servers = Histories(b"s", Load, LOAD_FIELDS, tools.now_s)
+        self.volumes = Histories(b"v", Load, VOLUME_FIELDS, tools.now_s)
+        self.balancers = Histories(b"b", BalancerLoad, BALANCER_FIELDS, tools.now_s)
+        self._kinds: tuple[Histories[Any], ...] = (self.hosts, self.servers, self.volumes, self.balancers)
+        self.recorder = Recorder(tools, self._kinds)
         self.problems: dict[str, str] = {}
         """By host id: why its last sample failed."""
+        self._subjects = Subjects({}, {}, {})
+        self._readings: dict[Subject, Reading] = {}
 
     async def run(self, jobs: PeriodicJobs) -> None:
-        await jobs.repeat("load-samples", self._run_once, INTERVAL_S)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.recorder.run)
+            await jobs.repeat("load-samples", self._run_once, INTERVAL_S)
 
     async def _run_once(self) -> float:
         next_s = trio.current_time() + INTERVAL_S
@@ -106,25 +92,28 @@ class Monitor:
     async def sample_all(self) -> int:
         """One round. Each answer counts as soon as it arrives. Returns how many hosts were asked."""
         asked = set()
+        if self._pools.links:
+            self._subjects = await self._database.read_cached(_read_subjects)
+        self._take_balancers(fabric_status(self._pools))
         async with trio.open_nursery() as nursery:
             for link in self._pools.links.values():
                 verbs = metric_verbs(link.hypervisor)
                 if verbs is None or link.inventory is None or link.problem:
                     continue
-                servers: defaultdict[str, dict[str, str]] = defaultdict(dict)
+                servers: defaultdict[str, dict[str, VmFacts]] = defaultdict(dict)
                 for vm in link.inventory.vms:
                     if vm.server_id and not vm.snapshot_id:
-                        servers[vm.host][vm.uuid] = vm.server_id
+                        servers[vm.host][vm.uuid] = vm
                 for host in link.inventory.hosts:
                     if host.live:
                         asked.add(host.uuid)
                         nursery.start_soon(self._sample, verbs, host, servers[host.uuid])
         self.problems = {key: text for key, text in self.problems.items() if key in asked}
-        self.hosts.expire()
-        self.servers.expire()
+        for kind in self._kinds:
+            kind.expire()
         return len(asked)
 
-    async def _sample(self, verbs: MetricVerbs, host: HostFacts, servers: Mapping[str, str]) -> None:
+    async def _sample(self, verbs: MetricVerbs, host: HostFacts, servers: Mapping[str, VmFacts]) -> None:
         try:
             with trio.fail_after(SAMPLE_S_MAX):
                 sample = await verbs.sample(host.uuid)
@@ -140,10 +129,25 @@ class Monitor:
             if sample is not None:
                 self._take(host.uuid, sample, servers)
 
-    def _take(self, host_id: str, sample: Sample, servers: Mapping[str, str]) -> None:
-        self.hosts.add(host_id, sample.span_s, sample.host, host_id)
-        for uuid in sample.vms.keys() & servers.keys():
-            self.servers.add(servers[uuid], sample.span_s, sample.vms[uuid], host_id)
+    def _take(self, host_id: str, sample: Sample, vms: Mapping[str, VmFacts]) -> None:
+        self.hosts.add(Subject(host_id), sample.span_s, sample.host, host_id)
+        for uuid in sample.vms.keys() & vms.keys():
+            if server := self._subjects.servers.get(vms[uuid].server_id):
+                self.servers.add(server, sample.span_s, sample.vms[uuid], host_id)
+            for disk in vms[uuid].disks:
+                volume, load = self._subjects.volumes.get(disk.disk_id), sample.disks.get((uuid, disk.device))
+                if volume and load:
+                    self.volumes.add(volume, sample.span_s, load)
+
+    def _take_balancers(self, fabric: FabricStatus) -> None:
+        """Hosts report the counters with the status of their networks, so no call is needed."""
+        earlier, self._readings = self._readings, {}
+        for key, subject in self._subjects.balancers.items():
+            host, status = fabric.active.get(key, ""), fabric.balancers.get(key)
+            if status and status.listeners and host in fabric.answered_s:
+                now = self._readings[subject] = Reading(host, fabric.answered_s[host], status.listeners)
+                if (before := earlier.get(subject)) and now.time_s > before.time_s:
+                    self.balancers.add(subject, now.time_s - before.time_s, load_between(before, now))
 
     def _failed(self, host: HostFacts, problem: str) -> None:
         if host.uuid not in self.problems:

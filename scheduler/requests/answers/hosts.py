@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, Generic
 
 from scheduler.drivers.hypervisor import HostFacts
 from scheduler.drivers.metrics import Load
 from scheduler.drivers.traits import Traits
 from scheduler.lifecycle.failover.history import Failover
 from scheduler.lifecycle.health.report import CloudLoss
-from scheduler.lifecycle.metrics.history import Totals
+from scheduler.lifecycle.metrics.history import L, Totals
 from scheduler.lifecycle.servers.recovery import Recovery
 from scheduler.pools.safety.ring import Loss
 from scheduler.records.aggregates import AggregateRecord
@@ -272,3 +272,13 @@ class StorageUsage:
     type: str
     used_bytes: int
     promised_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class ResourceStats(Generic[L]):
+    """A volume or load balancer. `load` is None unless it was measured just now."""
+
+    id: str
+    name: str
+    project: str
+    load: L | None

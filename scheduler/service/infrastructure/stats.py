@@ -1,15 +1,29 @@
-"""The measured load of servers and hosts, and how full storage is. All answers come from memory and the database."""
+"""The measured load of servers, hosts, volumes and load balancers, and how full storage is. No answer waits for a host."""
 
 from __future__ import annotations
 
 from scheduler import references
-from scheduler.lifecycle.metrics.history import Series
+from scheduler.drivers.metrics import BalancerLoad, Load
+from scheduler.lifecycle.metrics.histories import Histories
+from scheduler.lifecycle.metrics.history import L, Series
+from scheduler.lifecycle.metrics.points import Subject
 from scheduler.records import store
-from scheduler.records.types import HostRecord, ServerRecord, ServerState
-from scheduler.requests.answers.hosts import HostDetails, HostStats, ServerStats, StorageUsage
+from scheduler.records.balancers import BalancerRecord
+from scheduler.records.types import HostRecord, ServerRecord, ServerState, VolumeRecord
+from scheduler.requests.answers.hosts import HostDetails, HostStats, ResourceStats, ServerStats, StorageUsage
 from scheduler.requests.hosts import ListHosts
 from scheduler.requests.servers import SummarizeServers
-from scheduler.requests.stats import ListHostStats, ListServerStats, ListStorageUsage, ShowHostStats, ShowServerStats
+from scheduler.requests.stats import (
+    ListBalancerStats,
+    ListHostStats,
+    ListServerStats,
+    ListStorageUsage,
+    ListVolumeStats,
+    ShowBalancerStats,
+    ShowHostStats,
+    ShowServerStats,
+    ShowVolumeStats,
+)
 from scheduler.requests.storage import ListStorage
 from scheduler.service.server_details import stall_of
 from scheduler.service.service import Context, handles
@@ -33,13 +47,13 @@ async def list_server_stats(request: ListServerStats, context: Context) -> tuple
 
 
 @handles(ShowServerStats)
-async def show_server_stats(request: ShowServerStats, context: Context) -> tuple[ServerStats, Series]:
+async def show_server_stats(request: ShowServerStats, context: Context) -> tuple[ServerStats, Series[Load]]:
     controller, project = context.controller, context.searched(request.project)
     server = await controller.read(lambda c: references.owned(c, ServerRecord, request.name, project))
     context.require("server", server.name, server.project)
     host = await controller.read(lambda c: store.find(c, HostRecord, server.host_id))
     stats = _server_stats(context, server, host.name if host and context.is_operator else "")
-    return stats, controller.monitor.servers.series(server.id, request.period)
+    return stats, await controller.monitor.recorder.series(controller.monitor.servers, server, request.period)
 
 
 @handles(ListHostStats)
@@ -53,19 +67,58 @@ async def list_host_stats(request: ListHostStats, context: Context) -> tuple[Hos
 
     def stats(host: HostDetails) -> HostStats:
         facts, hypervisor = seen.get(host.id, (None, ""))
-        load, totals = (None, None) if host.is_down else monitor.hosts.current(host.id, host.id)
+        load, totals = (None, None) if host.is_down else monitor.hosts.current(Subject(host.id), host.id)
         return HostStats(host, facts, hypervisor, load, totals, monitor.problems.get(host.id, ""))
 
     return tuple(map(stats, await ListHosts().perform(context)))
 
 
 @handles(ShowHostStats)
-async def show_host_stats(request: ShowHostStats, context: Context) -> tuple[HostStats, Series]:
+async def show_host_stats(request: ShowHostStats, context: Context) -> tuple[HostStats, Series[Load]]:
     record = await context.read(lambda c: store.named(c, HostRecord, request.name))
     for stats in await ListHostStats().perform(context):
         if stats.host.id == record.id:
-            return stats, context.controller.monitor.hosts.series(record.id, request.period)
+            monitor = context.controller.monitor
+            return stats, await monitor.recorder.series(monitor.hosts, Subject(record.id), request.period)
     raise store.NoSuchRecord(f"no pool reports host {record.name} now; see `ringstead pool list`")
+
+
+def _resource_stats(kind: Histories[L], record: VolumeRecord | BalancerRecord) -> ResourceStats[L]:
+    return ResourceStats(record.id, record.name, record.project, kind.current(record)[0])
+
+
+@handles(ListVolumeStats)
+async def list_volume_stats(request: ListVolumeStats, context: Context) -> tuple[ResourceStats[Load], ...]:
+    found = await context.controller.records(VolumeRecord, context.searched(request.project))
+    return tuple(_resource_stats(context.controller.monitor.volumes, each) for each in context.visible("volume", found))
+
+
+@handles(ShowVolumeStats)
+async def show_volume_stats(request: ShowVolumeStats, context: Context) -> tuple[ResourceStats[Load], Series[Load]]:
+    monitor, project = context.controller.monitor, context.searched(request.project)
+    record = await context.read(lambda c: references.owned(c, VolumeRecord, request.name, project))
+    context.require("volume", record.name, record.project)
+    series = await monitor.recorder.series(monitor.volumes, record, request.period)
+    return _resource_stats(monitor.volumes, record), series
+
+
+@handles(ListBalancerStats)
+async def list_balancer_stats(request: ListBalancerStats, context: Context) -> tuple[ResourceStats[BalancerLoad], ...]:
+    found = await context.controller.records(BalancerRecord, context.searched(request.project))
+    return tuple(
+        _resource_stats(context.controller.monitor.balancers, each) for each in context.visible("load-balancer", found)
+    )
+
+
+@handles(ShowBalancerStats)
+async def show_balancer_stats(
+    request: ShowBalancerStats, context: Context
+) -> tuple[ResourceStats[BalancerLoad], Series[BalancerLoad]]:
+    monitor, project = context.controller.monitor, context.searched(request.project)
+    record = await context.read(lambda c: references.owned(c, BalancerRecord, request.name, project))
+    context.require("load-balancer", record.name, record.project)
+    series = await monitor.recorder.series(monitor.balancers, record, request.period)
+    return _resource_stats(monitor.balancers, record), series
 
 
 @handles(ListStorageUsage)

@@ -23,7 +23,8 @@ from scheduler.drivers.metrics import Load, Sample
 KIB: Final = 1024
 _CPU: Final = re.compile(r"cpu\d+")
 """The share of one processor. Old releases lack the sums `cpu_usage` and `cpu_avg`."""
-_VM_RATES: Final = tuple(map(re.compile, (r"vbd_[^_]+_read", r"vbd_[^_]+_write", r"vif_\d+_rx", r"vif_\d+_tx")))
+_DISK_READ: Final = re.compile(r"vbd_([^_]+)_read")
+_VM_RATES: Final = tuple(map(re.compile, (_DISK_READ.pattern, r"vbd_[^_]+_write", r"vif_\d+_rx", r"vif_\d+_tx")))
 _NIC: Final = r"pif_(?!aggr_|bond|lo_)[^_]+"
 """xapi's own sum, `pif_aggr`, counts a bond and its members."""
 _HOST_RATES: Final = tuple(map(re.compile, (r"read_[0-9a-f]{8}", r"write_[0-9a-f]{8}", f"{_NIC}_rx", f"{_NIC}_tx")))
@@ -60,7 +61,12 @@ def read_updates(body: bytes) -> Updates:
         if known and function == "AVERAGE" and kind in ("host", "vm"):
             (host if kind == "host" else vms[uuid])[name] = fmean(known)
     loads = {uuid: _vm_load(values) for uuid, values in vms.items()}
-    return Updates(step_s, end_s, Sample(step_s * len(rows), _host_load(host), loads))
+    disks = {
+        (uuid, disk[1]): Load(read_bytes_per_s=values[disk[0]], written_bytes_per_s=values.get(f"vbd_{disk[1]}_write"))
+        for uuid, values in vms.items()
+        for disk in filter(None, map(_DISK_READ.fullmatch, values))
+    }
+    return Updates(step_s, end_s, Sample(step_s * len(rows), _host_load(host), loads, disks))
 
 
 def _host_load(values: Mapping[str, float]) -> Load:

@@ -42,6 +42,14 @@ def test_no_difference_is_taken_across_runs_or_devices() -> None:
         assert sample_between(before, unrelated) is None
 
 
+def test_each_disk_has_its_own_rates() -> None:
+    """One that is new, was reset, or belongs to another run has none."""
+    old, new = {"vda": 100, "vdb": 900}, {"vda": 200, "vdb": 10, "vdc": 50}
+    before = reading(100, vm=Counters("1", read_bytes=old, written_bytes=old))
+    for run, disks in (("1", {("vm", "vda"): Load(None, None, 10, 0)}), ("2", {})):
+        assert sample_between(before, reading(110, vm=Counters(run, read_bytes=new, written_bytes=old))).disks == disks
+
+
 @needs_hosts
 def test_a_guests_own_report_of_memory_counts_only_while_it_is_recent() -> None:
     """Otherwise its memory is what QEMU holds, and at most its size."""

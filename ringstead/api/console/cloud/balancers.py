@@ -125,13 +125,20 @@ async def all_balancers(visit: Visit) -> Page:
 @routes.page(f"{PATH}/show", "Load balancer", cloud("load-balancer.show"))
 async def show(visit: Visit) -> Page:
     balancer = await visit.ask(ShowBalancer(*things.shown(visit)))
-    record, state = balancer.record, balancer_state(balancer)
+    state = balancer_state(balancer)
     notices = [Notice("It does not run as it is configured", state.tone, [balancer.problem])] * bool(balancer.problem)
     parts = [await _listeners(visit, balancer), _pools(balancer), await _members(visit, balancer)]
+    return balancer_page(balancer, [*notices, await _facts(visit, balancer), *parts])
+
+
+def balancer_page(balancer: BalancerDetails, blocks: list[Block]) -> Page:
+    """One of the load balancer's tabs."""
+    record = balancer.record
     return Page(
         displayed(record),
-        [*notices, await _facts(visit, balancer), *parts],
-        subtitle=(state, record.description),
+        blocks,
+        tabs=[Link("Overview", f"{PATH}/show", key_of(record)), Link("Metrics", f"{PATH}/metrics", key_of(record))],
+        subtitle=(balancer_state(balancer), record.description),
         buttons=[Button(path, key_of(record)) for path in _ACTIONS[1:] if _offers(balancer, path)],
         crumbs=[Link("Load balancers", PATH)],
     )

@@ -116,9 +116,16 @@ async def show(visit: Visit) -> Page:
     blocks: list[Block] = [Notice("Something went wrong", "bad", [record.fault])] if record.fault else []
     blocks += [*safety_notices(volume.safety), Facts("", facts), *copy_tables([volume.safety] if volume.safety else [])]
     blocks += [snapshots, await backups_of(visit, record, "/volumes/backup")]
+    return volume_page(volume, [*blocks, await things.history(visit, record)])
+
+
+def volume_page(volume: VolumeDetails, blocks: list[Block]) -> Page:
+    """One of the volume's tabs."""
+    record, key = volume.record, key_of(volume.record)
     return Page(
         displayed(record),
-        [*blocks, await things.history(visit, record)],
+        blocks,
+        tabs=[Link("Overview", "/volumes/show", key), Link("Metrics", "/volumes/metrics", key)],
         subtitle=(things.state_cell(record.state, volume.task), record.description),
         buttons=[
             Button(path, {**key, "leave": "1" * path.endswith("delete")}) for path in _ACTIONS if _offers(volume, path)

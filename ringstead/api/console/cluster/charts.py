@@ -22,6 +22,14 @@ class _Line(NamedTuple):
     """The points of the line and of the area below it, for each stretch without a gap."""
 
 
+class Mark(NamedTuple):
+    """A label on the time axis. Its text is in UTC. The browser changes a clock time to its own zone."""
+
+    at_s: float
+    text: str
+    is_clock: bool
+
+
 def chart(
     title: str,
     times_s: Sequence[float],
@@ -30,10 +38,12 @@ def chart(
     note: str,
     *,
     scale: float = 0,
+    marks: Sequence[Mark] = (),
 ) -> Custom:
     """One or two series over the same times, which end now. None is a gap.
 
     The axis goes from zero to the peak, and at least to `scale`. Without a scale, a series of zeros draws nothing.
+    With `marks`, the time axis has those instead of an age, and no samples are merged.
     """
     top = max([scale, *(value or 0 for values in series.values() for value in values)]) or 1
     lines = [
@@ -41,14 +51,17 @@ def chart(
             name,
             "\N{EN DASH}" if values[-1] is None else text(values[-1]),
             _summary(name, values, text),
-            _pieces(times_s, values, top) if scale or any(values) else [],
+            _pieces(times_s, values, top, len(values) if marks else POINTS_MAX) if scale or any(values) else [],
         )
         for name, values in series.items()
         if values
     ]
     span = f"{age_text(times_s[-1] - times_s[0])} ago" if times_s else ""
     ticks = [text(top), text(top / 2), text(0)]
-    return Custom("chart.html", {"title": title, "lines": lines, "ticks": ticks, "span": span, "note": note})
+    placed = [(round(100 * (each.at_s - times_s[0]) / (times_s[-1] - times_s[0]), 1), each) for each in marks]
+    return Custom(
+        "chart.html", {"title": title, "lines": lines, "ticks": ticks, "span": span, "note": note, "marks": placed}
+    )
 
 
 def _summary(name: str, values: Sequence[float | None], text: Callable[[float], str]) -> str:
@@ -56,9 +69,11 @@ def _summary(name: str, values: Sequence[float | None], text: Callable[[float], 
     return f"{name}: average {text(fmean(known))}, peak {text(max(known))}." if known else f"{name}: not measured."
 
 
-def _pieces(times_s: Sequence[float], values: Sequence[float | None], top: float) -> list[tuple[str, str]]:
+def _pieces(
+    times_s: Sequence[float], values: Sequence[float | None], top: float, points_max: int
+) -> list[tuple[str, str]]:
     """In a box of 100 by 100. Where samples are merged, the peak stays."""
-    step, span_s = -(-(len(values) - 1) // POINTS_MAX) or 1, times_s[-1] - times_s[0] or 1
+    step, span_s = -(-(len(values) - 1) // points_max) or 1, times_s[-1] - times_s[0] or 1
     merged = [
         ((times_s[at] - times_s[0]) / span_s, max((v for v in values[at : at + step] if v is not None), default=None))
         for at in range(0, len(values), step)

@@ -8,7 +8,7 @@ from ringstead.api.console.cloud.meters import cpu_cell, memory_cell
 from ringstead.api.console.cloud.things import state_badge
 from ringstead.api.console.cluster.fencing import failure_notices
 from ringstead.api.console.cluster.hosts import ACTIONS, host_memory, host_state, host_vcpus, offers
-from ringstead.api.console.cluster.load import STYLES, load_charts, period_of
+from ringstead.api.console.cluster.load import SHORT_PERIODS, STYLES, load_charts, period_of
 from ringstead.api.console.cluster.storage import usage_columns
 from ringstead.api.console.frame.routes import CLOUD_ADMIN, Routes
 from ringstead.api.console.frame.view import (
@@ -67,6 +67,7 @@ async def show(visit: Visit) -> Page:
         buttons=[Button(path, {"name": host.id}) for path in ACTIONS if offers(host, path)],
         crumbs=[Link("Hosts", "/hosts")],
         styles=STYLES,
+        live=period in SHORT_PERIODS,
     )
 
 

@@ -1,55 +1,95 @@
-"""The load of a host or server, as graphs."""
+"""The load of a host, server, volume or load balancer, as graphs."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
-from typing import Final
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any, Final
 
-from ringstead.api.console.cluster.charts import chart
-from ringstead.api.console.frame.view import Beside, Block, Custom, Refused
+from ringstead.api.console.cluster.charts import Mark, chart
+from ringstead.api.console.frame.view import Beside, Block, Custom, Notice
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
-from scheduler.drivers.metrics import Load
+from scheduler.drivers.metrics import BalancerLoad, Load
 from scheduler.lifecycle.metrics.history import Period, Series
 
 STYLES: Final = ("cluster.css",)
-_PERIODS: Final = {Period.HOUR.value: "Last hour", Period.DAY.value: "Last day"}
+SHORT_PERIODS: Final = (Period.HOUR, Period.DAY)
+"""Their axes have clock times, and their pages are live. The others have dates, and are read from the object store."""
+_PERIODS: Final = {each.value: each.value.capitalize() for each in Period}
+_MARKS: Final[Mapping[Period, tuple[str, Callable[[datetime], bool]]]] = {
+    Period.HOUR: ("%H:%M", lambda at: at.minute % 15 == at.second == 0),
+    Period.DAY: ("%H:%M", lambda at: at.hour % 6 == at.minute == 0),
+    Period.WEEK: ("%-d %b", lambda at: at.toordinal() % 2 == at.hour == 0),
+    Period.MONTH: ("%-d %b", lambda at: at.weekday() == at.hour == 0),
+    Period.YEAR: ("%b %Y", lambda at: at.month % 4 == at.day == 1),
+}
+"""The format of the time axis, and which times it names. Four or five fit on a phone."""
 _RATE_SCALE_MIN: Final = 2048
 """Keeps an idle machine's few bytes from looking like a peak."""
+_DISK: Final = {"Read": "read_bytes_per_s", "Written": "written_bytes_per_s"}
+_NETWORK: Final = {"Received": "received_bytes_per_s", "Sent": "sent_bytes_per_s"}
 
 
 def period_of(visit: Visit) -> Period:
     """The period that the page's query names. Raises Refused."""
-    name = visit.exact("period", Period.HOUR.value)
-    if name not in _PERIODS:
-        raise Refused(f"The period must be {' or '.join(_PERIODS)}.")
-    return Period(name)
+    return Period(visit.choice("period", list(_PERIODS), Period.HOUR.value))
 
 
-def load_charts(period: Period, series: Series, cpu_count: int, memory_bytes: int) -> list[Block]:
-    """The choice of period, and four graphs."""
-    # Each average is drawn at the end of its slot. The gap before the first makes the axis span the whole period.
-    loads = (Load(), *series.loads)
-    times_s = [index * series.step_s for index in range(len(loads))]
+@dataclass(frozen=True)
+class _Graphs:
+    period: Period
+    series: Series[Any]
 
-    def graph(title: str, fields: Mapping[str, str], text: Callable[[float], str], note: str, scale: float) -> Block:
-        lines = {name: [getattr(load, field) for load in loads] for name, field in fields.items()}
-        peak = max(value or 0 for values in lines.values() for value in values)
-        round_scale = 2 ** math.ceil(math.log2(max(peak, _RATE_SCALE_MIN)))
-        return chart(title, times_s, lines, text, note, scale=scale or round_scale)
+    def heading(self) -> list[Block]:
+        """The choice of period."""
+        step, problem, is_short = age_text(self.series.step_s), self.series.problem, self.period in SHORT_PERIODS
+        values = {"periods": _PERIODS, "chosen": self.period.value, "step": step, "has_clock": is_short}
+        notices = [Notice("The graphs may have gaps", "warn", [f"{problem.capitalize()}."])] if problem else []
+        return [*notices, Custom("periods.html", values)]
 
-    def share(cpus: float) -> str:
-        return f"{cpus / (cpu_count or 1):.0%}"
+    def graph(
+        self, title: str, fields: Mapping[str, str], text: Callable[[float], str], scale: float, note: str = ""
+    ) -> Block:
+        form, is_marked = _MARKS[self.period]
+        times = (datetime.fromtimestamp(each, UTC) for each in self.series.times_s)
+        marks = [Mark(at.timestamp(), format(at, form), self.period in SHORT_PERIODS) for at in times if is_marked(at)]
+        lines = {name: [getattr(load, field) for load in self.series.loads] for name, field in fields.items()}
+        return chart(title, self.series.times_s, lines, text, note, scale=scale, marks=marks)
 
-    def rate(bytes_per_s: float) -> str:
-        return f"{size_text(bytes_per_s)}/s"
+    def traffic(self, title: str, fields: Mapping[str, str]) -> Block:
+        return self.graph(title, fields, lambda rate: f"{size_text(rate)}/s", self._scale(fields, _RATE_SCALE_MIN))
 
-    cpu = graph("CPU", {"Used": "cpus"}, share, f"100% is {cpu_count} CPU{'s' * (cpu_count != 1)}", cpu_count)
-    memory = graph("Memory", {"Used": "memory_bytes"}, size_text, "", memory_bytes)
-    disk = graph("Disk", {"Read": "read_bytes_per_s", "Written": "written_bytes_per_s"}, rate, "", 0)
-    network = graph("Network", {"Received": "received_bytes_per_s", "Sent": "sent_bytes_per_s"}, rate, "", 0)
-    note = f"Averages over {age_text(series.step_s)}. They are kept for a day, or until the controller restarts."
-    periods = Custom("periods.html", {"periods": _PERIODS, "chosen": period.value, "note": note})
-    return [periods, Beside([cpu, memory]), Beside([disk, network])]
+    def counts(self, title: str, fields: Mapping[str, str], unit: str = "") -> Block:
+        return self.graph(
+            title, fields, lambda count: f"{count:,.1f}".removesuffix(".0") + unit, self._scale(fields, 2)
+        )
+
+    def _scale(self, fields: Mapping[str, str], least: int) -> int:
+        peak = max(getattr(load, field) or 0 for load in self.series.loads for field in fields.values())
+        return 1 << math.ceil(math.log2(max(peak, least)))
+
+
+def load_charts(period: Period, series: Series[Load], cpu_count: int, memory_bytes: int) -> list[Block]:
+    """The graphs of a host or server."""
+    graphs, note = _Graphs(period, series), f"100% is {cpu_count} CPU{'s' * (cpu_count != 1)}"
+    cpu = graphs.graph("CPU", {"Used": "cpus"}, lambda cpus: f"{cpus / (cpu_count or 1):.0%}", cpu_count, note)
+    memory = graphs.graph("Memory", {"Used": "memory_bytes"}, size_text, memory_bytes)
+    traffic = [graphs.traffic("Disk", _DISK), graphs.traffic("Network", _NETWORK)]
+    return [*graphs.heading(), Beside([cpu, memory]), Beside(traffic)]
+
+
+def volume_charts(period: Period, series: Series[Load]) -> list[Block]:
+    graphs = _Graphs(period, series)
+    return [*graphs.heading(), graphs.traffic("Disk", _DISK)]
+
+
+def balancer_charts(period: Period, series: Series[BalancerLoad]) -> list[Block]:
+    graphs = _Graphs(period, series)
+    requests = graphs.counts("Requests", {"HTTP": "requests_per_s"}, "/s")
+    new = graphs.counts("New connections", {"TCP": "connections_per_s"}, "/s")
+    held = graphs.counts("Open connections", {"TCP": "open_connections"})
+    return [*graphs.heading(), Beside([requests, graphs.traffic("Traffic", _NETWORK)]), Beside([new, held])]

@@ -15,6 +15,7 @@ const main = document.querySelector("main");
 const dialog = document.querySelector("dialog");
 const tokenOf = (page) => page.querySelector("meta[name=csrf-token]")?.content;
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+const clockFormat = new Intl.DateTimeFormat(undefined, { timeStyle: "short" });
 const timeFormat = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
 
 export function element(tag, properties = {}, ...children) {
@@ -27,6 +28,12 @@ function localize(root) {
   for (const time of root.querySelectorAll("time[datetime]")) {
     time.textContent = timeFormat.format(new Date(time.dateTime));
     time.title = time.dateTime;
+  }
+  for (const mark of root.querySelectorAll("[data-clock]")) {
+    mark.textContent = clockFormat.format(new Date(mark.dataset.clock));
+  }
+  for (const zone of root.querySelectorAll("[data-time-zone]")) {
+    zone.textContent = clockFormat.resolvedOptions().timeZone;
   }
   return root;
 }

@@ -13,6 +13,7 @@ from ringstead.commands.cloud.network import balancer_text
 from ringstead.commands.cloud.options import combined, project_option, wait_option
 from ringstead.commands.cloud.resources import Fields, list_command, no_footer
 from ringstead.commands.cloud.session import Session, owner_command, pass_session
+from ringstead.commands.cloud.stats import balancer_stats
 from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
 from scheduler.requests.balancers import (
@@ -220,8 +221,9 @@ def _change(session: Session, request: InProject[Any], address: str | None = Non
 @click.group(
     name="load-balancer",
     cls=Group,
+    commands=[balancer_stats],
     sections={
-        "Load balancers": "create list show set delete",
+        "Load balancers": "create list show stats set delete",
         "Listeners": "add-listener set-listener remove-listener",
         "Members": "add-member set-member remove-member set-pool set-check",
     },

@@ -12,6 +12,7 @@ from ringstead.commands.cloud.printing import short, show_list, state_text
 from ringstead.commands.cloud.resources import Fields, Pairs, show_command
 from ringstead.commands.cloud.safety import COLUMN, safety_cell, safety_pairs
 from ringstead.commands.cloud.session import Session, pass_session, task_command
+from ringstead.commands.cloud.stats import volume_stats
 from ringstead.commands.cloud.volume import storage
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.groups import Group
@@ -35,9 +36,9 @@ from scheduler.requests.volumes import (
 
 @click.group(
     cls=Group,
-    commands=storage.COMMANDS,
+    commands=[*storage.COMMANDS, volume_stats],
     sections={
-        "Create and inspect": "create list show delete adopt",
+        "Create and inspect": "create list show stats delete adopt",
         "Use and change": "attach detach extend snapshot move",
         "Storage": "type storage ring",
     },

@@ -352,6 +352,7 @@ class HostFabric(Fabric):
             balancers,
             {uuid: each.addresses for uuid, each in known.items()},
             tuple(sorted(self._name(uuid) for uuid, each in known.items() if each.has_node_filter is None)),
+            {uuid: self._recipients[uuid].answered_s for uuid in known},
         )
 
     async def _statuses(self) -> dict[str, NetworkStatus]:

@@ -6,7 +6,8 @@ a detached disk leaves a short gap, never a spike.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import math
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from scheduler.drivers.metrics import Load, Sample
@@ -38,7 +39,20 @@ def sample_between(before: Reading, after: Reading) -> Sample | None:
     if before.host.run != after.host.run or not 0 < span_s <= SPAN_S_MAX:
         return None
     vms = {uuid: _load(before.domains.get(uuid), counters, span_s) for uuid, counters in after.domains.items()}
-    return Sample(span_s, _load(before.host, after.host, span_s), vms)
+    disks = {
+        (uuid, device): load
+        for uuid in before.domains.keys() & after.domains.keys()
+        for device, load in _disk_loads(before.domains[uuid], after.domains[uuid], span_s)
+    }
+    return Sample(span_s, _load(before.host, after.host, span_s), vms, disks)
+
+
+def _disk_loads(before: Counters, after: Counters, span_s: float) -> Iterator[tuple[str, Load]]:
+    pairs = ((before.read_bytes, after.read_bytes), (before.written_bytes, after.written_bytes))
+    for device in after.read_bytes if before.run == after.run else ():
+        read, written = ((new.get(device, math.nan) - old.get(device, math.nan)) / span_s for old, new in pairs)
+        if read >= 0 and written >= 0:
+            yield device, Load(read_bytes_per_s=read, written_bytes_per_s=written)
 
 
 def _load(before: Counters | None, after: Counters, span_s: float) -> Load:

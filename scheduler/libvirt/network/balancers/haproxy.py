@@ -36,6 +36,7 @@ _COUNTERS: Final = {
     "bytes_in": "bin",
     "bytes_out": "bout",
     "request_errors": "ereq",
+    "requests": "req_tot",
     "total_connections": "stot",
 }
 _REASONS: Final = {

@@ -17,7 +17,7 @@ from ringstead.services.controller.figures import leave_cloud_figures
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.requests.servers import SwitchServer
 from scheduler.requests.stats import ListServerStats, ListStorageUsage
-from scheduler.requests.volumes import CreateVolume
+from scheduler.requests.volumes import AttachVolume, CreateVolume
 from tests.ringstead.api.console.visitor import new_visitor
 from tests.ringstead.api.support import ServedApi, served_api
 from tests.scheduler.served import served_cloud
@@ -47,12 +47,12 @@ async def test_each_role_sees_its_own_graphs(tmp_path: Path) -> None:
         key, host = {"name": server.record.id}, {"name": server.record.host_id}
         member, stranger = await new_visitor(api), await new_visitor(api, "other", "bob")
         assert re.search(r"web active .*\d+% of 1 \d+% of 256 MiB", await member.read("/servers"))
-        for period in ("hour", "day"):
+        for period in ("hour", "day", "week", "month", "year"):
             page = (await member.get("/servers/metrics", **key, period=period)).text
-            assert re.search(r"CPU since 1 [hd] ago\. Used: average \d+%", page)
+            assert re.search(r"CPU since .+ ago\. Used: average \d+%", page)
             assert re.search(r"Written: average [\d.]+ \w+/s", page)
             assert server.host not in page
-        assert (await member.get("/servers/metrics", **key, period="year")).status_code == 400
+        assert (await member.get("/servers/metrics", **key, period="decade")).status_code == 400
         assert (await stranger.get("/servers/metrics", **key)).status_code == 404
         assert (await stranger.get("/servers/metrics", **key, project="demo")).status_code == 403
         for path in ("/hosts/show", "/storage", "/storage/show"):
@@ -69,6 +69,22 @@ async def test_each_role_sees_its_own_graphs(tmp_path: Path) -> None:
         for path in ("/hosts/show", "/storage/show"):
             assert (await admin.get(path, name="nothing")).status_code == 404
         await check_diagnostics(api, server.record.id)
+
+
+@pytest.mark.slow
+async def test_an_attached_volume_has_graphs_with_clock_times(tmp_path: Path) -> None:
+    """Another project sees none."""
+    async with served_api(tmp_path) as api:
+        await api.cloud.create("web")
+        await api.cloud.do(CreateVolume("data", "demo", 1 << 20, near="web"))
+        await api.cloud.do(AttachVolume("data", "demo", "web"))
+        await api.cloud.controller.refresher.poll()
+        await api.cloud.controller.monitor.sample_all()
+        member, stranger = await new_visitor(api), await new_visitor(api, "other", "bob")
+        page = (await member.get("/volumes/metrics", name="data")).text
+        assert "Written: average" in page
+        assert len(re.findall(r">\d\d:(?:00|15|30|45)</text>", page)) == 4
+        assert (await stranger.get("/volumes/metrics", name="data")).status_code == 404
 
 
 async def check_diagnostics(api: ServedApi, server_id: str) -> None:

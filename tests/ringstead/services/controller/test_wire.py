@@ -9,7 +9,7 @@ from dataclasses import MISSING, fields, is_dataclass
 from enum import Enum
 from functools import partial
 from itertools import count
-from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
+from typing import Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import pytest
 
@@ -24,11 +24,14 @@ CHECKED = {"Disk": {"storage": "local"}, "Device": {"kind": "host"}, "Host": {"v
 """Values for the fields that a constructor checks."""
 
 
-def example(annotation: Any, *, full: bool, numbers: Iterator[int] | None = None) -> Any:
+def example(annotation: Any, *, full: bool, numbers: Iterator[int] | None = None, argument: Any = None) -> Any:
     """A value of that type. A full one has no empty part; the other has only the fields that are required."""
     numbers = numbers or count(2)
-    part_of = partial(example, full=full, numbers=numbers)
+    annotation = argument if isinstance(annotation, TypeVar) else annotation
+    part_of = partial(example, full=full, numbers=numbers, argument=argument)
     origin, parts = get_origin(annotation), get_args(annotation)
+    if is_dataclass(origin):  # a generic class with one argument
+        return part_of(origin, argument=parts[0])
     if is_dataclass(annotation):
         hints = get_type_hints(annotation)
         wanted = [f for f in fields(annotation) if f.init and (full or f.default is f.default_factory is MISSING)]
