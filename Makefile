@@ -245,7 +245,7 @@ build/%/installed:
 build/orchestration/installed:
 	$(PYTHON) -m venv $(@D)
 	$(@D)/bin/pip install --quiet tempest==47.0.0 heat-tempest-plugin==3.0.0 telemetry-tempest-plugin==2.11.0 \
-		python-openstackclient python-heatclient==5.3.0 aodhclient==3.12.0 openstack-heat==27.0.1 psycopg2-binary
+		python-openstackclient==10.5.0 python-heatclient==5.3.0 aodhclient==3.12.0 openstack-heat==27.0.1 psycopg2-binary==2.9.13
 	rm -rf $(@D)/lib/*/site-packages/heat_integrationtests
 	@touch $@
 

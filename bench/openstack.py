@@ -83,7 +83,8 @@ class Cloud:
         self.pid: int = next(each["pid"] for each in services if each["kind"] == "controller")
         self._data = system.data
         self._address = api_url(DataDirectory(system.data)).removeprefix("http://")
-        self._headers = {"X-Auth-Token": system.swift.token, "OpenStack-API-Version": "compute latest"}
+        self.token = system.swift.token
+        self._headers = {"X-Auth-Token": self.token, "OpenStack-API-Version": "compute latest"}
         self.environment = {"PYTHONPATH": str(system.checkout), "PYTHONSAFEPATH": "1"}
         """Makes a process run the cluster's version."""
         config = load(ControllerConfig, DataDirectory(system.data).config_file("controller"))

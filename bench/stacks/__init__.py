@@ -1,0 +1,1 @@
+"""What stacks and alarms cost, beside real Heat on the same cluster."""
