@@ -57,6 +57,7 @@ class Engine:
     def delete(self) -> None:
         self.call("DELETE", self.stack)
         self._wait("DELETE")
+        self.stack = ""
 
     def outputs(self) -> dict[str, Any]:
         found = self.call("GET", self.stack)["stack"]["outputs"]

@@ -32,7 +32,7 @@ def inventory(cloud: Cloud) -> list[str]:
     lists = {path: next(iter(cloud.call(path).values())) for path in _LISTS}
     names = {item["id"]: item.get("name") or "" for items in lists.values() for item in items}
     return sorted(
-        f"{path} {json.dumps({key: _value(item, key, names) for key in ('name', *_LISTS[path].split())})}"
+        f"{path} {names[item['id']]} {json.dumps({key: _value(item, key, names) for key in _LISTS[path].split()})}"
         for path, items in lists.items()
         for item in items
     )

@@ -18,10 +18,23 @@ from ringstead.api.ec2.api import ec2_routes
 from ringstead.api.identity.api import API as IDENTITY
 from ringstead.api.image.api import API as IMAGE
 from ringstead.api.network.api import API as NETWORK
+from ringstead.api.orchestration.api import API as ORCHESTRATION
 from ringstead.api.usage.api import API as USAGE
 from ringstead.api.volume.api import API as VOLUME
 
-OPENSTACK_APIS: Final = (IDENTITY, USAGE, COMPUTE, VOLUME, IMAGE, NETWORK, PLACEMENT, BALANCER, KEY_MANAGER, ALARMING)
+OPENSTACK_APIS: Final = (
+    IDENTITY,
+    USAGE,
+    COMPUTE,
+    VOLUME,
+    IMAGE,
+    NETWORK,
+    PLACEMENT,
+    BALANCER,
+    ORCHESTRATION,
+    KEY_MANAGER,
+    ALARMING,
+)
 
 
 def make_app(backend: Backend) -> ASGIApp:

@@ -22,6 +22,7 @@ from ringstead.api.core.rights import caller_of, is_admin
 from ringstead.api.forwarding import NO_CONTROLLER
 from scheduler.public_names import time_z as time_z
 from scheduler.requests.base import Request as Operation
+from scheduler.service.service import Caller
 
 A = TypeVar("A")
 Json = dict[str, Any]
@@ -72,11 +73,11 @@ class Call:
     def path(self, name: str) -> str:
         return Fields(self.request.path_params).text(name)
 
-    async def json(self) -> Any:
+    async def json(self, bytes_max: int = BODY_BYTES_MAX, *, may_be_empty: bool = False) -> Any:
         """The body, whatever JSON it is. Its media type may be wrong, as it is after `curl -d`."""
-        body = plain_utf8(await read_body(self.request, BODY_BYTES_MAX if self.authenticated else SIGN_IN_BYTES_MAX))
+        body = plain_utf8(await read_body(self.request, bytes_max if self.authenticated else SIGN_IN_BYTES_MAX))
         try:
-            return orjson.loads(body)
+            return None if may_be_empty and not body.strip() else orjson.loads(body)
         except orjson.JSONDecodeError as error:
             kind = self.request.headers.get("content-type", "").partition(";")[0].strip().lower()
             if kind not in ("", "text/plain") and "json" not in kind:
@@ -88,13 +89,15 @@ class Call:
         fields = Fields(await self.json())
         return fields.part(envelope) if envelope else fields
 
-    async def ask(self, operation: Operation[A]) -> A:
-        """Have the cloud service carry out an operation for this user. Raises ServiceError."""
+    async def ask(self, operation: Operation[A], caller: Caller | None = None) -> A:
+        """Have the cloud service carry out an operation for this user, or for `caller`. Raises ServiceError."""
         if self.backend.cloud is None:
             if self.backend.has_cloud():
                 raise ApiError(503, NO_CONTROLLER)
             raise ApiError(503, "no controller runs here, so there are no servers, volumes or networks")
-        return await self.backend.cloud.ask(replace(caller_of(self.user), request_id=self.request_id), operation)
+        return await self.backend.cloud.ask(
+            replace(caller or caller_of(self.user), request_id=self.request_id), operation
+        )
 
 
 def _json_problem(body: bytes, error: orjson.JSONDecodeError) -> str:

@@ -48,7 +48,7 @@ _VERSION: Final = re.compile(r"([1-9][0-9]{0,3})\.(0|[1-9][0-9]{0,3})")
 
 class Rule(Enum):
     PUBLIC = "public"
-    """Anybody: version documents and login."""
+    """Anybody: version documents, login, and URLs that end in a `{url_secret}`."""
     USER = "user"
     """Any valid token, also one without a project. The handler shows and changes only what is the user's own."""
     READER = "reader"
@@ -152,6 +152,8 @@ class Api:
         yield routing.Mount(f"/{self.name}", IndexedRouter([*inner, endpoint("/{unknown:path}", {})]))
 
     async def _answer(self, call: Call, routes: Mapping[str, Route]) -> Response:
+        if secret := call.request.path_params.get("url_secret"):  # logs and messages quote the path
+            call.request.scope["path"] = call.request.scope["path"].removesuffix(secret) + "..."
         try:
             response = await self._handle(call, routes)
         except Exception as error:

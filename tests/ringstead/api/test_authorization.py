@@ -63,11 +63,11 @@ BODIES = {
 
 
 def test_rules_fit_their_routes():
-    """Only version documents and logins are public, and readers change nothing but their own credentials."""
+    """Only version documents, logins and signal URLs are public, and readers change nothing but their own credentials."""
     for method, path, rule in ROUTES:
         if rule is Rule.PUBLIC:
             public = r"GET /\w+/?(v[0-9.]+/?|versions)?|POST /identity/v3/(auth/tokens|users/{user}/password)"
-            assert re.fullmatch(public, f"{method} {path}")
+            assert re.fullmatch(public, f"{method} {path}") or path.endswith("/signal/{resource_id}/{url_secret}")
         assert rule is not Rule.USER or path.startswith("/identity/")
         assert rule is not Rule.READER or method == "GET", path
 
@@ -184,7 +184,7 @@ async def test_every_route_with_two_projects_and_three_roles(tmp_path, monkeypat
             clients[project, role] = await api.user(project, role, **more)
             clients[project, role].headers["OpenStack-API-Version"] = "compute latest, volume latest"
         things = await furnish(api, clients["red", "member"])
-        reds = {**things, "project": "red", "user": "red:member"}
+        reds = {**things, "project": "red", "user": "red:member", "stack_name": "any"}
         guarded = [route for route in ROUTES if route[2] is not Rule.PUBLIC]
         for method, path, _ in guarded:
             answer = await send(nobody, method, path, reds)
@@ -207,7 +207,10 @@ async def test_every_route_with_two_projects_and_three_roles(tmp_path, monkeypat
             elif method == "GET" and not path.endswith("/payload"):  # nobody may read that
                 answer = await send(client, method, path, ids)
                 exists = project == "red" and names <= ids.keys() and not path.endswith(("/tokens", "ments/{volume}"))
-                expect(answer.is_success if exists else answer.status_code not in (401, 403), who, answer)
+                is_answered = answer.is_success or (
+                    path.startswith("/orchestration") and answer.status_code in (302, 501)
+                )
+                expect(is_answered if exists else answer.status_code not in (401, 403), who, answer)
             else:  # about something that is not there, so that red's things stay for the others
                 answer = await send(client, method, path, {"scope": project, "user": "nobody:else"})
                 expect(answer.status_code not in (401, 403) or rule is Rule.USER, who, answer)

@@ -1,0 +1,77 @@
+"""The bodies that carry a template or a signal.
+
+Clients send a template, an environment or a file either as text or as parsed JSON. The service takes only text, and
+checks its limits. Parsed JSON becomes one line, so a mistake in it is reported by its path.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import orjson
+
+from ringstead.api.core.call import SIGN_IN_BYTES_MAX, Call, Json
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.fields import Fields
+from scheduler.records.stack_source import StackSource
+
+BODY_BYTES_MAX: Final = 16 << 20
+"""Leaves room for JSON's escapes in the largest source that a stack may have."""
+TAGS_CHARS_MAX: Final = 1 << 16
+SETTINGS: Final = ("stack_name", "tags", "timeout_mins", "disable_rollback")
+UPDATE_SETTINGS: Final = (*SETTINGS, "clear_parameters", "converge", "id")
+_SOURCE: Final = ("template", "files", "environment", "environment_files", "parameters")
+_INSTEAD: Final = {
+    "template_url": "the controller fetches no URL. Send the text as template, as `openstack stack create -t URL` does",
+    "files_container": "send the files themselves in files",
+    "adopt_stack_data": "refer to existing resources with external_id",
+}
+
+
+async def stack_body(call: Call, *names: str) -> Fields:
+    """A body that has a source, and of other fields only `names`."""
+    body = Fields(await call.json(BODY_BYTES_MAX))
+    for name, advice in _INSTEAD.items():
+        if body.values.get(name):
+            raise body.wrong(name, f"is not supported: {advice}")
+    if body.values.get("template") is None and call.request.method != "PATCH":
+        raise body.wrong("template", "is required")
+    return body.only(*_SOURCE, *_INSTEAD, *names)
+
+
+def source_of(body: Fields) -> StackSource:
+    """Beside `environment_files`, clients send their own merge of them as `environment`. Heat drops that too."""
+    files = {name: _text(value, f"files.{name}") for name, value in body.part("files", required=False).values.items()}
+    environments = body.values.get("environment_files") or []
+    if not isinstance(environments, list) or not all(isinstance(name, str) and name in files for name in environments):
+        raise body.wrong("environment_files", "must be a list of names from files")
+    if not environments and body.values.get("environment"):
+        environments = [_text(body.values["environment"], "environment")]
+    return StackSource(
+        _text(body.values.get("template") or "", "template"),
+        files=files,
+        environments=tuple(environments),
+        parameters=dict(body.part("parameters", required=False).values),
+    )
+
+
+def _text(value: object, name: str) -> str:
+    if not isinstance(value, str | dict):
+        raise ApiError(400, f"{name} must be text or a JSON object")
+    try:
+        return value if isinstance(value, str) else orjson.dumps(value).decode()
+    except orjson.JSONEncodeError:
+        raise ApiError(400, f"{name} is nested too deeply") from None
+
+
+def tags_of(fields: Fields, name: str = "tags") -> tuple[str, ...]:
+    """From a list, or from text with commas."""
+    if isinstance(fields.values.get(name), list):
+        return fields.texts(name)
+    return tuple(filter(None, fields.text(name, "", chars_max=TAGS_CHARS_MAX).split(",")))
+
+
+async def signal_body(call: Call) -> Json:
+    """No body and `null` are an empty signal."""
+    content = await call.json(SIGN_IN_BYTES_MAX, may_be_empty=True)
+    return dict(Fields({} if content is None else content).values)

@@ -1,0 +1,81 @@
+"""The resources of a stack, with their metadata, signals and health marks."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ringstead.api.core.call import Call, Json, time_z
+from ringstead.api.core.routes import Routes, Rule
+from ringstead.api.orchestration.bodies import signal_body
+from ringstead.api.orchestration.paths import RESOURCE, STACK, find_stack, links, stack_url
+from ringstead.api.orchestration.queries import matching
+from scheduler.requests.answers.stacks import StackResource
+from scheduler.requests.stacks import ListStackResources, MarkStackResource, ShowStackResource, SignalStackResource
+
+_FILTERS: Final = {
+    "name": "name",
+    "type": "type",
+    "action": "action",
+    "status": "status state",
+    "physical_resource_id": "physical_id",
+}
+
+routes = Routes()
+
+
+def _shown(call: Call, one: StackResource, *, detailed: bool) -> Json:
+    shown: Json = {
+        "resource_name": one.name,
+        "logical_resource_id": one.name,
+        "physical_resource_id": one.physical_id,
+        "resource_type": one.type,
+        "resource_status": one.state,
+        "resource_status_reason": one.reason,
+        "creation_time": time_z(one.created_s),
+        "updated_time": time_z(one.updated_s or one.created_s),
+        "required_by": one.required_by,
+        "links": links(
+            self=stack_url(call, one.stack_name, one.stack_id, "resources", one.name),
+            stack=stack_url(call, one.stack_name, one.stack_id),
+            nested=one.nested_id and stack_url(call, one.nested_name, one.nested_id),
+        ),
+    }
+    if one.parent_resource:
+        shown["parent_resource"] = one.parent_resource
+    return shown | {"description": "", "attributes": one.attributes or {}} if detailed else shown
+
+
+@routes.get(f"{STACK}/resources", Rule.READER)
+async def list_resources(call: Call) -> Json:
+    stack, query = await find_stack(call), call.query.only(*_FILTERS, "nested_depth", "with_detail")
+    detailed = query.flag("with_detail", False)
+    found = await call.ask(ListStackResources(stack.id, stack.project, query.integer("nested_depth", 0), detailed))
+    return {"resources": [_shown(call, each, detailed=detailed) for each in matching(call, found, _FILTERS)]}
+
+
+async def find_resource(call: Call) -> StackResource:
+    stack, further = await find_stack(call), tuple(call.request.query_params.getlist("with_attr"))
+    return await call.ask(ShowStackResource(stack.id, stack.project, call.path("resource_name"), further))
+
+
+@routes.get(RESOURCE, Rule.READER)
+async def show_resource(call: Call) -> Json:
+    return {"resource": _shown(call, await find_resource(call), detailed=True)}
+
+
+@routes.get(f"{RESOURCE}/metadata", Rule.READER)
+async def show_metadata(call: Call) -> Json:
+    return {"metadata": (await find_resource(call)).metadata}
+
+
+@routes.patch(RESOURCE, Rule.MEMBER)
+async def mark_resource(call: Call) -> None:
+    stack, body = await find_stack(call), (await call.body()).only("mark_unhealthy", "resource_status_reason")
+    mark = body.flag("mark_unhealthy"), body.text("resource_status_reason", "")
+    await call.ask(MarkStackResource(stack.id, stack.project, call.path("resource_name"), *mark))
+
+
+@routes.post(f"{RESOURCE}/signal", Rule.MEMBER)
+async def signal_resource(call: Call) -> None:
+    stack = await find_stack(call)
+    await call.ask(SignalStackResource(stack.id, stack.project, call.path("resource_name"), await signal_body(call)))

@@ -1,0 +1,223 @@
+"""Stacks: lists, changes, actions, outputs and the documents that they were made from."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from starlette.responses import Response
+
+from ringstead.api.core.call import Call, Json, json_response, time_z
+from ringstead.api.core.cloud import listed_project
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.fields import Fields
+from ringstead.api.core.routes import Routes, Rule
+from ringstead.api.orchestration.bodies import SETTINGS, UPDATE_SETTINGS, source_of, stack_body, tags_of
+from ringstead.api.orchestration.paths import STACK, api_url, find_stack, links, stack_url
+from ringstead.api.orchestration.queries import PAGING, after_marker, limited, matching, sorted_by
+from scheduler.requests import stacks
+from scheduler.requests.answers.stacks import StackDetails, StackOutput, StackSummary
+from scheduler.requests.base import Request
+
+HIDDEN_TAG: Final = "hidden"
+_ACTIONS: Final[dict[str, Callable[[str, str], Request[StackSummary]]]] = {
+    "check": stacks.CheckStack,
+    "suspend": stacks.SuspendStack,
+    "resume": stacks.ResumeStack,
+    "cancel_update": stacks.CancelStack,
+    "cancel_without_rollback": partial(stacks.CancelStack, roll_back=False),
+}
+_FILTERS: Final = {
+    "id": "id",
+    "name": "name",
+    "stack_name": "name",
+    "action": "action",
+    "status": "status state",
+    "stack_status": "status state",
+    "tenant": "project",
+    "username": "user",
+    "owner_id": "parent_id",
+}
+_TAG_FILTERS: Final[dict[str, Callable[[set[str], set[str]], bool]]] = {
+    "tags": lambda wanted, tags: wanted <= tags,
+    "tags_any": lambda wanted, tags: bool(wanted & tags),
+    "not_tags": lambda wanted, tags: not wanted <= tags,
+    "not_tags_any": lambda wanted, tags: not wanted & tags,
+}
+_SORT_KEYS: Final = {
+    **dict.fromkeys(("creation_time", "created_at"), "created_s"),
+    **dict.fromkeys(("updated_time", "updated_at"), "updated_s"),
+    **dict.fromkeys(("stack_name", "name"), "name"),
+    **dict.fromkeys(("stack_status", "status"), "state"),
+}
+_SWITCHES: Final = ("show_deleted", "show_nested", "show_hidden", "global_tenant", "with_count")
+
+routes = Routes()
+
+
+def _summary(call: Call, stack: StackSummary) -> Json:
+    times = {"creation_time": stack.created_s, "updated_time": stack.updated_s, "deletion_time": stack.deleted_s}
+    return {
+        "id": stack.id,
+        "stack_name": stack.name,
+        "description": stack.description,
+        "stack_status": stack.state,
+        "stack_status_reason": stack.reason,
+        **{name: time_z(time_s) if time_s else None for name, time_s in times.items()},
+        "stack_owner": stack.user or None,
+        "stack_user_project_id": stack.project,
+        "parent": stack.parent_id or None,
+        "tags": stack.tags,
+        "links": links(self=stack_url(call, stack.name, stack.id)),
+    }
+
+
+def shown_stack(call: Call, details: StackDetails) -> Json:
+    """Without its outputs."""
+    stack = details.stack
+    return _summary(call, stack) | {
+        **dict.fromkeys(("description", "template_description"), stack.description or "No description"),
+        "parameters": details.parameters,
+        "disable_rollback": not stack.rolls_back,
+        "timeout_mins": int(-(-stack.timeout_s // 60)) or None,
+        "capabilities": [],
+        "notification_topics": [],
+    }
+
+
+def _output_heading(output: StackOutput) -> Json:
+    return {"output_key": output.key, "description": output.description or "No description given"}
+
+
+def _output(output: StackOutput) -> Json:
+    error = {"output_error": output.error} if output.error else {}
+    return _output_heading(output) | {"output_value": output.value, **error}
+
+
+async def _listed(call: Call) -> tuple[list[StackSummary], Json]:
+    """The stacks of the page, and the other fields of the answer. openstacksdk writes the tag filters with hyphens."""
+    query = Fields({name.replace("-", "_"): value for name, value in call.query.values.items()})
+    query.only(*_FILTERS, *_TAG_FILTERS, *_SWITCHES, *PAGING)
+    project = "" if call.admin and "tenant" in query else listed_project(call, "global_tenant")
+    with_nested = query.flag("show_nested", False) or "owner_id" in query
+    found = matching(
+        call, await call.ask(stacks.ListStacks(project, with_nested, query.flag("show_deleted", False))), _FILTERS
+    )
+    if not query.flag("show_hidden", False):
+        found = [each for each in found if HIDDEN_TAG not in each.tags]
+    for name, holds in _TAG_FILTERS.items():
+        if wanted := set(tags_of(query, name)):
+            found = [each for each in found if holds(wanted, set(each.tags))]
+    page, following = limited(call, after_marker(call, sorted_by(call, found, _SORT_KEYS)))
+    count = {"count": len(found)} if query.flag("with_count", False) else {}
+    return page, {**count, **({"links": links(next=following)} if following else {})}
+
+
+@routes.get("/stacks", Rule.READER)
+async def list_stacks(call: Call) -> Json:
+    page, rest = await _listed(call)
+    return {
+        "stacks": [_summary(call, each) | ({"project": each.project} if call.admin else {}) for each in page],
+        **rest,
+    }
+
+
+@routes.get("/stacks/detail", Rule.READER)
+async def list_details(call: Call) -> Json:
+    page, rest = await _listed(call)
+    return {"stacks": [shown_stack(call, await _details(call, each, resolve=False)) for each in page], **rest}
+
+
+async def _details(call: Call, stack: StackSummary, *, resolve: bool) -> StackDetails:
+    return await call.ask(stacks.ShowStack(stack.id, stack.project, resolve))
+
+
+@routes.get(STACK, Rule.READER)
+async def show_stack(call: Call) -> Json:
+    resolve = call.query.flag("resolve_outputs", True)
+    details = await _details(call, await find_stack(call), resolve=resolve)
+    return {"stack": shown_stack(call, details) | ({"outputs": list(map(_output, details.outputs))} if resolve else {})}
+
+
+async def wanted_stack(call: Call) -> stacks.CreateStack:
+    body = await stack_body(call, *SETTINGS)
+    return stacks.CreateStack(
+        body.text("stack_name"),
+        call.project,
+        source_of(body),
+        tags=tags_of(body),
+        timeout_s=body.integer("timeout_mins", 0) * 60,
+        rolls_back=not body.flag("disable_rollback", True),
+        api_url=api_url(call),
+    )
+
+
+@routes.post("/stacks", Rule.MEMBER, 201)
+async def create_stack(call: Call) -> Response:
+    stack = await call.ask(await wanted_stack(call))
+    url = stack_url(call, stack.name, stack.id)
+    return json_response({"stack": {"id": stack.id, "links": links(self=url)}}, 201, {"location": url})
+
+
+async def wanted_update(call: Call, stack: StackSummary) -> stacks.UpdateStack:
+    """PATCH keeps what its body leaves out. As in Heat, a name or ID in the body has no effect."""
+    body, patch = await stack_body(call, *UPDATE_SETTINGS), call.request.method == "PATCH"
+    given = {name for name, value in body.values.items() if value is not None}
+    return stacks.UpdateStack(
+        stack.id,
+        stack.project,
+        source_of(body),
+        patch=patch,
+        clear_parameters=body.texts("clear_parameters"),
+        converge=body.flag("converge", False),
+        tags=tags_of(body) if "tags" in given or not patch else None,
+        timeout_s=body.integer("timeout_mins") * 60 if "timeout_mins" in given else None,
+        rolls_back=not body.flag("disable_rollback") if "disable_rollback" in given else None,
+        api_url=api_url(call),
+    )
+
+
+@routes.put(STACK, Rule.MEMBER, 202)
+@routes.patch(STACK, Rule.MEMBER, 202)
+async def update_stack(call: Call) -> None:
+    await call.ask(await wanted_update(call, await find_stack(call)))
+
+
+@routes.delete(STACK, Rule.MEMBER, 204)
+async def delete_stack(call: Call) -> None:
+    stack = await find_stack(call)
+    await call.ask(stacks.DeleteStack(stack.id, stack.project))
+
+
+@routes.post(f"{STACK}/actions", Rule.MEMBER)
+async def act(call: Call) -> None:
+    stack, names = await find_stack(call), list((await call.body()).values)
+    if len(names) != 1 or names[0] not in _ACTIONS:
+        raise ApiError(400, f"the body must have exactly one of {', '.join(_ACTIONS)}")
+    await call.ask(_ACTIONS[names[0]](stack.id, stack.project))
+
+
+@routes.get(f"{STACK}/outputs", Rule.READER)
+async def list_outputs(call: Call) -> Json:
+    return {
+        "outputs": list(map(_output_heading, (await _details(call, await find_stack(call), resolve=False)).outputs))
+    }
+
+
+@routes.get(f"{STACK}/outputs/{{output:path}}", Rule.READER)
+async def show_output(call: Call) -> Json:
+    stack, key = await find_stack(call), call.path("output")
+    for output in (await _details(call, stack, resolve=True)).outputs:
+        if output.key == key:
+            return {"output": _output(output)}
+    raise ApiError(404, f"stack {stack.name} has no output {key!r}", "NotFound")
+
+
+@routes.get(f"{STACK}/template", Rule.READER)
+@routes.get(f"{STACK}/environment", Rule.READER)
+@routes.get(f"{STACK}/files", Rule.READER)
+async def show_document(call: Call) -> Json:
+    stack = await find_stack(call)
+    documents = await call.ask(stacks.ShowStackDocuments(stack.id, stack.project))
+    return dict(getattr(documents, call.request.scope["path"].rpartition("/")[2].strip()))

@@ -1,0 +1,111 @@
+"""Validation of templates, and the resource types and versions that they can use."""
+
+from __future__ import annotations
+
+from fnmatch import fnmatchcase
+from typing import Final
+
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.routes import Routes, Rule
+from ringstead.api.orchestration.bodies import source_of, stack_body
+from scheduler.requests.answers.stack_templates import ResourceTypeDetails
+from scheduler.requests.stack_templates import ListResourceTypes, ListTemplateVersions, ValidateTemplate
+
+_VERSION: Final = "heat_template_version"
+_PARAMETER_TYPES: Final = {"integer": "number", "list": "json", "map": "json", "any": "json"}
+
+routes = Routes()
+
+
+@routes.post("/validate", Rule.MEMBER)
+async def validate(call: Call) -> Json:
+    """Heat's error 99001 is a missing service, which validation never reports here."""
+    show_nested = call.query.only("show_nested", ignore_errors="99001").flag("show_nested", False)
+    report = await call.ask(ValidateTemplate(call.project, source_of(await stack_body(call)), show_nested))
+    return dict(report.content)
+
+
+@routes.get("/template_versions", Rule.READER)
+async def list_versions(call: Call) -> Json:
+    return {
+        "template_versions": [
+            {
+                "version": f"{_VERSION}.{one.date}",
+                "type": "hot",
+                "aliases": [f"{_VERSION}.{one.release}"] if one.release else [],
+            }
+            for one in await call.ask(ListTemplateVersions())
+        ]
+    }
+
+
+@routes.get("/template_versions/{template_version}/functions", Rule.READER)
+async def list_functions(call: Call) -> Json:
+    wanted = call.path("template_version").removeprefix(f"{_VERSION}.")
+    for one in await call.ask(ListTemplateVersions(call.query.flag("with_condition_func", False))):
+        if wanted and wanted in (one.date, one.release):
+            return {
+                "template_functions": [{"functions": key, "description": text} for key, text in one.functions.items()]
+            }
+    raise ApiError(404, f"there is no template version {wanted!r}", "NotFound")
+
+
+def _support(kind: ResourceTypeDetails) -> Json:
+    status, message = ("DEPRECATED", f"Use {kind.successor}.") if kind.successor else ("SUPPORTED", None)
+    return {"status": status, "message": message, "version": None, "previous_status": None}
+
+
+@routes.get("/resource_types", Rule.READER)
+async def list_types(call: Call) -> Json:
+    """`name` is a part of the name, with `*` or `.*` for any text. A user's regular expression could run for hours."""
+    query = call.query.only("name", "support_status", "with_description")
+    pattern = f"*{query.text('name', '').replace('.*', '*')}*"
+    status = query.choice("support_status", ("SUPPORTED", "DEPRECATED", "UNSUPPORTED", "HIDDEN", "UNKNOWN"), "")
+    kinds = await call.ask(ListResourceTypes())
+    found = [one for one in kinds if fnmatchcase(f"^{one.name}$", pattern) and status in ("", _support(one)["status"])]
+    if query.flag("with_description", False):
+        return {"resource_types": [{"resource_type": one.name, "description": one.description} for one in found]}
+    return {"resource_types": [one.name for one in found]}
+
+
+async def _type(call: Call) -> ResourceTypeDetails:
+    for kind in await call.ask(ListResourceTypes()):
+        if kind.name == call.path("type_name"):
+            return kind
+    raise ApiError(404, f"there is no resource type {call.path('type_name')!r}", "EntityNotFound")
+
+
+@routes.get("/resource_types/{type_name}", Rule.READER)
+async def show_type(call: Call) -> Json:
+    kind = await _type(call)
+    return {
+        "resource_type": kind.name,
+        "properties": kind.properties,
+        "attributes": {name: {"description": text} for name, text in kind.attributes.items()},
+        "support_status": _support(kind),
+        **({"description": kind.description} if call.query.flag("with_description", False) else {}),
+    }
+
+
+@routes.get("/resource_types/{type_name}/template", Rule.READER)
+async def show_type_template(call: Call) -> Json:
+    """A template with one such resource, a parameter for each property, and an output for each attribute."""
+    if call.query.text("template_type", "hot") != "hot":
+        raise call.query.wrong("template_type", "must be hot: CloudFormation's format is not supported")
+    kind = await _type(call)
+    name = kind.name.rpartition("::")[2]
+    return {
+        _VERSION: (await call.ask(ListTemplateVersions()))[-1].date,
+        "description": kind.description,
+        "parameters": {key: _parameter(schema) for key, schema in kind.properties.items()},
+        "resources": {name: {"type": kind.name, "properties": {key: {"get_param": key} for key in kind.properties}}},
+        "outputs": {
+            key: {"description": text, "value": {"get_attr": [name, key]}} for key, text in kind.attributes.items()
+        },
+    }
+
+
+def _parameter(schema: Json) -> Json:
+    kept = {key: schema[key] for key in ("description", "default") if key in schema}
+    return {"type": _PARAMETER_TYPES.get(schema["type"], schema["type"]), **kept}

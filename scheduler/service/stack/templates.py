@@ -1,0 +1,65 @@
+"""Validates templates, and describes the resource types and versions that they can use."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Mapping
+from typing import Any
+
+import trio
+
+from scheduler.requests.answers.stack_templates import ResourceTypeDetails, TemplateReport, TemplateVersion
+from scheduler.requests.stack_templates import ListResourceTypes, ListTemplateVersions, ValidateTemplate
+from scheduler.service.service import Context, handles
+from scheduler.stacks.catalog import resource_types
+from scheduler.stacks.hot.report import validation_report
+from scheduler.stacks.hot.schema import Property
+from scheduler.stacks.hot.versions import VERSIONS, functions_of
+
+
+@handles(ValidateTemplate)
+async def validate_template(request: ValidateTemplate, context: Context) -> TemplateReport:
+    arguments = request.source, resource_types(), request.show_nested
+    return TemplateReport(await trio.to_thread.run_sync(validation_report, *arguments))
+
+
+@handles(ListTemplateVersions)
+async def list_versions(request: ListTemplateVersions, context: Context) -> tuple[TemplateVersion, ...]:
+    return tuple(
+        TemplateVersion(date, release, functions_of(date, with_conditions=request.with_conditions))
+        for date, release in VERSIONS.items()
+    )
+
+
+@handles(ListResourceTypes)
+async def list_resource_types(request: ListResourceTypes, context: Context) -> tuple[ResourceTypeDetails, ...]:
+    return tuple(
+        ResourceTypeDetails(
+            name,
+            inspect.getdoc(kind) or "",
+            _schemas(kind.properties or {}),
+            {**kind.attributes, "show": "All attributes that are not secret."},
+            "" if name == kind.name else kind.name,
+        )
+        for name, kind in sorted(resource_types().items())
+    )
+
+
+def _schemas(properties: Mapping[str, Property]) -> dict[str, Any]:
+    return {name: _schema(each) for name, each in properties.items()}
+
+
+def _schema(one: Property) -> dict[str, Any]:
+    bounds = {key: bound for key, bound in (("min", one.minimum), ("max", one.maximum)) if bound is not None}
+    constraints = {"allowed_values": list(one.allowed), "range": bounds, "custom_constraint": one.refers_to}
+    schema = {
+        "type": one.type,
+        "description": one.description,
+        "required": one.required,
+        "default": one.default,
+        "update_allowed": one.on_change == "update",
+        "immutable": one.on_change == "refuse",
+        "constraints": [{key: value} for key, value in constraints.items() if value] or None,
+        "schema": _schemas({"*": one.items} if one.items else one.fields or {}) or None,
+    }
+    return {key: value for key, value in schema.items() if value is not None}

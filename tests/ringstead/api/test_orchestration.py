@@ -1,0 +1,168 @@
+"""What the Orchestration API adds to the service: URLs, queries, bodies and its place in the catalog."""
+
+from __future__ import annotations
+
+import pytest
+from structlog.testing import capture_logs
+
+from ringstead.api.orchestration.bodies import BODY_BYTES_MAX
+from tests.ringstead.api.support import served_api
+
+pytestmark = pytest.mark.slow
+
+V1 = "/orchestration/v1/demo"
+EMPTY = {"heat_template_version": "2021-04-16"}
+TEMPLATE = """
+heat_template_version: 2021-04-16
+parameters:
+  text: {type: string, default: first}
+resources:
+  handle: {type: OS::Heat::WaitConditionHandle}
+  value: {type: OS::Heat::TestResource, properties: {value: {get_param: text}}}
+outputs:
+  url: {value: {get_attr: [handle, endpoint]}}
+"""
+
+
+@pytest.fixture
+async def api(tmp_path):
+    async with served_api(tmp_path) as served:
+        yield served
+
+
+async def get(client, url):
+    return (await client.get(url)).raise_for_status().json()
+
+
+async def ended(client, url):
+    """The stack, once its operation has succeeded."""
+    while (stack := (await get(client, url))["stack"])["stack_status"].endswith("IN_PROGRESS"):
+        pass
+    assert stack["stack_status"].endswith("COMPLETE"), stack
+    return (await get(client, url))["stack"]
+
+
+async def create(client, name="web", template=TEMPLATE, **body):
+    answer = await client.post(f"{V1}/stacks", json={"stack_name": name, "template": template, **body})
+    assert answer.status_code == 201, answer.text
+    await ended(client, answer.headers["location"])
+    return answer.headers["location"]
+
+
+async def test_stacks_are_filtered_sorted_and_paged(api):
+    """The newest comes first, and hidden and deleted stacks appear only on request."""
+    alice = await api.user()
+    for name, tags in {"b": "x,y", "a": ["x"], "c": None, "h": "hidden", "d": ""}.items():
+        url = await create(alice, name, EMPTY, tags=tags)
+    await alice.delete(url)
+    assert (await ended(alice, url))["deletion_time"]
+    for query, names in {
+        "": "cab",
+        "sort_keys=stack_name&show_hidden=True&show_deleted=True": "abcdh",
+        "tags=x,y": "b",
+        "tags-any=x,y": "ab",
+        "not_tags=x,y": "ca",
+        "not_tags_any=x,y": "c",
+        "name=a&name=c&status=COMPLETE&sort_dir=asc": "ac",
+        "stack_status=DELETE_COMPLETE&show_deleted=1": "d",
+    }.items():
+        for path in ("stacks", "stacks/detail"):
+            assert "".join(each["stack_name"] for each in (await get(alice, f"{V1}/{path}?{query}"))["stacks"]) == names
+    first = await get(alice, f"{V1}/stacks?limit=2&with_count=true")
+    assert (first["count"], len(first["stacks"])) == (3, 2)
+    assert [each["stack_name"] for each in (await get(alice, first["links"][0]["href"]))["stacks"]] == ["b"]
+    for query, status in {"colour=red": 400, "sort_keys=x": 400, "marker=x": 400, "global_tenant=1": 403}.items():
+        assert (await alice.get(f"{V1}/stacks?{query}")).status_code == status
+
+
+async def test_a_stack_is_found_only_where_it_is_meant(api):
+    """Names hold in the token's project, administrators find any ID, and a name does not pass for an ID."""
+    alice, root = await api.user(), await api.user("ops", "root", admin=True)
+    url, ops = await create(alice), "/orchestration/v1/ops/stacks"
+    assert (await alice.get(f"{V1}/stacks/web/events?limit=1")).headers["location"] == f"{url}/events?limit=1"
+    assert (await alice.delete(f"{V1}/stacks/other/web")).status_code == 404
+    assert (await alice.get(ops)).status_code == 403
+    assert (await root.get(f"{ops}/web")).status_code == 404
+    assert (await root.get(f"{ops}/{url[-36:]}", follow_redirects=True)).json()["stack"]["stack_name"] == "web"
+    assert [each["project"] for each in (await get(root, f"{ops}?global_tenant=1"))["stacks"]] == ["demo"]
+
+
+async def test_patch_keeps_what_put_resets(api):
+    """Parameters and tags stay through a PATCH. The events since a marker show the change, with any filter."""
+    alice = await api.user()
+    url = await create(alice, tags="x", environment={"parameters": {"text": "second"}}, timeout_mins=5)
+    (last,) = (await get(alice, f"{url}/events?limit=1"))["events"]
+    for method, body, wanted in (
+        ("PATCH", {}, ("second", ["x"], 5)),
+        ("PUT", {"template": TEMPLATE}, ("first", [], 5)),
+    ):
+        (await alice.request(method, url, json=body)).raise_for_status()
+        stack = await ended(alice, url)
+        assert (stack["parameters"]["text"], stack["tags"], stack["timeout_mins"]) == wanted
+    for path in ("resources/value/events?", "events?resource_name=value&"):
+        events = (await get(alice, f"{url}/{path}sort_dir=asc&marker={last['id']}"))["events"]
+        assert [each["resource_status"] for each in events] == ["UPDATE_IN_PROGRESS", "UPDATE_COMPLETE"]
+    assert (await alice.get(f"{url}/resources/valeu/events")).status_code == 404
+
+
+async def test_bad_bodies_are_refused_by_name(api):
+    """Each gets a 400 with the field at fault, and files may exceed the limit of other APIs' bodies."""
+    alice = await api.user()
+    for body, words in (
+        ({"template_url": f"{api.url}/web.yaml"}, "fetches no URL"),
+        ({"adopt_stack_data": "{}"}, "external_id"),
+        ({"template": None}, "template is required"),
+        ({"template": [1]}, "template must be text"),
+        ({"template": TEMPLATE.replace("TestResource", "TestResorce")}, "template:7"),
+        ({"files": {"a": 1}}, "files.a"),
+        ({"environment_files": [["a"]]}, "environment_files"),
+        ({"parameters": {"txet": "a"}}, "txet"),
+        ({"tags": {"a": 1}}, "tags"),
+        ({"timeout_mins": -1}, "timeout_mins"),
+        ({"stack_name": "a/b"}, "name"),
+        ({"colour": "red"}, "colour"),
+    ):
+        for path in ("stacks", "stacks/preview"):
+            answer = await alice.post(f"{V1}/{path}", json={"stack_name": "web", "template": TEMPLATE} | body)
+            assert answer.status_code == 400, (path, body)
+            assert words in answer.json()["error"]["message"]
+    await create(alice, files=dict.fromkeys("abcd", "x" * 400_000))
+    assert (await alice.post(f"{V1}/validate", content=b" " * (BODY_BYTES_MAX + 1))).status_code == 413
+
+
+async def test_a_signal_needs_its_secret_and_no_log_shows_it(api):
+    """It needs no token, and refusals quote the path without the secret."""
+    alice, nobody = await api.user(), await api.client("no token")
+    output = (await get(alice, f"{await create(alice)}/outputs/url"))["output"]["output_value"]
+    *_, resource, secret = output.split("/")
+    url = f"/orchestration/signal/{resource}/{secret}"
+    with capture_logs() as logs:
+        assert (await nobody.post(url)).status_code == 200
+        assert (await nobody.post(url + "é")).status_code == 404
+        assert (await nobody.post(url, content="{")).status_code == 400
+        assert (await nobody.get(url)).status_code == 405
+    assert resource in str(logs)
+    assert secret not in str(logs)
+
+
+async def test_an_operators_own_heat_replaces_ours_in_the_catalog(api):
+    """Ours stays beside one in another region, and returns when theirs is disabled."""
+    root, v3 = await api.user(name="root", admin=True), "/identity/v3"
+
+    async def names():
+        return [each["name"] for each in (await get(root, f"{v3}/services?type=orchestration"))["services"]]
+
+    async def send(method, noun, key="", **fields):
+        answer = await root.request(method, f"{v3}/{noun}s/{key}".rstrip("/"), json={noun: fields})
+        return answer.raise_for_status().json()[noun]["id"]
+
+    service, far = (
+        await send("POST", "service", type="orchestration", name="real"),
+        await send("POST", "region", id="far"),
+    )
+    endpoint = await send("POST", "endpoint", service_id=service, interface="public", url=api.url, region_id=far)
+    assert sorted(await names()) == ["heat", "real"]
+    await send("PATCH", "endpoint", endpoint, region_id=api.backend.config.region)
+    assert await names() == ["real"]
+    await send("PATCH", "service", service, enabled=False)
+    assert "heat" in await names()
