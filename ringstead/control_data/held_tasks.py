@@ -27,8 +27,8 @@ _JOURNAL_MODE: Final = slice(18, 20)
 
 
 def with_tasks_held(image: bytes, cause: str) -> bytes:
-    """The same image if no such task is open. Blocks. Raises RingsteadError."""
-    return _changed(image, lambda database: _hold(database, cause))
+    """Stacks that have work are stopped too. The same image if nothing is open. Blocks. Raises RingsteadError."""
+    return _changed(image, lambda database: _hold(database, cause) | _change_stacks(database, "halt_cause", cause))
 
 
 def with_leases_ended(image: bytes) -> bytes:
@@ -40,7 +40,17 @@ def with_leases_ended(image: bytes) -> bytes:
         "UPDATE tasks SET lease_until_s = 0, not_before_s = CASE WHEN not_before_s < ? THEN 0 ELSE not_before_s END"
         " WHERE state = 'open'"
     )
-    return _changed(image, lambda database: database.execute(statement, (NEVER_S,)).rowcount > 0)
+
+    def end(database: sqlite3.Connection) -> bool:
+        return (database.execute(statement, (NEVER_S,)).rowcount > 0) | _change_stacks(database, "lease_until_s", 0)
+
+    return _changed(image, end)
+
+
+def _change_stacks(database: sqlite3.Connection, column: str, value: object) -> bool:
+    """Set a column of the stacks that have work."""
+    has_stacks = bool(database.execute("SELECT 1 FROM pragma_table_info('stacks')").fetchall())
+    return has_stacks and database.execute(f"UPDATE stacks SET {column} = ? WHERE is_due", (value,)).rowcount > 0
 
 
 def _changed(image: bytes, change: Callable[[sqlite3.Connection], bool]) -> bytes:

@@ -22,10 +22,9 @@ STACK_TYPE: Final = "OS::Heat::Stack"
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Actor(JsonFields):
-    """Who has asked, in which project's login. `created_us` tells them from a later user of the same name."""
+    """Who has asked. `created_us` tells them from a later user of the same name."""
 
     user: str = ""
-    project: str = ""
     created_us: int = 0
     is_admin: bool = False
 
@@ -36,12 +35,13 @@ class StackRecord:
 
     operation        counts the operations that users have started; a rollback keeps its operation's number
     version          rises with everything that can change a plan; a request thereby stops the work in progress
-    source_id        the wanted state; empty while a failed creation is rolled back
-    good_source_id   the source of the last creation or update that succeeded
+    source_id        the wanted state
+    good_source_id   what a rollback returns to; if it is empty, a rollback deletes all resources
     author           who last created or updated it; signals act in that name
     actor            who started the last operation
     consent          the paths of the resources whose data this operation may destroy
     is_due           a controller has work to do
+    halt_cause       why that work must stop: the database has gone back in time
     fence            rises whenever a controller takes the lease
     """
 
@@ -68,6 +68,7 @@ class StackRecord:
     consent: tuple[str, ...] = ()
     converges: bool = False
     is_due: bool = False
+    halt_cause: str = ""
     fence: int = 0
     leased_by: str = ""
     lease_until_s: float = 0.0

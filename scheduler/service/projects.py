@@ -8,12 +8,14 @@ from scheduler.errors import ErrorKind, ServiceError
 from scheduler.networks.operations.security_groups import delete_group
 from scheduler.records import store
 from scheduler.records.networks import SecurityGroupRecord
+from scheduler.records.stacks import DeletedStackRecord
 from scheduler.records.types import TaskRecord
 from scheduler.requests.projects import ClearProject
 from scheduler.service.compute.flavors import withdraw_flavors
 from scheduler.service.image.image_members import forget_member
 from scheduler.service.image.templates import forget_project
 from scheduler.service.service import Context, handles
+from scheduler.stacks.engine.operations import forget
 
 
 @handles(ClearProject)
@@ -31,5 +33,7 @@ def _clear(request: ClearProject, connection: Connection) -> None:
     forget_project(connection, request.project)
     withdraw_flavors(connection, request.project)
     forget_member(connection, request.project)
+    for deleted in store.all_of(connection, DeletedStackRecord, owner=request.project):
+        forget(connection, deleted.id)
     if defaults:
         delete_group(connection, "default", request.project)

@@ -20,8 +20,8 @@ from __future__ import annotations
 import importlib
 import pkgutil
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from dataclasses import dataclass, replace
-from functools import cache, partial
+from dataclasses import dataclass, field, replace
+from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from sqlalchemy import Connection
@@ -34,6 +34,7 @@ from scheduler.networks import ports
 from scheduler.networks.errors import Unenforceable
 from scheduler.pools.links import Pools
 from scheduler.records.secrets import PoolSecrets
+from scheduler.records.stacks import IN_PROGRESS, StackRecord
 from scheduler.records.store import NoSuchName
 from scheduler.records.types import PoolRecord
 from scheduler.references import other_owners
@@ -45,6 +46,8 @@ from scheduler.transactions.operations import NoPlace, TransactionContext
 
 if TYPE_CHECKING:  # commands import this module, and must not load the controller
     from scheduler.lifecycle.controller import Controller
+    from scheduler.stacks.engine.runner import Engine
+    from scheduler.stacks.state import Ask
 
 __getattr__ = renamed_in(__name__)
 
@@ -60,10 +63,15 @@ class Caller:
     project: str = ""
     admin: bool = False
     request_id: str = ""
+    created_us: int = field(default=0, compare=False)
+    """When the user was created. A later user of the same name is somebody else."""
 
 
 May = Callable[[Caller, str, Resource], bool]
 """Whether a caller may do an action (`server.delete`) with a resource. Several threads ask at the same time."""
+PresentRights = Callable[[Caller], Awaitable[Caller]]
+"""What is left of an earlier caller's rights. Raises ServiceError if they may no longer change their project."""
+Guard = Callable[[Connection], None]
 Connect = Callable[[PoolRecord, str], Hypervisor]
 """Makes the connection to a pool from its record and password. ValueError where these make no sense."""
 
@@ -89,6 +97,9 @@ class Context:
     action: str
     check_ids: Callable[[Connection], None] = lambda _: None
     """Locks and checks the ids that the request has chosen; see `scheduler.service.repeats`."""
+    service: CloudService = field(kw_only=True)
+    guard: Guard | None = field(default=None, kw_only=True)
+    """Raises once the sender has lost the lease under which it asks."""
 
     @property
     def tools(self) -> Tools:
@@ -100,7 +111,13 @@ class Context:
 
     async def read(self, work: Callable[[Connection], A]) -> A:
         """One transaction that starts no task."""
-        return await self.controller.read(work)
+
+        def guarded(connection: Connection) -> A:
+            if self.guard:
+                self.guard(connection)
+            return work(connection)
+
+        return await self.controller.read(guarded)
 
     async def handle(self, request: Request[A]) -> A:
         """Run the handler of a request's class, or of its nearest base class."""
@@ -127,9 +144,11 @@ class Context:
         )
 
     def with_free_ids(self, work: Callable[[TransactionContext], A]) -> Callable[[TransactionContext], A]:
-        """`work` after `check_ids`. `request` does this by itself."""
+        """`work` after `guard` and `check_ids`. `request` does this by itself."""
 
         def checked(transaction: TransactionContext) -> A:
+            if self.guard:
+                self.guard(transaction.connection)
             self.check_ids(transaction.connection)
             return work(transaction)
 
@@ -211,6 +230,8 @@ class CloudService:
         self, controller: Controller, images: ImageLibrary, secrets: PoolSecrets, connect: Connect, may: May
     ) -> None:
         self._parts = (controller, images, secrets, connect, may)
+        self.present_rights: PresentRights | None = None
+        """Without it, rights never change."""
         handlers()  # so that the first request does not wait for the imports
 
     @property
@@ -218,9 +239,23 @@ class CloudService:
         """The tools for `consoles.open_console`, which has a token instead of a caller."""
         return self._parts[0].tools
 
-    async def ask(self, caller: Caller, request: Request[A]) -> A:
+    @cached_property
+    def stacks(self) -> Engine:
+        """Stacks make progress only while somebody runs it."""
+        from scheduler.stacks.engine.runner import Engine
+
+        return Engine(self._parts[0].name, self.tools, self._parts[2], self._log_in)
+
+    async def _log_in(self, stack: StackRecord, guard: Guard | None) -> Ask:
+        actor = stack.actor if stack.status == IN_PROGRESS else stack.author
+        caller = Caller(actor.user, stack.project, actor.is_admin, created_us=actor.created_us)
+        caller = await self.present_rights(caller) if self.present_rights else caller
+        # Any member can cause a signal, so the work between operations never has an administrator's rights.
+        return partial(self.ask, caller if stack.status == IN_PROGRESS else replace(caller, admin=False), guard=guard)
+
+    async def ask(self, caller: Caller, request: Request[A], *, guard: Guard | None = None) -> A:
         """Carry out a request, if its caller may. ServiceError."""
-        context = Context(*self._parts, caller, request.action)
+        context = Context(*self._parts, caller, request.action, service=self, guard=None if request.is_read else guard)
         resource = request.resource
         context.require(resource.kind, resource.name, resource.project)
         try:

@@ -148,8 +148,11 @@ class Step(Resource, Protocol):
     async def data_of(self, reference: str) -> Values:
         """The present `data` of the project's stack resource that has this reference. Raises ResourceFailed."""
 
-    async def apply_members(self, members: Mapping[str, Member]) -> Mapping[str, tuple[Schema, Outcome]]:
-        """Make the nested stack, which has this resource's id, consist of these members. Raises ResourceFailed."""
+    async def apply_members(self, members: Mapping[str, Member | None]) -> Mapping[str, tuple[Schema, Outcome]]:
+        """Make the nested stack, which has this resource's id, consist of these members. Raises ResourceFailed.
+
+        None leaves a member as it is. The absent ones are deleted last.
+        """
 
 
 class Signalled(Protocol):
@@ -174,6 +177,8 @@ class Signalled(Protocol):
 class ResourceType(Schema):
     """A type has no state: one instance serves all stacks. Its docstring is its description for users."""
 
+    is_scaling_group = False
+    """Its members come and go, so removing one needs no consent."""
     changes_attributes: Mapping[str, tuple[str, ...]] = {}
     """By property: the attributes that its update in place can change, besides the one of its own name.
 
@@ -188,6 +193,10 @@ class ResourceType(Schema):
     def predict(self, properties: Values) -> Outcome | None:
         """The outcome, if it follows from the properties alone."""
         return None
+
+    def outcome(self, members: Mapping[str, tuple[Schema, Outcome]], data: Values) -> Outcome:
+        """For groups: what follows from the outcomes of the members."""
+        return Outcome()
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
         """What a creation takes, or an update of `old` in place. Raises BadProperty if the cloud would refuse it."""

@@ -33,6 +33,8 @@ class State:
     properties      those of its creation, or of the last update that succeeded
     secret          the names of the properties to hide
     fault, stale    see `planning.changes.Existing`
+    drifted         the properties that the last check has found changed
+    is_marked       a user has set the fault, so no check clears it
     output_errors   of a nested template, by output
     created_by      the number of the operation that created it; 0 for a signal
     requires        the names that it depends on
@@ -51,6 +53,8 @@ class State:
     secret: Sequence[str] = ()
     fault: str = ""
     stale: Sequence[str] = ()
+    drifted: Sequence[str] = ()
+    is_marked: bool = False
     attributes: Values = field(default_factory=dict, repr=False)
     output_errors: Mapping[str, str] = field(default_factory=dict)
     physical_id: str = ""
@@ -111,6 +115,15 @@ class Node:
         if (found := NESTED_TEMPLATE if kind == STACK_TYPE else resource_types().get(kind)) is None:
             raise ResourceFailed(f"this controller's release has no type {kind}; upgrade it")
         return found
+
+    @property
+    def is_usable(self) -> bool:
+        return self.record.is_current and self.state.phase == "created"
+
+    @property
+    def properties(self) -> Values:
+        """With the defaults of those that a later release has added."""
+        return {name: each.default for name, each in (self.type.properties or {}).items()} | dict(self.state.properties)
 
     @property
     def outcome(self) -> Outcome:
@@ -198,9 +211,7 @@ class RecordedResource:
         self.id, self.name, self.stack_id = node.state.external_id or node.id, node.name, node.record.stack_id
         self.project, self.default_name, self.data = tree.stack.project, tree.default_name(node.record), node.data
         self.stack_name = tree.stack_name(self.stack_id)
-        # A later release may have added properties.
-        defaults = {name: each.default for name, each in (node.type.properties or {}).items()}
-        self.properties: Values = {**defaults, **node.state.properties} if properties is None else properties
+        self.properties = node.properties if properties is None else properties
 
     async def ask(self, request: Request[T]) -> T:
         answer: T = await self._ask(request)
@@ -209,7 +220,7 @@ class RecordedResource:
     def part_id(self, key: str) -> str:
         return str(uuid.uuid5(uuid.NAMESPACE_OID, f"{self.id} {key}"))
 
-    def signal_url(self) -> str:
+    def signal_url(self, *, for_guest: bool = False) -> str:
         return f"{self.tree.stack.api_url}/signal/{self.node.id}/{signal_secret(self.tree.secrets, self.node.id)}"
 
 

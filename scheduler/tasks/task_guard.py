@@ -50,6 +50,12 @@ def seen_marks(pools: Pools) -> set[Mark]:
     return holds.parse_marks(text for inventory in inventories for text in inventory.task_marks)
 
 
+def unknown_marks(connection: Connection, marks: Collection[Mark]) -> set[Mark]:
+    """Those that the database has not recorded."""
+    writers = _writers(connection, marks)
+    return {each for each in marks if not holds.is_known(each, writers.get(each.task_id))}
+
+
 def mark_refusals(pools: Pools) -> dict[str, str]:
     """By name, the pools that did not permit the last mark, with the reason."""
     verbs = {link.record.name: mark_verbs(link.hypervisor) for link in pools.links.values()}

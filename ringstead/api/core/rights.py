@@ -36,7 +36,7 @@ class Reader(Caller):
 
 def caller_of(user: User) -> Caller:
     if is_member(user):
-        return Caller(user.full_name, user.project, is_admin(user))
+        return Caller(user.full_name, user.project, is_admin(user), created_us=user.created_us)
     return Reader(user.full_name, user.project if is_reader(user) else "")
 
 

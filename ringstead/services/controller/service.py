@@ -24,6 +24,7 @@ import trio
 from sqlalchemy import Engine
 
 from old_imports import renamed_in
+from proxy.identity.identity import Identity
 from proxy.sites.registry import SEALING_PURPOSE
 from proxy.sites.service import Sites
 from proxy.store.data_format import has_format_4
@@ -51,6 +52,7 @@ from ringstead.services.controller.figures import leave_cloud_figures
 from ringstead.services.controller.images import StoreImages
 from ringstead.services.controller.metric_store import StoreMetrics
 from ringstead.services.controller.own_hosts import HostList, add_pool
+from ringstead.services.controller.present_rights import present_rights
 from ringstead.services.controller.relayed import relay_server
 from ringstead.services.controller.replica_buckets import open_for_recovery
 from ringstead.services.controller.watchdog import Watchdog
@@ -236,6 +238,8 @@ async def _control(
         if config.hosts_file is not None:
             await controller.add_default_flavors()
         nursery.start_soon(controller.monitor.run, cloud.tools.jobs)
+        cloud.present_rights = partial(present_rights, Identity(objects, key, clock=cloud.tools.now_s))
+        nursery.start_soon(cloud.stacks.run)
         nursery.start_soon(leave_cloud_figures, cloud, config.socket_dir, config.title)
         url = await nursery.start(ConsoleProxy(cloud.tools).run, config.console_address, config.console_port)
         operations = console_operations(cloud, url, config.console_url or url)

@@ -48,7 +48,7 @@ def _decide(kind: ResourceType, node: Node, wanted: Values, external_id: str) ->
         is_same = (external_id, kind.name) == (state.external_id, node.record.kind) and not state.fault
         return Decision("keep") if is_same else Decision("replace", reason=state.fault or "its external_id changes")
     fault = "its deletion has begun" if state.phase == "deleting" else state.fault
-    existing = Existing(node.record.kind, state.properties, fault, frozenset(state.stale))
+    existing = Existing(node.record.kind, state.properties, fault, {*state.stale, *state.drifted})
     if state.phase == "creating" and not node.is_nested and not fault:
         if (node.record.kind, state.properties) == (kind.name, wanted):
             return Decision("keep")

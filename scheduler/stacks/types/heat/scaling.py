@@ -62,6 +62,7 @@ class AutoScalingGroup(Group):
     name = "OS::Heat::AutoScalingGroup"
     member_property = "resource"
     counts_by_position = True
+    is_scaling_group = True
     properties = {
         "resource": DEFINITION,
         "min_size": _size("The fewest members."),

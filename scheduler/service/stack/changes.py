@@ -1,0 +1,215 @@
+"""The requests that start or stop a stack's operation. Each is one transaction; the engine does the work."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from ring.messages import short
+from scheduler import quotas
+from scheduler.errors import RequestError
+from scheduler.records import store
+from scheduler.records.stacks import (
+    CHECK,
+    CREATE,
+    DELETE,
+    IN_PROGRESS,
+    RESUME,
+    ROLLBACK,
+    SUSPEND,
+    UPDATE,
+    Actor,
+    StackRecord,
+)
+from scheduler.requests.answers.stacks import StackSummary
+from scheduler.requests.base import InProject
+from scheduler.requests.stacks import (
+    CONSENT_TAG,
+    CancelStack,
+    CheckStack,
+    CreateStack,
+    DeleteStack,
+    ResumeStack,
+    SuspendStack,
+    UpdateStack,
+)
+from scheduler.service.repeats import repeatable
+from scheduler.service.service import Context, handles
+from scheduler.service.stack import sources
+from scheduler.service.stack.finding import locked_root, summary_of
+from scheduler.stacks.engine.events import event_id
+from scheduler.stacks.engine.operations import Operations
+from scheduler.stacks.engine.redaction import description_of
+from scheduler.stacks.hot.definition import Identity
+from scheduler.stacks.state import add_source
+from scheduler.transactions.operations import Busy, TransactionContext, WrongStateForThis, check_name
+
+TAG_COUNT_MAX: Final = 100
+TAG_CHARS_MAX: Final = 80
+TIMEOUT_DAYS_MAX: Final = 30
+_NAME: Final = re.compile(r"[a-zA-Z][a-zA-Z0-9_.-]{0,254}")
+
+
+def check_stack_name(name: str) -> None:
+    if not _NAME.fullmatch(name):
+        raise RequestError(
+            f"Invalid stack name {short(name)!r}: begin with a letter, and use at most 255 letters, digits and _.-"
+        )
+
+
+@handles(CreateStack)
+@repeatable(StackRecord, lambda _, record: summary_of(record))
+async def create_stack(request: CreateStack, context: Context) -> StackSummary:
+    check_stack_name(request.name)
+    project, settings = check_name("project", request.project), _settings(request, context)
+    stack_id = request.id or context.tools.new_id()
+    wanted = await sources.for_creation(context, request.source, Identity(stack_id, request.name, project))
+    await sources.check_lookups(sources.CallersCloud(context, project), wanted)
+    settings |= _new_source(context, wanted)
+
+    def create(transaction: TransactionContext) -> StackSummary:
+        connection, stack = transaction.connection, StackRecord(stack_id, request.name, project, transaction.now_s)
+        store.add(connection, stack)
+        quotas.check(connection, project, "stacks")
+        add_source(connection, context.secrets, stack_id, settings["source_id"], wanted.source)
+        operations = Operations(connection, context.secrets, stack, transaction.now_s)
+        operations.begin(CREATE, **settings)
+        return summary_of(operations.stack)
+
+    summary = await context.request(create)
+    context.service.stacks.wake()
+    return summary
+
+
+@handles(UpdateStack)
+async def update_stack(request: UpdateStack, context: Context) -> StackSummary:
+    seen = await context.read(lambda connection: locked_root(connection, request.name, request.project))
+    _check_updatable(seen, request.revision)
+    tagged = (each.removeprefix(CONSENT_TAG) for each in request.tags or () if each.startswith(CONSENT_TAG))
+    settings = _settings(request, context) | {
+        "consent": (*request.destroy_data, *tagged),
+        "converges": request.converge,
+    }
+    wanted = await sources.for_update(
+        context, seen, request.source, patch=request.patch, cleared=request.clear_parameters
+    )
+    await sources.check_lookups(sources.CallersCloud(context, seen.project), wanted)
+    settings |= _new_source(context, wanted)
+
+    def update(transaction: TransactionContext, operations: Operations) -> None:
+        stack = operations.stack
+        _check_updatable(stack, request.revision)
+        if stack.id != seen.id or (request.patch and stack.source_id != seen.source_id):
+            raise Busy(f"stack {stack.name} was changed at the same time; send the update again")
+        add_source(transaction.connection, context.secrets, stack.id, settings["source_id"], wanted.source)
+        # Even if the creation has not succeeded, the rollback of an update must not delete everything.
+        good_id = stack.good_source_id or ("" if stack.action == ROLLBACK else stack.source_id)
+        operations.begin(UPDATE, updated_s=transaction.now_s, good_source_id=good_id, **settings)
+
+    return await _operate(request, context, update)
+
+
+@handles(DeleteStack)
+async def delete_stack(request: DeleteStack, context: Context) -> StackSummary:
+    return await _operate(request, context, lambda _, operations: operations.begin(DELETE, actor=_actor(context)))
+
+
+@handles(CancelStack)
+async def cancel_stack(request: CancelStack, context: Context) -> StackSummary:
+    def cancel(_: TransactionContext, operations: Operations) -> None:
+        stack = operations.stack
+        if stack.status != IN_PROGRESS:
+            raise WrongStateForThis(f"{_state(stack)}, so there is nothing to cancel")
+        if request.roll_back and (stack.action not in (CREATE, UPDATE) or stack.halt_cause):
+            raise WrongStateForThis(f"{_state(stack)}, which can't be rolled back; cancel it without a rollback")
+        operations.fail(f"Stack {stack.action} cancelled", roll_back=request.roll_back, actor=_actor(context))
+
+    return await _operate(request, context, cancel)
+
+
+@handles(CheckStack)
+@handles(SuspendStack)
+@handles(ResumeStack)
+async def act_on_stack(request: CheckStack | SuspendStack | ResumeStack, context: Context) -> StackSummary:
+    action = {CheckStack: CHECK, SuspendStack: SUSPEND, ResumeStack: RESUME}[type(request)]
+
+    def begin(_: TransactionContext, operations: Operations) -> None:
+        stack = operations.stack
+        require_idle(stack)
+        if action == CHECK:
+            _check_updatable(stack, None)
+        if action == CHECK and stack.is_due:
+            raise Busy(f"a group of stack {stack.name} is changing its size; check the stack after that")
+        if action == RESUME and stack.action not in (SUSPEND, RESUME):
+            raise WrongStateForThis(f"{_state(stack)}, and not suspended")
+        operations.begin(action, actor=_actor(context))
+
+    return await _operate(request, context, begin)
+
+
+def require_idle(stack: StackRecord) -> None:
+    if stack.status == IN_PROGRESS:
+        raise Busy(f"{_state(stack)}; wait until that has ended, or cancel it")
+
+
+async def _operate(
+    request: InProject[Any], context: Context, work: Callable[[TransactionContext, Operations], None]
+) -> StackSummary:
+    def operate(transaction: TransactionContext) -> StackSummary:
+        stack = locked_root(transaction.connection, request.name, request.project)
+        work(transaction, operations := Operations(transaction.connection, context.secrets, stack, transaction.now_s))
+        return replace(summary_of(operations.stack), event_marker=event_id(stack.id, stack.event_count))
+
+    summary = await context.request(operate)
+    context.service.stacks.wake()
+    return summary
+
+
+def _check_updatable(stack: StackRecord, revision: int | None) -> None:
+    if stack.action == SUSPEND:
+        raise WrongStateForThis(f"{_state(stack)}; resume it first")
+    if stack.action in (DELETE, RESUME):
+        require_idle(stack)
+    if revision not in (None, stack.version):
+        raise WrongStateForThis(f"stack {stack.name} has changed since the plan was made; make a new plan")
+
+
+def _settings(request: CreateStack | UpdateStack, context: Context) -> dict[str, Any]:
+    """The columns that the request sets."""
+    if not 0 <= (request.timeout_s or 0) <= TIMEOUT_DAYS_MAX * 86400:
+        raise RequestError(f"a stack's timeout is between 0 and {TIMEOUT_DAYS_MAX} days")
+    if not request.api_url.isprintable():
+        raise RequestError("the API's URL cannot be printed")
+    given = {"tags": _tags(request.tags), "timeout_s": request.timeout_s, "rolls_back": request.rolls_back}
+    who = {"author": _actor(context), "actor": _actor(context), "api_url": request.api_url.rstrip("/") or None}
+    return {name: each for name, each in {**given, **who}.items() if each is not None}
+
+
+def _tags(given: Sequence[str] | None) -> tuple[str, ...] | None:
+    """None keeps the stack's tags. So do tags that only give consent."""
+    tags = tuple(dict.fromkeys(each for each in given or () if not each.startswith(CONSENT_TAG)))
+    if len(tags) > TAG_COUNT_MAX:
+        raise RequestError(f"a stack has at most {TAG_COUNT_MAX} tags")
+    for tag in tags:
+        if not 0 < len(tag) <= TAG_CHARS_MAX or "," in tag or not tag.isprintable():
+            raise RequestError(
+                f"Invalid tag {short(tag)!r}: use 1 to {TAG_CHARS_MAX} printable characters, and no comma"
+            )
+    return None if given is None or (given and not tags) else tags
+
+
+def _new_source(context: Context, wanted: sources.Wanted) -> dict[str, Any]:
+    source_id = context.tools.new_id()
+    context.service.stacks.scopes.remember(source_id, wanted.scope)
+    return {"source_id": source_id, "description": description_of(wanted.scope.template.description)}
+
+
+def _actor(context: Context) -> Actor:
+    caller = context.caller
+    return Actor(user=caller.user, created_us=caller.created_us, is_admin=caller.admin)
+
+
+def _state(stack: StackRecord) -> str:
+    return f"stack {stack.name} is {stack.action}_{stack.status}"

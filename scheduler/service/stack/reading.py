@@ -1,0 +1,208 @@
+"""The requests that read stacks.
+
+Invariant: who may not change a stack sees none of its secrets. Who may change it could put them into an output anyway.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from itertools import islice
+from typing import Any
+
+from sqlalchemy import Connection, select
+
+from scheduler.errors import ErrorKind, RequestError, ServiceError
+from scheduler.records import store
+from scheduler.records.stacks import DeletedStackRecord, StackEventRecord, StackRecord, StackResourceRecord
+from scheduler.requests.answers.stacks import StackDetails, StackDocuments, StackOutput, StackResource, StackSummary
+from scheduler.requests.base import Resource
+from scheduler.requests.stacks import (
+    FindStack,
+    ListStackEvents,
+    ListStackResources,
+    ListStacks,
+    ShowStack,
+    ShowStackDocuments,
+    ShowStackResource,
+    StackQuery,
+    UpdateStack,
+)
+from scheduler.service.service import Context, handles
+from scheduler.service.stack import finding
+from scheduler.service.stack.sources import CallersCloud
+from scheduler.stacks.engine import events
+from scheduler.stacks.engine.observer import Observer
+from scheduler.stacks.engine.redaction import shown_id
+from scheduler.stacks.hot.environment import MASK
+from scheduler.stacks.hot.errors import TemplateError
+from scheduler.stacks.hot.schema import BadProperty
+from scheduler.stacks.resource_type import ResourceFailed
+from scheduler.stacks.state import Node, Tree
+
+
+@handles(ListStacks)
+async def list_stacks(request: ListStacks, context: Context) -> tuple[StackSummary, ...]:
+    project, resources = context.searched(request.project), store.TABLES[StackResourceRecord]
+
+    def read(connection: Connection) -> Iterator[StackSummary]:
+        for root in store.filtered(connection, StackRecord, project=project):
+            yield finding.summary_of(root)
+            if request.with_nested:
+                rows = connection.execute(
+                    select(resources).where(resources.c.root_id == root.id, resources.c.nested_name != "")
+                )
+                yield from (finding.summary_of_nested(root, store.from_row(StackResourceRecord, row)) for row in rows)
+        if request.with_deleted:
+            yield from map(finding.summary_of_deleted, store.filtered(connection, DeletedStackRecord, owner=project))
+
+    return context.visible(
+        "stack", await context.read(lambda connection: sorted(read(connection), key=lambda each: each.name))
+    )
+
+
+@handles(FindStack)
+async def find_stack(request: FindStack, context: Context) -> StackSummary:
+    return (await _find(request, context)).summary
+
+
+@handles(ShowStack)
+async def show_stack(request: ShowStack, context: Context) -> StackDetails:
+    """A stack whose template can't be loaded is shown without parameters and outputs."""
+    found = await _find(request, context)
+    summary = found.summary
+    if found.root is None:
+        return StackDetails(summary)
+    try:
+        observer = Observer(
+            context.service.stacks.scopes, Tree(found.root, context.secrets), CallersCloud(context, summary.project).ask
+        )
+        if summary.parent_id or (request.resolve_outputs and (await observer.scope_of(summary.id)).outputs):
+            observer = await _observer(found, context)
+        scope = await observer.scope_of(summary.id)
+    except (TemplateError, ResourceFailed, store.NoSuchRecord):
+        return StackDetails(summary)
+    values, errors = await observer.outputs(scope, summary.id) if request.resolve_outputs else ({}, {})
+    if not _may_change(context, summary):
+        values = {key: MASK if scope.is_secret_output(key) else each for key, each in values.items()}
+    outputs = tuple(StackOutput(key, text, values.get(key), errors.get(key, "")) for key, text in scope.outputs.items())
+    return StackDetails(replace(summary, description=scope.template.description), scope.shown_parameters(), outputs)
+
+
+@handles(ShowStackDocuments)
+async def show_documents(request: ShowStackDocuments, context: Context) -> StackDocuments:
+    found = await _find(request, context)
+    if not _may_change(context, found.summary):
+        raise ServiceError(
+            ErrorKind.FORBIDDEN, "a stack's files may hold secrets, so reading them needs the role member"
+        )
+    scope = await (await _observer(found, context)).scope_of(found.summary.id)
+    given = {name: MASK if name in scope.hidden else each for name, each in scope.given.items() if each is not None}
+    hidden = {
+        name for each in scope.library.nested.values() for name, one in each.template.parameters.items() if one.hidden
+    }
+    environment = scope.environment.as_dict(scope.hidden | hidden) | {"parameters": given}
+    return StackDocuments(scope.template.data, environment, scope.library.files)
+
+
+@handles(ListStackResources)
+async def list_resources(request: ListStackResources, context: Context) -> tuple[StackResource, ...]:
+    found = await _find(request, context)
+    if found.root is None:
+        return ()
+    observer = await _observer(found, context)
+    listed = _resources(observer.tree, found.summary.id, request.nested_depth)
+    if not request.with_attributes:
+        return tuple(each for _, each in listed)
+    return tuple([await _detailed(observer, *each, (), _may_change(context, found.summary)) for each in listed])
+
+
+@handles(ShowStackResource)
+async def show_resource(request: ShowStackResource, context: Context) -> StackResource:
+    found = await _find(request, context)
+    observer = await _observer(found, context)
+    path = "/".join((*(each.name for each in observer.tree.lineage(found.summary.id)), request.resource_name))
+    for node, each in _resources(observer.tree, found.summary.id, request.resource_name.count("/")):
+        if each.path == path:
+            return await _detailed(observer, node, each, request.with_attributes, _may_change(context, found.summary))
+    raise finding.no_such_resource(request.resource_name)
+
+
+@handles(ListStackEvents)
+async def list_events(request: ListStackEvents, context: Context) -> tuple[StackEventRecord, ...]:
+    found = await _find(request, context)
+    if request.limit < 0 or request.nested_depth < 0:
+        raise RequestError("neither the limit nor the depth can be negative")
+
+    def is_wanted(event: StackEventRecord) -> bool:
+        stacks = (*event.ancestors, event.stack_id)[-1 - request.nested_depth :]
+        return found.summary.id in stacks and request.resource_name in ("", event.resource_name)
+
+    def read(connection: Connection) -> tuple[StackEventRecord, ...]:
+        rows = events.read(
+            connection, (found.root or found.summary).id, request.marker, newest_first=request.newest_first
+        )
+        return tuple(islice(filter(is_wanted, rows), min(request.limit, events.EVENT_COUNT_MAX) or None))
+
+    return await context.read(read)
+
+
+async def _find(request: StackQuery[Any], context: Context) -> finding.Found:
+    project = context.searched(request.project)
+    found = await context.tools.database.look_up(lambda connection: finding.find(connection, request.name, project))
+    context.require("stack", found.summary.name, found.summary.project)
+    return found
+
+
+async def _observer(found: finding.Found, context: Context) -> Observer:
+    root = found.root
+    tree = await context.read(lambda connection: Tree.read(connection, context.secrets, root)) if root else None
+    if tree is None or (found.summary.parent_id and found.summary.id not in tree.nodes):
+        raise store.NoSuchRecord(f"stack {found.summary.name} is deleted")
+    return Observer(context.service.stacks.scopes, tree, CallersCloud(context, found.summary.project).ask)
+
+
+def _may_change(context: Context, stack: StackSummary) -> bool:
+    return context.may(context.caller, UpdateStack.action, Resource("stack", stack.name, stack.project))
+
+
+def _resources(tree: Tree, stack_id: str, depth: int) -> Iterator[tuple[Node, StackResource]]:
+    nodes, required_by = finding.current_nodes(tree, stack_id), defaultdict(list)
+    for node in nodes:
+        for name in node.state.requires:
+            required_by[name].append(node.name)
+    for node in nodes:
+        record = node.record
+        yield (
+            node,
+            StackResource(
+                *(node.name, tree.path(node), record.type, stack_id, tree.stack_name(stack_id), shown_id(node)),
+                *(record.action, record.status, record.reason, record.created_s, record.updated_s),
+                requires=tuple(node.state.requires),
+                required_by=tuple(required_by[node.name]),
+                parent_resource=tree.nodes[stack_id].name if stack_id in tree.nodes else "",
+                nested_id=node.id if node.is_nested else "",
+                nested_name=record.nested_name,
+                hook=record.hook,
+            ),
+        )
+        if depth > 0:
+            yield from _resources(tree, node.id, depth - 1)
+
+
+async def _detailed(
+    observer: Observer, node: Node, listed: StackResource, further: Sequence[str], with_secrets: bool
+) -> StackResource:
+    attributes = {}
+    with suppress(TemplateError, ResourceFailed, store.NoSuchRecord):
+        scope = await observer.scope_around(node)
+        schema = scope.resources[node.name].schema
+        await observer.refresh(node)
+        for name in filter(schema.has_attribute, (*schema.attributes, *further)):
+            with suppress(BadProperty):
+                is_shown = with_secrets or not scope.is_secret_attribute(node.name, [name])
+                attributes[name] = schema.attribute(node.state.attributes, [name]) if is_shown else MASK
+    metadata = node.state.metadata if with_secrets else dict.fromkeys(node.state.metadata, MASK)
+    return replace(listed, metadata=metadata, attributes=attributes)

@@ -1,0 +1,73 @@
+"""Signals to a stack's resources, and marks on them.
+
+A cleared hook and a mark steer work that may have an administrator's rights, so they then need those rights too.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from scheduler.records import store
+from scheduler.records.stacks import CHECK, COMPLETE, FAILED, StackResourceRecord
+from scheduler.requests.stacks import MarkStackResource, SignalStackResource, SignalWithSecret
+from scheduler.service.service import Context, handles
+from scheduler.service.stack.changes import require_idle
+from scheduler.service.stack.finding import current_nodes, locked, resource_id
+from scheduler.stacks.engine import events, signals
+from scheduler.stacks.engine.operations import Operations
+from scheduler.stacks.engine.redaction import plain
+from scheduler.stacks.state import Tree, seal_state
+from scheduler.transactions.operations import TransactionContext, WrongStateForThis
+
+
+@handles(SignalStackResource)
+async def signal_resource(request: SignalStackResource, context: Context) -> None:
+    def signal(transaction: TransactionContext) -> None:
+        root, stack_id = locked(transaction.connection, request.name, request.project)
+        target = resource_id(transaction.connection, stack_id, request.resource_name)
+        if "unset_hook" not in request.body:
+            signals.deliver_to(transaction, root.project, target, request.body)
+            return
+        if root.actor.is_admin:
+            context.require_operator("clear a hook of an administrator's operation")
+        signals.clear_hooks(transaction, root.project, target, request.body["unset_hook"])
+
+    await context.request(signal)
+    context.service.stacks.wake()
+
+
+@handles(SignalWithSecret)
+async def signal_with_secret(request: SignalWithSecret, context: Context) -> None:
+    signals.check_secret(context.secrets, request.resource_id, request.secret)
+    await context.request(lambda transaction: signals.deliver_to(transaction, None, request.resource_id, request.body))
+    context.service.stacks.wake()
+
+
+@handles(MarkStackResource)
+async def mark_resource(request: MarkStackResource, context: Context) -> None:
+    await context.request(lambda transaction: _mark(request, context, transaction))
+    context.service.stacks.wake()
+
+
+def _mark(request: MarkStackResource, context: Context, transaction: TransactionContext) -> None:
+    connection, is_unhealthy = transaction.connection, request.is_unhealthy
+    root, stack_id = locked(connection, request.name, request.project)
+    tree = Tree.read(connection, context.secrets, root)
+    nodes = current_nodes(tree, stack_id)
+    known = {each.state.physical_id or each.name: each for each in nodes} | {each.name: each for each in nodes}
+    node = known.get(request.resource_name) or tree.nodes[resource_id(connection, stack_id, request.resource_name)]
+    require_idle(root)
+    if root.author.is_admin:
+        context.require_operator("mark a resource of a stack that an administrator has last changed")
+    if node.state.phase != "created":
+        raise WrongStateForThis(f"resource {node.name} is not complete, and the next update creates it anyway")
+    if not is_unhealthy and not node.state.fault and (node.record.action, node.record.status) != (CHECK, FAILED):
+        return
+    status, reason = FAILED if is_unhealthy else COMPLETE, plain(request.reason) or f"Marked by {transaction.user}"
+    state = replace(
+        node.state, fault="it was marked unhealthy" if is_unhealthy else "", is_marked=is_unhealthy, drifted=[]
+    )
+    sealed = seal_state(context.secrets, node.id, state)
+    store.change(connection, StackResourceRecord, node.id, action=CHECK, status=status, reason=reason, sealed=sealed)
+    events.add(connection, root.id, [events.of_resource(tree, node, CHECK, status, reason, transaction.now_s)])
+    Operations(connection, context.secrets, root, transaction.now_s).change()

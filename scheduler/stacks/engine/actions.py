@@ -1,0 +1,56 @@
+"""Check, suspend and resume. They walk the recorded resources, and read no template."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from scheduler.records.stacks import CHECK, COMPLETE, IN_PROGRESS, RESUME, SUSPEND
+from scheduler.stacks.engine.graph import backwards, walk
+from scheduler.stacks.engine.redaction import without_secrets
+from scheduler.stacks.engine.run import Run
+from scheduler.stacks.engine.step import RunningStep
+from scheduler.stacks.resource_type import ResourceFailed
+from scheduler.stacks.state import Node
+
+
+async def act(run: Run, stack_id: str, action: str) -> None:
+    """Raises StepFailed. A check goes on after a failure, so that it finds all."""
+    nodes = {
+        each.id: each for each in run.tree.children(stack_id) if each.record.is_current and each.state.phase != "new"
+    }
+
+    async def visit(node_id: str) -> None:
+        node = nodes[node_id]
+        if action != CHECK and (node.state.external_id or not (node.is_nested or node.state.phase == "created")):
+            return
+        with run.recording_failure(node, action):
+            run.journal.report(node, action, IN_PROGRESS)
+            await run.journal.commit()
+            if node.is_nested:
+                await act(run, node.id, action)
+            if action != CHECK:
+                method = node.type.suspend if action == SUSPEND else node.type.resume
+                await run.attempt(node, partial(method, RunningStep(run, node)))
+            elif problem := await inspect(run, node):
+                raise ResourceFailed(problem)
+            run.journal.report(node, action, COMPLETE)
+
+    needs = {key: () if action == CHECK else each.state.needs for key, each in nodes.items()}
+    await walk(needs if action == RESUME else backwards(needs), visit, run.pace)
+
+
+async def inspect(run: Run, node: Node) -> str:
+    """Compare it with the cloud, and note what an update must repair. Returns that in words."""
+    state = node.state
+    if state.phase != "created":
+        return f"its {'deletion' if state.phase == 'deleting' else 'creation'} was not finished"
+    if state.is_released:
+        return "an update has not finished giving its parts back to it"
+    seen = await run.attempt(node, partial(node.type.observe, run.resource(node), node.outcome))
+    fault = "it no longer exists" if seen is None else without_secrets(seen.fault, state.properties, state.secret)
+    differences = {} if seen is None or state.external_id else seen.differences
+    if state.is_marked:
+        fault = state.fault
+    run.journal.set_state(node, fault=fault, drifted=sorted(differences))
+    texts = (f"{name}: {'it was changed' if name in state.secret else text}" for name, text in differences.items())
+    return fault or "; ".join(texts)

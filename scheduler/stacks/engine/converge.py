@@ -1,0 +1,274 @@
+"""Brings each resource of a template to its wanted state: keeps, creates, updates or replaces it.
+
+Creation, update, rollback and the restart after a crash are all this one walk. What it leaves over is deleted
+afterwards (`removal.py`), so a replaced resource stays until all others use its replacement.
+
+Invariants:
+- A row says that a step has begun before its first request is sent.
+- A resource is recorded with new properties only once it has them. Until then they are `stale`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Set
+from functools import partial
+from typing import Final
+
+from scheduler.records.stacks import COMPLETE, CREATE, FAILED, IN_PROGRESS, UPDATE, StackResourceRecord
+from scheduler.stacks.engine.actions import inspect
+from scheduler.stacks.engine.graph import walk
+from scheduler.stacks.engine.removal import clean_up, remove
+from scheduler.stacks.engine.run import Refused, Run
+from scheduler.stacks.engine.scopes import Level, recorded_values
+from scheduler.stacks.engine.step import RunningStep
+from scheduler.stacks.hot.definition import Evaluated
+from scheduler.stacks.hot.schema import BadProperty, Member, Schema, Values
+from scheduler.stacks.planning.changes import Decision
+from scheduler.stacks.planning.creations import choose
+from scheduler.stacks.resource_type import Outcome, ResourceFailed
+from scheduler.stacks.state import NESTED_TEMPLATE, Node, State, reference_digest
+
+GRACE_S: Final = 10.0
+"""After a failure, the running steps of that template get this long. A later update finishes the interrupted ones."""
+ROW_COUNT_MAX: Final = 12_000
+"""The largest stack with a replacement of every resource, and some spares. Validation can't know what groups grow to."""
+
+
+async def converge(run: Run, level: Level, source_id: str, grace_s: float = GRACE_S) -> None:
+    """Raises ResourceFailed."""
+    definitions = level.scope.resources
+    changes = {name: Change(run, level, name, source_id) for name in definitions}
+    graph = {name: each.depends_on for name, each in definitions.items()}
+    await walk(graph, lambda name: changes.pop(name).apply(), run.pace, grace_s=grace_s)
+    run.wanted[level.stack_id] = set(definitions)
+
+
+class Change:
+    """The work on one name of a template. `node` is the creation that it concerns at the moment."""
+
+    def __init__(self, run: Run, level: Level, name: str, source_id: str) -> None:
+        self.run, self.level, self.name, self.source_id = run, level, name, source_id
+        self._journal, self._definition = run.journal, level.scope.resources[name]
+        self._type, self._external_id = (
+            self._definition.type or NESTED_TEMPLATE,
+            str(self._definition.external_id or ""),
+        )
+        node = run.tree.current(level.stack_id, name)
+        if node and node.state.phase == "new" and node.record.kind != self._type.name:
+            self._journal.remove(node)
+        self.node = run.tree.current(level.stack_id, name) or self._add_node()
+        self.wanted = Evaluated({}, {}, {})
+
+    async def apply(self) -> None:
+        try:
+            await self._apply()
+        except Exception as error:
+            if isinstance(error, BadProperty):
+                error = self.level.scope.locate(self.name, error, self.wanted.properties)
+            action = CREATE if self.node.state.phase in ("new", "creating") else UPDATE
+            raise self.run.failure(self.node, action, error, self._redact) from None
+
+    async def update_alone(self) -> None:
+        """For a signal: update it with the properties that it has."""
+        self.wanted = recorded_values(self.node)
+        await self._perform(UPDATE)
+        self._journal.report(self.node, UPDATE, COMPLETE)
+
+    async def _apply(self) -> None:
+        run = self.run
+        self._journal.set_state(self.node, hooks=sorted(self._definition.hooks))
+        if self.node.state.phase == "created" and not run.has_created(self.node):
+            await run.pause_at(self.node, "pre-update")
+            if run.tree.stack.converges and not run.is_unattended:
+                await inspect(run, self.node)
+        self.wanted = self.level.scope.evaluate(self.name, self.level)
+        undone = run.operation if run.is_rollback else None
+        chosen = choose(self._type, self._creations(), self.wanted.properties, self._external_id, undone=undone)
+        if chosen is None:
+            return await self._create()
+        node, decision = chosen[0], self._permitted(*chosen)
+        if decision.action == "replace":
+            return await self._replace()
+        await self._go_on_with(node)
+        return await (self._create() if node.state.phase == "creating" else self._update(decision.changed))
+
+    def _permitted(self, node: Node, decision: Decision) -> Decision:
+        if not (decision.changed or decision.reason) and (self.run.has_created(node) or self.run.is_rollback):
+            return Decision("keep")  # a type that every update replaces is replaced only once
+        is_restricted = decision.action in self._definition.restricted_actions and node.state.phase == "created"
+        if is_restricted and not self.run.is_rollback:
+            raise Refused(f"{decision.action} is restricted for resource.")
+        return decision
+
+    async def _replace(self) -> None:
+        old = self._creations()
+        for each in old:
+            await self.run.require_consent(each)
+        if self.node.state.phase != "new":
+            self._journal.set_columns(self.node, is_current=False)
+            self.node = self._add_node()
+        await self._create()
+
+    async def _go_on_with(self, node: Node) -> None:
+        """It may be an earlier creation, whose replacement is no longer wanted."""
+        if node is not self.node:
+            await self.run.require_consent(self.node)
+            self._journal.set_columns(self.node, is_current=False)
+            self._journal.set_columns(node, is_current=True)
+            self.node = node
+        if node.state.is_released:
+            await self._make_way()
+            await self._journal.commit()
+            await self.run.attempt(node, partial(node.type.reclaim, RunningStep(self.run, node)))
+            self._journal.set_state(node, is_released=False)
+
+    async def _make_way(self) -> None:
+        """Have the other creations give up what this one needs. Nothing uses an unfinished one, so it goes at once."""
+        for other in (each for each in self._creations() if each is not self.node):
+            if other.state.phase != "created":
+                await remove(self.run, other)
+            elif other.record.kind == self._type.name and not other.state.external_id:
+                self._journal.set_state(other, is_released=True)
+                await self._journal.commit()
+                release = partial(other.type.release, RunningStep(self.run, other), self.wanted.properties)
+                await self.run.attempt(other, release, self._redact)
+
+    async def _create(self) -> None:
+        node = self.node
+        await self.run.pause_at(node, "pre-create")
+        await self._make_way()
+        if node.state.phase == "new":
+            self._journal.set_state(
+                node, phase="creating", created_by=self.run.operation, external_id=self._external_id
+            )
+        if (self._type is NESTED_TEMPLATE or self._type.member_property) and not self._external_id:
+            self._journal.set_columns(node, nested_name=self.run.tree.default_name(node.record))
+            self._journal.set_state(node, physical_id=node.id)
+        self._record_wanted()
+        try:
+            await self._perform(CREATE)
+        except Exception:
+            # A nested stack is not replaced: it keeps what has succeeded in it.
+            self._journal.set_state(node, fault="" if node.is_nested else "its creation has failed")
+            raise
+        await self.run.pause_at(node, "post-create")
+        self._journal.set_state(node, phase="created")
+        self._journal.report(node, CREATE, COMPLETE)
+
+    async def _update(self, changed: Set[str]) -> None:
+        node, state = self.node, self.node.state
+        is_reported = node.record.status in (FAILED, IN_PROGRESS) or state.metadata != self.wanted.metadata
+        if changed or node.is_nested:
+            is_reported = True
+            self._journal.set_state(node, stale=sorted(changed), needs=sorted({*state.needs, *self._needs()}))
+            if self._type is NESTED_TEMPLATE:
+                self._record_wanted()
+            await self._perform(UPDATE, changed)
+            if not self.run.has_created(node):
+                await self.run.pause_at(node, "post-update")
+        self._record_wanted()
+        if is_reported:
+            self._journal.report(node, UPDATE, COMPLETE)
+
+    async def _perform(self, action: str, changed: Set[str] = frozenset()) -> None:
+        node, tree = self.node, self.run.tree
+        if (node.record.action, node.record.status) != (action, IN_PROGRESS):
+            self._journal.report(node, action, IN_PROGRESS)
+        await self._journal.commit()
+        outcome = await self.run.attempt(node, partial(self._call_type, action, changed), self._redact)
+        physical_id = outcome.physical_id or node.state.external_id or node.id
+        reference = physical_id if outcome.reference is None else outcome.reference
+        attributes = {**outcome.attributes, **(self._unchanged_attributes(changed) if action == UPDATE else {})}
+        self._journal.set_state(node, attributes=attributes, physical_id=physical_id, reference=reference)
+        if self._type is not NESTED_TEMPLATE and not self._external_id:
+            self._journal.set_columns(
+                node, reference_digest=reference_digest(tree.secrets, tree.stack.project, reference)
+            )
+
+    def _unchanged_attributes(self, changed: Set[str]) -> Values:
+        """Those that a plan takes as unchanged. Newer values could change resources that it has not shown."""
+        if self.node.is_nested or self._type.predict(self.wanted.properties):
+            return {}
+        affected = {each for name in changed for each in (name, *self._type.changes_attributes.get(name, ()))}
+        return {name: each for name, each in self.node.state.attributes.items() if name not in affected}
+
+    async def _call_type(self, action: str, changed: Set[str]) -> Outcome:
+        recorded = self.run.resource(self.node)
+        if self._external_id:
+            if found := await self._type.observe(recorded, Outcome(physical_id=self._external_id)):
+                return found
+            raise ResourceFailed(f"the external resource {self._external_id} does not exist; correct its external_id")
+        if self._type is NESTED_TEMPLATE:
+            return await self._converge_template()
+        step = ChangingStep(self)
+        return await (
+            self._type.create(step) if action == CREATE else self._type.update(step, recorded.properties, changed)
+        )
+
+    async def _converge_template(self) -> Outcome:
+        run, node = self.run, self.node
+        scope = await run.scopes.compute(
+            partial(self.level.scope.child, self.name, self.wanted, run.tree.identity(node.id))
+        )
+        await converge(run, inner := Level(run.tree, scope, node.id), self.source_id)
+        attributes, errors = inner.attributes()
+        self._journal.set_state(node, output_errors=errors)
+        return Outcome(attributes, reference=attributes.get("OS::stack_id"))
+
+    def _record_wanted(self) -> None:
+        node, definition, needs = self.node, self._definition, self._needs()
+        earlier = {*node.state.needs, *node.state.needed} - set(needs) if self._type is NESTED_TEMPLATE else ()
+        self._journal.set_columns(node, type=definition.type_name, source_id=self.source_id)
+        self._journal.set_state(
+            node,
+            properties=dict(self.wanted.properties),
+            metadata=dict(self.wanted.metadata),
+            update_policy=dict(self.wanted.update_policy),
+            deletion_policy=definition.deletion_policy,
+            secret=sorted(definition.secret),
+            hooks=sorted(definition.hooks),
+            requires=sorted(definition.depends_on),
+            needs=needs,
+            needed=sorted(earlier),
+            stale=[],
+            drifted=[],
+        )
+
+    def _add_node(self) -> Node:
+        tools, tree, definition = self.run.tools, self.run.tree, self._definition
+        if len(tree.nodes) >= ROW_COUNT_MAX:
+            raise ResourceFailed(f"a stack holds at most {ROW_COUNT_MAX} resources, with the replaced ones; split it")
+        names = (tools.new_id(), tree.stack.id, self.level.stack_id, self.name, definition.type_name, self._type.name)
+        record = StackResourceRecord(*names, tools.now_s(), source_id=self.source_id)
+        self._journal.add(
+            node := Node(record, State(requires=sorted(definition.depends_on), hooks=sorted(definition.hooks)))
+        )
+        return node
+
+    def _creations(self) -> list[Node]:
+        return self.run.tree.creations(self.level.stack_id, self.name)
+
+    def _needs(self) -> list[str]:
+        nodes = (self.run.tree.current(self.level.stack_id, name) for name in self._definition.depends_on)
+        return sorted(each.id for each in nodes if each)
+
+    def _redact(self, text: str) -> str:
+        return self.level.scope.redact(text, self.name, self.wanted.properties)
+
+
+class ChangingStep(RunningStep):
+    """The step of a creation or update, which has a template."""
+
+    def __init__(self, change: Change) -> None:
+        super().__init__(change.run, change.node, change.wanted)
+        self.scope, self._source_id = change.level.scope, change.source_id
+
+    async def apply_members(self, members: Mapping[str, Member | None]) -> Mapping[str, tuple[Schema, Outcome]]:
+        run, given = self.run, {name: each for name, each in members.items() if each is not None}
+        scope = await run.scopes.compute(partial(self.scope.group, self.name, given, run.tree.identity(self.id)))
+        await converge(run, Level(run.tree, scope, self.id), self._source_id, math.inf)
+        run.wanted[self.id] = set(members)
+        await clean_up(run, self.id, untouched=members.keys() - given.keys())
+        nodes = (run.tree.current(self.id, name) for name in members)
+        return {each.name: (each.type, each.outcome) for each in nodes if each and each.state.phase == "created"}

@@ -1,0 +1,70 @@
+"""Visits the nodes of a dependency graph in parallel, each as soon as those before it have succeeded."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from graphlib import CycleError, TopologicalSorter
+
+import trio
+
+from scheduler.stacks.resource_type import ResourceFailed
+
+Graph = Mapping[str, Iterable[str]]
+"""For each key, the keys that come before it. Those that the graph lacks are ignored."""
+
+
+async def walk(
+    graph: Graph, visit: Callable[[str], Awaitable[None]], pace: trio.Lock, *, grace_s: float = math.inf
+) -> None:
+    """Raises the first ResourceFailed, once all has ended that does not depend on it.
+
+    With `grace_s`, nothing starts after a failure, and the running visits are cancelled after that time.
+    Walks that share `pace` take turns to start a visit, so that thousands of them don't stall the event loop.
+    """
+    sorter, running = _sorter(graph), 0
+    failures: list[ResourceFailed] = []
+    send, ended = trio.open_memory_channel[None](math.inf)
+
+    async def visit_one(key: str) -> None:
+        try:
+            await visit(key)
+            sorter.done(key)
+        except ResourceFailed as failure:
+            if not failures:
+                nursery.cancel_scope.deadline = trio.current_time() + grace_s
+            failures.append(failure)
+        send.send_nowait(None)
+
+    async with trio.open_nursery() as nursery:
+        while True:
+            for key in () if failures and grace_s < math.inf else sorter.get_ready():
+                async with pace:
+                    nursery.start_soon(visit_one, key)
+                running += 1
+            if not running:
+                break
+            await ended.receive()
+            running -= 1
+    if failures:
+        raise failures[0]
+
+
+def backwards(graph: Graph) -> Graph:
+    turned: dict[str, list[str]] = {key: [] for key in graph}
+    for key, earlier in graph.items():
+        for each in earlier:
+            turned.get(each, []).append(key)
+    return turned
+
+
+def _sorter(graph: Graph) -> TopologicalSorter[str]:
+    """Templates have no cycles, but the edges that several of them have left may form one. It is cut."""
+    edges = {key: sorted({each for each in earlier if each in graph}) for key, earlier in graph.items()}
+    while True:
+        sorter = TopologicalSorter(edges)
+        try:
+            sorter.prepare()
+            return sorter
+        except CycleError as error:
+            edges[error.args[1][1]].remove(error.args[1][0])

@@ -1,0 +1,79 @@
+"""Reads present attributes from the cloud, for outputs and for showing a resource. It changes only its copy of the tree."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any
+
+from scheduler.errors import SchedulerError, ServiceError
+from scheduler.records.stacks import STACK_TYPE
+from scheduler.stacks.engine.scopes import Bound, Level, Scopes, inner_scope
+from scheduler.stacks.state import Ask, Node, RecordedResource, Tree
+
+
+@dataclass
+class _Tracing(Level):
+    """Notes whose attributes are read."""
+
+    names: set[str] = field(default_factory=set)
+
+    def attribute(self, name: str, path: Sequence[Any], /) -> Any:
+        self.names.add(name)
+        return super().attribute(name, path)
+
+
+class Observer:
+    def __init__(self, scopes: Scopes, tree: Tree, ask: Ask) -> None:
+        self._scopes, self.tree, self._ask = scopes, tree, ask
+        self._fresh: set[str] = set()
+        self._around: dict[tuple[str, str], Bound] = {}
+
+    async def scope_around(self, node: Node) -> Bound:
+        """Raises SchedulerError."""
+        key = node.record.stack_id, node.record.source_id
+        if key not in self._around or node.name not in self._around[key].resources:
+            self._around[key] = await self._scopes.around(self.tree, node)
+        return self._around[key]
+
+    async def scope_of(self, stack_id: str) -> Bound:
+        """Raises SchedulerError."""
+        tree = self.tree
+        if stack_id == tree.stack.id:
+            return await self._scopes.root(tree, tree.stack.source_id)
+        node = tree.nodes[stack_id]
+        return await self._scopes.compute(
+            partial(inner_scope, tree, await self.scope_around(node), node, self._members(node))
+        )
+
+    async def outputs(self, scope: Bound, stack_id: str) -> tuple[dict[str, Any], dict[str, str]]:
+        """`Level.outputs`. Only the resources that they use are read."""
+        level = _Tracing(self.tree, scope, stack_id)
+        level.outputs()
+        for name in sorted(level.names):
+            if node := self.tree.current(stack_id, name):
+                await self.refresh(node)
+        return level.outputs()
+
+    async def refresh(self, node: Node) -> None:
+        """What is gone or can't be read now keeps its recorded attributes."""
+        if node.id in self._fresh or node.state.phase != "created":
+            return
+        self._fresh.add(node.id)
+        with suppress(ServiceError, SchedulerError):
+            if node.record.kind == STACK_TYPE:
+                await self.outputs(scope := await self.scope_of(node.id), node.id)
+                attributes, errors = Level(self.tree, scope, node.id).attributes()
+                node.state = replace(node.state, attributes=attributes, output_errors=errors)
+            elif node.is_nested:
+                for member in self._members(node):
+                    await self.refresh(member)
+                members = {each.name: (each.type, each.outcome) for each in self._members(node)}
+                node.state = replace(node.state, attributes=node.type.outcome(members, node.data).attributes)
+            elif seen := await node.type.observe(RecordedResource(self.tree, node, self._ask), node.outcome):
+                node.state = replace(node.state, attributes=seen.attributes)
+
+    def _members(self, node: Node) -> list[Node]:
+        return [each for each in self.tree.children(node.id) if each.is_usable]

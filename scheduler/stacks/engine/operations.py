@@ -1,0 +1,143 @@
+"""The transactions that begin and end a stack's operation. The caller has locked the stack's row.
+
+Invariant: each of them raises the stack's `version`. A controller that still works on an earlier one can commit nothing.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any, Final
+
+from sqlalchemy import Connection, delete, select, update
+
+from scheduler.records import store
+from scheduler.records.secrets import PoolSecrets
+from scheduler.records.stacks import (
+    COMPLETE,
+    CREATE,
+    DELETE,
+    FAILED,
+    IN_PROGRESS,
+    ROLLBACK,
+    SUSPEND,
+    UPDATE,
+    DeletedStackRecord,
+    StackRecord,
+    StackResourceRecord,
+    StackSourceRecord,
+)
+from scheduler.stacks.engine import events
+from scheduler.stacks.engine.redaction import plain
+from scheduler.stacks.state import Tree
+
+DELETED_KEPT_S: Final = 86400.0
+DELETED_COUNT_MAX: Final = 100
+"""Of one project."""
+_RESOURCES: Final = store.TABLES[StackResourceRecord]
+_SOURCES: Final = store.TABLES[StackSourceRecord]
+
+
+class Operations:
+    """The operations of one stack, within one transaction. `stack` follows the changes."""
+
+    def __init__(self, connection: Connection, secrets: PoolSecrets, stack: StackRecord, now_s: float) -> None:
+        self._connection, self._secrets, self.stack, self._now_s = connection, secrets, stack, now_s
+
+    def begin(self, action: str, **changes: Any) -> None:
+        """Start an operation in place of any other."""
+        self._abort_steps()
+        fresh = {"operation": self.stack.operation + 1, "consent": (), "converges": False, "started_s": self._now_s}
+        self._report(action, IN_PROGRESS, is_due=True, **fresh | changes)
+
+    def succeed(self, **changes: Any) -> None:
+        stack = self.stack
+        if stack.action in (CREATE, UPDATE):
+            changes["good_source_id"] = stack.source_id
+        self._report(stack.action, COMPLETE, is_due=self._has_requests(), **changes)
+        if stack.action == DELETE:
+            self._bury()
+
+    def fail(self, reason: str, *, roll_back: bool, **changes: Any) -> None:
+        """Only a creation or an update is rolled back."""
+        stack = self.stack
+        self._abort_steps()
+        self._report(stack.action, FAILED, reason, is_due=self._has_requests())
+        if roll_back and stack.action in (CREATE, UPDATE):
+            self.begin(
+                ROLLBACK, operation=stack.operation, source_id=stack.good_source_id or stack.source_id, **changes
+            )
+
+    def end_requests(self) -> None:
+        """After the updates that signals have asked for."""
+        self._abort_steps()
+        self.change(is_due=self._has_requests())
+
+    def halt(self, reason: str) -> None:
+        """Stop all work, without a rollback."""
+        self._connection.execute(
+            update(_RESOURCES).where(_RESOURCES.c.root_id == self.stack.id).values(update_requests=0)
+        )
+        self._abort_steps()
+        self._report(self.stack.action if self.stack.status == IN_PROGRESS else UPDATE, FAILED, reason, is_due=False)
+
+    def change(self, **changes: Any) -> None:
+        changes["version"] = self.stack.version + 1
+        store.change(self._connection, StackRecord, self.stack.id, **changes)
+        self.stack = replace(self.stack, **changes)
+
+    def _report(self, action: str, status: str, reason: str = "", **changes: Any) -> None:
+        reason = plain(reason) or events.usual_reason(action, status)
+        self.change(action=action, status=status, reason=reason, halt_cause="", **changes)
+        stack = self.stack
+        events.add(self._connection, stack.id, [events.of_stack(stack, self._now_s)])
+        used = select(_RESOURCES.c.source_id).where(_RESOURCES.c.root_id == stack.id)
+        unused = _SOURCES.c.id.not_in(used) & _SOURCES.c.id.not_in((stack.source_id, stack.good_source_id))
+        self._connection.execute(delete(_SOURCES).where(_SOURCES.c.root_id == stack.id, unused))
+
+    def _has_requests(self) -> bool:
+        return self.stack.action not in (SUSPEND, DELETE) and bool(requested(self._connection, self.stack.id))
+
+    def _abort_steps(self) -> None:
+        """Only the status changes. The sealed state already says what an unfinished step may have done."""
+        connection, root_id = self._connection, self.stack.id
+        connection.execute(
+            update(_RESOURCES).where(_RESOURCES.c.root_id == root_id, _RESOURCES.c.hook != "").values(hook="")
+        )
+        if not store.count_of(connection, StackResourceRecord, root_id=root_id, status=IN_PROGRESS):
+            return
+        tree, aborted = Tree.read(connection, self._secrets, self.stack), []
+        for node in (each for each in tree.nodes.values() if each.record.status == IN_PROGRESS):
+            node.record = replace(node.record, status=FAILED, reason=f"{node.record.action} aborted")
+            store.change(connection, StackResourceRecord, node.id, status=FAILED, reason=node.record.reason)
+            aborted += events.of_change(tree, node, self._now_s)
+        events.add(connection, root_id, aborted)
+
+    def _bury(self) -> None:
+        connection, stack = self._connection, self.stack
+        assert not store.count_of(connection, StackResourceRecord, root_id=stack.id)
+        connection.execute(delete(_SOURCES).where(_SOURCES.c.root_id == stack.id))
+        store.remove(connection, StackRecord, stack.id)
+        earlier = sorted(
+            store.all_of(connection, DeletedStackRecord, owner=stack.project), key=lambda each: -each.deleted_s
+        )
+        for each in earlier[DELETED_COUNT_MAX - 1 :]:
+            forget(connection, each.id)
+        names = (stack.id, stack.name, stack.project, stack.author.user)
+        store.add(connection, DeletedStackRecord(*names, stack.created_s, self._now_s, stack.tags))
+
+
+def requested(connection: Connection, root_id: str) -> list[StackResourceRecord]:
+    """The resources whose update a signal has asked for."""
+    query = select(_RESOURCES).where(_RESOURCES.c.root_id == root_id, _RESOURCES.c.update_requests > 0)
+    return [store.from_row(StackResourceRecord, row) for row in connection.execute(query.order_by(_RESOURCES.c.id))]
+
+
+def forget(connection: Connection, deleted_id: str) -> None:
+    events.drop(connection, deleted_id)
+    store.remove(connection, DeletedStackRecord, deleted_id)
+
+
+def forget_expired(connection: Connection, now_s: float) -> None:
+    for each in store.all_of(connection, DeletedStackRecord):
+        if each.deleted_s < now_s - DELETED_KEPT_S:
+            forget(connection, each.id)

@@ -1,0 +1,61 @@
+"""Deletes resources, each before those that it uses. The rows have all that this needs: no template is read.
+
+Invariant: a row goes only after its resource is gone, or is retained or external.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Set
+from functools import partial
+
+from scheduler.records.stacks import COMPLETE, DELETE, IN_PROGRESS, UPDATE
+from scheduler.stacks.engine.graph import backwards, walk
+from scheduler.stacks.engine.run import Run
+from scheduler.stacks.engine.step import RunningStep
+from scheduler.stacks.state import Node
+
+
+async def clean_up(run: Run, stack_id: str, untouched: Set[str] = frozenset()) -> None:
+    """Delete what is replaced or not in `run.wanted`, also in the nested templates. Raises StepFailed."""
+    wanted = run.wanted.get(stack_id, set())
+    nodes = {each.id: each for each in run.tree.children(stack_id) if each.name not in untouched}
+    leftovers = {key: each for key, each in nodes.items() if not each.record.is_current or each.name not in wanted}
+    # A volume that has to stay must not lose its attachment first.
+    for node in leftovers.values():
+        with run.recording_failure(node, DELETE):
+            await run.require_consent(node)
+
+    async def visit(node_id: str) -> None:
+        node = nodes[node_id]
+        if node_id in leftovers:
+            with run.recording_failure(node, DELETE):
+                await remove(run, node)
+        elif node_id in run.wanted:
+            with run.recording_failure(node, UPDATE):
+                await clean_up(run, node_id)
+            run.journal.set_state(node, needed=[])
+
+    if leftovers or any(key in run.wanted for key in nodes):
+        uses = {key: [*each.state.needs, *filter(leftovers.get, each.state.needed)] for key, each in nodes.items()}
+        await walk(backwards(uses), visit, run.pace)
+    run.wanted.pop(stack_id, None)
+
+
+async def remove(run: Run, node: Node) -> None:
+    journal = run.journal
+    if node.is_own:
+        await run.pause_at(node, "pre-delete")
+        await run.require_consent(node)
+        await run.attempt(node, run.access.log_in)
+        journal.set_state(node, phase="deleting")
+        journal.report(node, DELETE, IN_PROGRESS)
+        await journal.commit()
+        if node.is_nested:
+            run.wanted.pop(node.id, None)
+            await clean_up(run, node.id)
+        await run.attempt(node, partial(node.type.delete, RunningStep(run, node)))
+        await run.pause_at(node, "post-delete")
+        journal.report(node, DELETE, COMPLETE)
+    elif node.state.phase != "new":
+        journal.report(node, DELETE, COMPLETE, "It has left the stack, and was not deleted")
+    journal.remove(node)

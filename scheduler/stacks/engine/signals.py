@@ -1,0 +1,126 @@
+"""Signals to resources. Each takes effect within its caller's transaction, under the lock of the root stack.
+
+Invariants: a signal that is refused has written nothing. A signal never leaves its project. It starts no step itself,
+but may leave a request for an update, which stays until a controller has served it.
+"""
+
+from __future__ import annotations
+
+import hmac
+import re
+from functools import partial
+from typing import Any, Final
+from urllib.parse import unquote
+
+from sqlalchemy import Connection
+
+from ring.messages import short
+from scheduler.errors import RequestError
+from scheduler.records import store
+from scheduler.records.secrets import PoolSecrets
+from scheduler.records.stacks import COMPLETE, DELETE, IN_PROGRESS, SIGNAL, SUSPEND, StackRecord, StackResourceRecord
+from scheduler.stacks.engine import events
+from scheduler.stacks.engine.redaction import without_secrets
+from scheduler.stacks.hot.schema import Schema, Values
+from scheduler.stacks.state import Tree, merge_data, reference_digest, signal_secret
+from scheduler.transactions.operations import TransactionContext
+
+_WITH_SECRET: Final = re.compile(r"/signal/([0-9a-zA-Z-]+)/([^/]+)$")
+_BY_NAME: Final = re.compile(r"/stacks/[^/]+/([^/]+)/resources/([^/]+)/signal$")
+_UNKNOWN: Final = "the signal's resource does not exist, or its URL is wrong"
+
+
+def is_signal_url(url: str) -> bool:
+    return any(each.search(url.partition("?")[0]) for each in (_WITH_SECRET, _BY_NAME))
+
+
+def deliver(transaction: TransactionContext, project: str, url: str, body: Values) -> str:
+    """Signal the project's resource that a URL's path names. Returns the event's text. Raises SchedulerError."""
+    path = url.partition("?")[0]
+    if found := _BY_NAME.search(path):
+        rows = store.filtered(transaction.connection, StackResourceRecord, stack_id=found[1], name=unquote(found[2]))
+        return deliver_to(transaction, project, next((each.id for each in rows if each.is_current), ""), body)
+    if found := _WITH_SECRET.search(path):
+        assert transaction.secrets is not None
+        check_secret(transaction.secrets, found[1], found[2])
+        return deliver_to(transaction, project, found[1], body)
+    raise store.NoSuchRecord(_UNKNOWN)
+
+
+def check_secret(secrets: PoolSecrets, resource_id: str, secret: str) -> None:
+    """Raises NoSuchRecord. It needs no transaction, so a stranger's requests cost the database nothing."""
+    if not (secret.isascii() and hmac.compare_digest(secret, signal_secret(secrets, resource_id))):
+        raise store.NoSuchRecord(_UNKNOWN)
+
+
+def deliver_to(transaction: TransactionContext, project: str | None, resource_id: str, body: Values) -> str:
+    """`deliver` by the resource's id. None is any project."""
+    target = SignalledResource(transaction, project, resource_id)
+    node = target.node
+    if node.state.phase != "created" or node.state.external_id:
+        state = "external" if node.state.external_id else f"{node.record.action}_{node.record.status}"
+        raise RequestError(f"resource {node.name} is {state}, and takes no signals")
+    text = without_secrets(node.type.signal(target, body), node.state.properties, node.state.secret)
+    target.commit(text)
+    return text
+
+
+def clear_hooks(transaction: TransactionContext, project: str, resource_id: str, hooks: object) -> None:
+    target = SignalledResource(transaction, project, resource_id)
+    record = target.node.record
+    if not record.hook or hooks not in (record.hook, [record.hook]):
+        raise RequestError(f"resource {record.name} does not wait at the hook {short(str(hooks))!r}")
+    store.change(transaction.connection, StackResourceRecord, record.id, hook="")
+    target.commit(f"Hook {record.hook} is cleared", record.action, record.status)
+
+
+def by_reference(
+    connection: Connection, secrets: PoolSecrets, project: str, reference: str
+) -> StackResourceRecord | None:
+    digest = reference_digest(secrets, project, reference)
+    return next(iter(store.all_of(connection, StackResourceRecord, reference_digest=digest)), None)
+
+
+class SignalledResource:
+    """The `Signalled` of a row. It locks the root stack, and holds its changes back until `commit`. NoSuchRecord."""
+
+    def __init__(self, transaction: TransactionContext, project: str | None, resource_id: str) -> None:
+        assert transaction.secrets is not None
+        self._transaction, connection = transaction, transaction.connection
+        record = store.find(connection, StackResourceRecord, resource_id) if resource_id.isprintable() else None
+        stack = store.find(connection, StackRecord, record.root_id, lock=True) if record else None
+        if stack is None or project not in (None, stack.project):
+            raise store.NoSuchRecord(_UNKNOWN)
+        self.tree = Tree.read_above(connection, transaction.secrets, stack, resource_id)
+        self.node = node = self.tree.nodes[resource_id]
+        self.type: Schema = node.type
+        self.properties, self.data, self.now_s = node.properties, node.data, transaction.now_s
+        is_changing = any(each.record.update_requests or not each.is_usable for each in self.tree.nodes.values())
+        self.is_busy = is_changing or stack.status == IN_PROGRESS or stack.action in (SUSPEND, DELETE)
+        self._writes: list[partial[Any]] = []
+
+    def save(self, **data: Any) -> None:
+        self.data = {**self.data, **data}
+        self._writes.append(partial(merge_data, self._transaction.connection, self.tree.secrets, self.node.id, data))
+
+    def other(self, reference: str) -> SignalledResource:
+        project = self.tree.stack.project
+        if (record := by_reference(self._transaction.connection, self.tree.secrets, project, reference)) is None:
+            raise RequestError(f"resource {self.node.name} refers to one that no longer exists; update its stack")
+        other = SignalledResource(self._transaction, project, record.id)
+        other._writes = self._writes
+        return other
+
+    def request_update(self) -> None:
+        change, stack = partial(store.change, self._transaction.connection), self.tree.stack
+        count = self.node.record.update_requests + 1
+        self._writes.append(partial(change, StackResourceRecord, self.node.id, update_requests=count))
+        if not stack.is_due and stack.action not in (SUSPEND, DELETE):
+            self._writes.append(partial(change, StackRecord, stack.id, is_due=True, started_s=self.now_s))
+
+    def commit(self, reason: str, action: str = SIGNAL, status: str = COMPLETE) -> None:
+        """Write the changes, with an event unless the reason is empty."""
+        for write in self._writes:
+            write()
+        event = events.of_resource(self.tree, self.node, action, status, reason, self.now_s)
+        events.add(self._transaction.connection, event.root_id, [event] if reason else [])

@@ -1,0 +1,63 @@
+"""The `Step` that a resource type is given."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any, TypeVar
+
+from sqlalchemy import Connection
+
+from scheduler.stacks.engine.run import Run
+from scheduler.stacks.engine.signals import by_reference
+from scheduler.stacks.hot.definition import Evaluated
+from scheduler.stacks.hot.schema import Member, Schema, Values
+from scheduler.stacks.resource_type import Outcome, ResourceFailed
+from scheduler.stacks.state import Node, RecordedResource, merge_data, open_data
+
+T = TypeVar("T")
+
+
+class RunningStep(RecordedResource):
+    """Without `wanted`, it has the recorded properties."""
+
+    def __init__(self, run: Run, node: Node, wanted: Evaluated | None = None) -> None:
+        super().__init__(run.tree, node, partial(run.access.ask, node.id), wanted.properties if wanted else None)
+        self.run, self.is_unattended, self.may_destroy_data = run, run.is_unattended, run.may_destroy(node)
+        self.update_policy, self.deletion_policy = (wanted or node.state).update_policy, node.state.deletion_policy
+        groups = [each.id for each in run.tree.lineage(self.stack_id) if each.type.is_scaling_group]
+        self.group_id, self.is_rollback = groups[-1] if groups else "", run.is_rollback
+        self.predecessor_id = next(
+            (each.id for each in run.tree.creations(self.stack_id, self.name) if each is not node), ""
+        )
+
+    def digest_of(self, type_name: str) -> str:
+        return type_name
+
+    def now_s(self) -> float:
+        return self.run.tools.now_s()
+
+    def random_bytes(self, count: int) -> bytes:
+        return self.run.random_bytes(count)
+
+    async def save(self, **data: Any) -> None:
+        def merge(connection: Connection) -> None:
+            # Also if this step is cancelled meanwhile, the node's next one must see it.
+            self.node.data = merge_data(connection, self.tree.secrets, self.node.id, data)
+
+        self.run.journal.write(merge)
+        await self.run.journal.commit()
+        self.data = self.node.data
+
+    async def until(self, poll: Callable[[], Awaitable[T | None]]) -> T:
+        return await self.run.until(poll)
+
+    async def data_of(self, reference: str) -> Values:
+        secrets = self.tree.secrets
+        record = await self.run.read(lambda connection: by_reference(connection, secrets, self.project, reference))
+        if record is None:
+            raise ResourceFailed(f"no stack of this project has a resource {reference[:80]!r}; use `get_resource`")
+        return open_data(secrets, record)
+
+    async def apply_members(self, members: Mapping[str, Member | None]) -> Mapping[str, tuple[Schema, Outcome]]:
+        raise AssertionError("only a creation or an update has members")

@@ -1,0 +1,71 @@
+"""Serves the updates that signals have asked for, such as a group's new size. The stack keeps its status.
+
+Invariant: a request is taken off only in the commit that records the end of its update.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import trio
+from sqlalchemy import Connection
+
+from scheduler.records import store
+from scheduler.records.stacks import UPDATE, StackResourceRecord
+from scheduler.stacks.engine.converge import Change
+from scheduler.stacks.engine.operations import requested
+from scheduler.stacks.engine.run import Run, StepFailed
+from scheduler.stacks.engine.scopes import Level
+from scheduler.stacks.resource_type import ResourceFailed
+from scheduler.stacks.state import Node, open_data
+
+POLL_S: Final = 1.0
+
+
+async def serve_requests(run: Run, timeout_s: float) -> None:
+    """Until none is left. Groups scale side by side, unless one is inside the other."""
+    running: dict[str, set[str]] = {}
+    ended: list[str] = []
+    pause = trio.CancelScope()
+
+    async def serve(node: Node, count: int) -> None:
+        with suppress(StepFailed), run.recording_failure(node, UPDATE):
+            await _update(run, node, timeout_s)
+        run.journal.write(partial(_take_off, node.id, count))
+        await run.journal.commit()
+        ended.append(node.id)
+        pause.cancel()
+
+    async with trio.open_nursery() as nursery:
+        while True:
+            # Only before the read, which could otherwise show a request that has just been served.
+            while ended:
+                del running[ended.pop()]
+            pause = trio.move_on_after(POLL_S)
+            for record in await run.tools.database.transact(partial(requested, root_id=run.tree.stack.id)):
+                lineage = {each.id for each in run.tree.lineage(record.id)}
+                if lineage and not any(key in lineage or record.id in above for key, above in running.items()):
+                    node, running[record.id] = run.tree.nodes[record.id], lineage
+                    node.data = open_data(run.tree.secrets, record)
+                    nursery.start_soon(serve, node, record.update_requests)
+            if not running:
+                return
+            with pause:
+                await trio.sleep_forever()
+
+
+async def _update(run: Run, node: Node, timeout_s: float) -> None:
+    if not all(each.is_usable for each in run.tree.lineage(node.id)):
+        return None
+    with trio.move_on_after(timeout_s):
+        scope = await run.attempt(node, partial(run.scopes.around, run.tree, node))
+        level = Level(run.tree, scope, node.record.stack_id)
+        return await Change(run, level, node.name, node.record.source_id).update_alone()
+    raise ResourceFailed(f"Timed out after {timeout_s:g} s")
+
+
+def _take_off(resource_id: str, count: int, connection: Connection) -> None:
+    left = store.get(connection, StackResourceRecord, resource_id).update_requests - count
+    store.change(connection, StackResourceRecord, resource_id, update_requests=left)
