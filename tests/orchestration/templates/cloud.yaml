@@ -50,6 +50,7 @@ resources:
   attachment: {type: OS::Cinder::VolumeAttachment, properties: {instance_uuid: {get_resource: server}, volume_id: {get_resource: volume}}}
   address:
     type: OS::Neutron::FloatingIP
+    depends_on: interface
     properties: {floating_network: outside, floating_ip_address: 198.18.0.77, port_id: {get_resource: port}}
   bucket: {type: OS::Swift::Container, properties: {name: assets}}
 outputs:
