@@ -214,9 +214,9 @@ async def show_output(call: Call) -> Json:
     raise ApiError(404, f"stack {stack.name} has no output {key!r}", "NotFound")
 
 
-@routes.get(f"{STACK}/template", Rule.READER)
-@routes.get(f"{STACK}/environment", Rule.READER)
-@routes.get(f"{STACK}/files", Rule.READER)
+@routes.get(f"{STACK}/template", Rule.MEMBER)
+@routes.get(f"{STACK}/environment", Rule.MEMBER)
+@routes.get(f"{STACK}/files", Rule.MEMBER)
 async def show_document(call: Call) -> Json:
     stack = await find_stack(call)
     documents = await call.ask(stacks.ShowStackDocuments(stack.id, stack.project))
