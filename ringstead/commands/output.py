@@ -73,10 +73,14 @@ def print_table(columns: Sequence[str], rows: Sequence[Sequence[object]], *, lef
     click.echo("\n".join(printed))
 
 
-def _cell_lines(cell: object) -> list[tuple[str, str]]:
+def safe_text(text: str, style: str = "") -> str:
     """Control characters are shown as escapes, so that no name can steer the terminal."""
+    return _styled(_CONTROL.sub(lambda found: ascii(found[0])[1:-1], text), style)
+
+
+def _cell_lines(cell: object) -> list[tuple[str, str]]:
     text, style = cell if isinstance(cell, tuple) else (str(cell), "")
-    return [(_CONTROL.sub(lambda found: ascii(found[0])[1:-1], line), style) for line in text.split("\n")]
+    return [(safe_text(line), style) for line in text.split("\n")]
 
 
 def _width(text: str) -> int:

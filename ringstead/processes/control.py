@@ -29,8 +29,8 @@ from ringstead.processes.sockets import listen
 
 __getattr__ = renamed_in(__name__)
 
-REQUEST_BYTES_MAX: Final = 512 * 1024
-"""The largest request is a new server with its user data, keys and metadata."""
+REQUEST_BYTES_MAX: Final = 32 * 1024**2
+"""The largest request has a stack's 8 MiB of files, which grow when JSON escapes them."""
 REQUEST_TIMEOUT_S: Final = 10.0
 CONNECTIONS_MAX: Final = 64
 ACCEPT_PAUSE_S: Final = 1.0
@@ -114,12 +114,12 @@ async def answer_line(line: bytes, operations: Mapping[str, Operation], otherwis
 
 
 async def _receive_line(stream: trio.SocketStream, bytes_max: int) -> bytes:
-    received = b""
+    received = bytearray()
     while not received.endswith(b"\n"):
-        piece = await stream.receive_some(bytes_max)
+        piece = await stream.receive_some()
         received += piece
         if not piece:
             break
         if len(received) > bytes_max:
             raise ValueError("the request is too long")
-    return received
+    return bytes(received)

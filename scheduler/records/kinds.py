@@ -326,6 +326,9 @@ KINDS: Final = (
         owner=Owner.PROJECT,
         quota=Quota("stacks", 1000),
         listing=Listing("ListStacks"),
+        command=Command(
+            "stack", "ringstead.commands.cloud.stack.stacks", SERVERS, "Applications that a template describes."
+        ),
     ),
     # Parts of resources, and internal records.
     Kind("stack source", Stored("scheduler.records.stacks.StackSourceRecord", "stack_sources", indexed="root_id")),

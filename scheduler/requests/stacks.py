@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from scheduler.requests.base import A, InProject, Request
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable, Mapping
 
     from scheduler.records.stack_source import StackSource
     from scheduler.records.stacks import StackEventRecord
@@ -19,6 +19,11 @@ if TYPE_CHECKING:
 
 CONSENT_TAG: Final = "destroy-data:"
 """With a resource's path after it, a tag that acts like `UpdateStack.destroy_data`. It is not stored."""
+
+
+def has_consent(path: str, consent: Iterable[str]) -> bool:
+    """Consent for a nested stack covers all that is in it."""
+    return any(f"{path}/".startswith(f"{each}/") for each in consent)
 
 
 class CreateStack(InProject["StackSummary"], action="stack.create"):

@@ -190,6 +190,10 @@ class ResourceType(Schema):
         known = self.properties or {}
         return {name for name in changed if name in known and known[name].on_change == "replace"}
 
+    def effect(self, new: Values, changed: Set[str], *, is_replaced: bool) -> str:
+        """What a plan must warn of, such as a restart."""
+        return ""
+
     def predict(self, properties: Values) -> Outcome | None:
         """The outcome, if it follows from the properties alone."""
         return None

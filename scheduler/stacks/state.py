@@ -257,8 +257,3 @@ def add_source(connection: Connection, secrets: PoolSecrets, root_id: str, sourc
 def read_source(connection: Connection, secrets: PoolSecrets, source_id: str) -> StackSource:
     stored = secrets.open_json(f"stack source {source_id}", store.get(connection, StackSourceRecord, source_id).sealed)
     return StackSource(**stored | {"environments": tuple(stored["environments"])})
-
-
-def has_consent(path: str, consent: Iterable[str]) -> bool:
-    """Consent for a nested stack covers all that is in it."""
-    return any(f"{path}/".startswith(f"{each}/") for each in consent)

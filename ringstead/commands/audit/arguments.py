@@ -28,6 +28,7 @@ _SHOWN: Final = frozenset({
     "routes", "same_host_as", "security_group", "security_groups", "server", "servers", "source", "source_url",
     "sources", "sr", "srs", "storage_class", "subnet", "subnets", "tags", "target", "template", "type", "url", "user",
     "volume", "volume_type", "volumes", "wanted", "zone", "cluster_name", "from_address", "mute", "recipients",
+    "destroy_data",
     "event", "load_balancer",
 })  # fmt: skip
 _URL: Final = re.compile(r"([A-Za-z][\w+.-]*:/+)?(?:[^/?#]*@)?([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d+)?([/?#][^@]*)?")

@@ -21,7 +21,7 @@ _WITHOUT_CLUSTER: Final = frozenset(
 """These run services or work on local files, with all their subcommands. `rebalance start` applies a changed ring."""
 
 READING: Final = frozenset({
-    "alarm history", "notify alerts test",
+    "alarm history", "notify alerts test", "stack events",
     "network trace", "node agent", "node may-stop", "node run", "node run-network", "notify test", "rebalance",
     "rebalance watch", "server log", "server place", "server ssh", "task wait", "usage", "volume storage", "zone lose",
 })  # fmt: skip
@@ -40,7 +40,7 @@ CHANGING: Final = frozenset({
     "upgrade rollback", "user reset-second-factor", "volume adopt", "volume extend", "volume move", "volume snapshot",
     "volume ring recover", "volume ring scrub", "zone drain", "zone rehearse", "server clone",
     "node maintenance off", "node maintenance on",
-    "server hardware", "server insert",
+    "server hardware", "server insert", "stack apply", "stack cancel", "stack check", "stack resume", "stack suspend",
     # These hand out keys or access.
     "backup cluster", "key backup", "node token", "server console",
 })  # fmt: skip

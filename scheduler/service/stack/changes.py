@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, Final
@@ -37,26 +36,18 @@ from scheduler.requests.stacks import (
 )
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
-from scheduler.service.stack import sources
-from scheduler.service.stack.finding import locked_root, summary_of
+from scheduler.service.stack import plans, sources
+from scheduler.service.stack.finding import check_stack_name, locked_root, summary_of
 from scheduler.stacks.engine.events import event_id
 from scheduler.stacks.engine.operations import Operations
-from scheduler.stacks.engine.redaction import description_of
 from scheduler.stacks.hot.definition import Identity
+from scheduler.stacks.redaction import description_of
 from scheduler.stacks.state import add_source
 from scheduler.transactions.operations import Busy, TransactionContext, WrongStateForThis, check_name
 
 TAG_COUNT_MAX: Final = 100
 TAG_CHARS_MAX: Final = 80
 TIMEOUT_DAYS_MAX: Final = 30
-_NAME: Final = re.compile(r"[a-zA-Z][a-zA-Z0-9_.-]{0,254}")
-
-
-def check_stack_name(name: str) -> None:
-    if not _NAME.fullmatch(name):
-        raise RequestError(
-            f"Invalid stack name {short(name)!r}: begin with a letter, and use at most 255 letters, digits and _.-"
-        )
 
 
 @handles(CreateStack)
@@ -96,6 +87,7 @@ async def update_stack(request: UpdateStack, context: Context) -> StackSummary:
         context, seen, request.source, patch=request.patch, cleared=request.clear_parameters
     )
     await sources.check_lookups(sources.CallersCloud(context, seen.project), wanted)
+    await plans.require_consent(context, seen, wanted.scope, settings["consent"])
     settings |= _new_source(context, wanted)
 
     def update(transaction: TransactionContext, operations: Operations) -> None:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
+from typing import Final
 
 from sqlalchemy import Connection
 
@@ -14,6 +16,15 @@ from scheduler.records.stacks import COMPLETE, DELETE, FAILED, DeletedStackRecor
 from scheduler.requests.answers.stacks import StackSummary
 from scheduler.stacks.engine.events import usual_reason
 from scheduler.stacks.state import Node, Tree
+
+_NAME: Final = re.compile(r"[a-zA-Z][a-zA-Z0-9_.-]{0,254}")
+
+
+def check_stack_name(name: str) -> None:
+    if not _NAME.fullmatch(name):
+        raise RequestError(
+            f"Invalid stack name {short(name)!r}: begin with a letter, and use at most 255 letters, digits and _.-"
+        )
 
 
 @dataclass(frozen=True)

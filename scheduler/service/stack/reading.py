@@ -35,10 +35,10 @@ from scheduler.service.stack import finding
 from scheduler.service.stack.sources import CallersCloud
 from scheduler.stacks.engine import events
 from scheduler.stacks.engine.observer import Observer
-from scheduler.stacks.engine.redaction import shown_id
 from scheduler.stacks.hot.environment import MASK
 from scheduler.stacks.hot.errors import TemplateError
 from scheduler.stacks.hot.schema import BadProperty
+from scheduler.stacks.redaction import shown_id
 from scheduler.stacks.resource_type import ResourceFailed
 from scheduler.stacks.state import Node, Tree
 

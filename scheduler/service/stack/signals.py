@@ -15,7 +15,7 @@ from scheduler.service.stack.changes import require_idle
 from scheduler.service.stack.finding import current_nodes, locked, resource_id
 from scheduler.stacks.engine import events, signals
 from scheduler.stacks.engine.operations import Operations
-from scheduler.stacks.engine.redaction import plain
+from scheduler.stacks.redaction import plain
 from scheduler.stacks.state import Tree, seal_state
 from scheduler.transactions.operations import TransactionContext, WrongStateForThis
 

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import partial
 
 from scheduler.records.stacks import CHECK, COMPLETE, IN_PROGRESS, RESUME, SUSPEND
 from scheduler.stacks.engine.graph import backwards, walk
-from scheduler.stacks.engine.redaction import without_secrets
 from scheduler.stacks.engine.run import Run
 from scheduler.stacks.engine.step import RunningStep
-from scheduler.stacks.resource_type import ResourceFailed
-from scheduler.stacks.state import Node
+from scheduler.stacks.redaction import without_secrets
+from scheduler.stacks.resource_type import Outcome, ResourceFailed
+from scheduler.stacks.state import Node, State
 
 
 async def act(run: Run, stack_id: str, action: str) -> None:
@@ -47,10 +48,16 @@ async def inspect(run: Run, node: Node) -> str:
     if state.is_released:
         return "an update has not finished giving its parts back to it"
     seen = await run.attempt(node, partial(node.type.observe, run.resource(node), node.outcome))
+    fault, differences = findings(state, seen)
+    run.journal.set_state(node, fault=fault, drifted=sorted(differences))
+    texts = (f"{name}: {'it was changed' if name in state.secret else text}" for name, text in differences.items())
+    return fault or "; ".join(texts)
+
+
+def findings(state: State, seen: Outcome | None) -> tuple[str, Mapping[str, str]]:
+    """The fault and the differences that an observation shows."""
     fault = "it no longer exists" if seen is None else without_secrets(seen.fault, state.properties, state.secret)
     differences = {} if seen is None or state.external_id else seen.differences
     if state.is_marked:
         fault = state.fault
-    run.journal.set_state(node, fault=fault, drifted=sorted(differences))
-    texts = (f"{name}: {'it was changed' if name in state.secret else text}" for name, text in differences.items())
-    return fault or "; ".join(texts)
+    return fault, differences

@@ -16,7 +16,7 @@ from sqlalchemy import Connection, delete, select
 
 from scheduler.records import store
 from scheduler.records.stacks import COMPLETE, IN_PROGRESS, STACK_TYPE, StackEventRecord, StackRecord
-from scheduler.stacks.engine.redaction import plain, shown_id
+from scheduler.stacks.redaction import plain, shown_id
 from scheduler.stacks.state import Node, Tree
 
 EVENT_COUNT_MAX: Final = 20_000

@@ -21,7 +21,7 @@ from sqlalchemy import Connection
 from scheduler.records import store
 from scheduler.records.stacks import StackEventRecord, StackResourceRecord
 from scheduler.stacks.engine import events, leases
-from scheduler.stacks.engine.redaction import plain
+from scheduler.stacks.redaction import plain
 from scheduler.stacks.state import Node, State, Tree, seal_state
 from scheduler.tasks.tools import Tools
 

@@ -27,7 +27,7 @@ from scheduler.records.stacks import (
     StackSourceRecord,
 )
 from scheduler.stacks.engine import events
-from scheduler.stacks.engine.redaction import plain
+from scheduler.stacks.redaction import plain
 from scheduler.stacks.state import Tree
 
 DELETED_KEPT_S: Final = 86400.0

@@ -19,14 +19,14 @@ from sqlalchemy.exc import TimeoutError as NoFreeConnection
 from scheduler.errors import ErrorKind, SchedulerError, ServiceError
 from scheduler.records import store
 from scheduler.records.stacks import DELETE, FAILED, IN_PROGRESS, ROLLBACK, StackResourceRecord
-from scheduler.requests.stacks import CONSENT_TAG
+from scheduler.requests.stacks import CONSENT_TAG, has_consent
 from scheduler.stacks.engine.access import Access
 from scheduler.stacks.engine.journal import Journal
-from scheduler.stacks.engine.redaction import without_secrets
 from scheduler.stacks.engine.scopes import Scopes
 from scheduler.stacks.hot.schema import BadProperty
+from scheduler.stacks.redaction import without_secrets
 from scheduler.stacks.resource_type import ResourceFailed
-from scheduler.stacks.state import Node, RecordedResource, Tree, has_consent
+from scheduler.stacks.state import Node, RecordedResource, Tree
 from scheduler.tasks.tools import Tools
 
 T = TypeVar("T")

@@ -25,11 +25,11 @@ from scheduler.stacks.engine.actions import act
 from scheduler.stacks.engine.converge import converge
 from scheduler.stacks.engine.journal import Journal
 from scheduler.stacks.engine.operations import Operations, forget_expired
-from scheduler.stacks.engine.redaction import description_of
 from scheduler.stacks.engine.removal import clean_up
 from scheduler.stacks.engine.run import DATABASE_ERRORS, Run, cause_of, describe, log
 from scheduler.stacks.engine.scopes import Level, Scopes
 from scheduler.stacks.engine.unattended import serve_requests
+from scheduler.stacks.redaction import description_of
 from scheduler.stacks.resource_type import ResourceFailed
 from scheduler.stacks.state import Ask, Tree
 from scheduler.tasks.holds import Mark

@@ -20,8 +20,8 @@ from scheduler.records import store
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.stacks import COMPLETE, DELETE, IN_PROGRESS, SIGNAL, SUSPEND, StackRecord, StackResourceRecord
 from scheduler.stacks.engine import events
-from scheduler.stacks.engine.redaction import without_secrets
 from scheduler.stacks.hot.schema import Schema, Values
+from scheduler.stacks.redaction import without_secrets
 from scheduler.stacks.state import Tree, merge_data, reference_digest, signal_secret
 from scheduler.transactions.operations import TransactionContext
 

@@ -75,6 +75,12 @@ class Server(ResourceType):
         by_policy = {name for name in ("flavor", "image", "user_data") if new[f"{name}_update_policy"] not in in_place}
         return super().replacing(old, new, changed) | (changed & by_policy)
 
+    def effect(self, new: Values, changed: Set[str], *, is_replaced: bool) -> str:
+        policies = {new[f"{name}_update_policy"] for name in changed & {"flavor", "image", "user_data"}}
+        if is_replaced or "REBUILD" in policies:
+            return "" if server_disks.boot_indexes(new) else "the contents of its root disk are lost"
+        return "it restarts" if "RESIZE" in policies else ""
+
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
         nics = []
         if old is None or old.properties["networks"] != properties["networks"]:

@@ -64,6 +64,11 @@ class Group(ResourceType):
         given = properties[self.member_property]
         return isinstance(given, dict) and not any(isinstance(each, Unknown) for each in given.values())
 
+    def rolling_policy(self, properties: Values, update_policy: Values) -> Values | None:
+        """None if all members change at once, or if that is not known yet."""
+        policy = properties.get("rolling_updates") or update_policy.get("rolling_update")
+        return None if first_unknown(policy) else policy
+
     def outcome(self, members: Mapping[str, tuple[Schema, Outcome]], data: Values) -> Outcome:
         listed = [
             {"name": name, "ref": each.reference, "values": dict(each.attributes), "is_group": isinstance(kind, Group)}

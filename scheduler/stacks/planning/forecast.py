@@ -1,0 +1,78 @@
+"""What `get_resource` and `get_attr` will give once a plan is applied, as far as that is known. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence, Set
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from typing import Any
+
+from scheduler.stacks.hot.errors import TemplateError
+from scheduler.stacks.hot.schema import BadProperty, Unknown
+from scheduler.stacks.hot.scope import Scope
+from scheduler.stacks.resource_type import Outcome, ResourceType
+
+
+@dataclass
+class Forecast:
+    """The `Resolver` of one root or nested stack.
+
+    stack_id     empty for a nested stack that does not exist yet
+    is_read      a resource outside it reads its attributes
+    is_certain   False if it may not be created after all
+    opaque       the resources of whose attributes nothing is known
+    errors       by nested template, the errors of its outputs
+    """
+
+    scope: Scope[ResourceType]
+    stack_id: str
+    is_read: bool = False
+    is_certain: bool = True
+    outcomes: dict[str, Outcome] = field(default_factory=dict)
+    opaque: set[str] = field(default_factory=set)
+    errors: dict[str, dict[str, str]] = field(default_factory=dict)
+
+    def reference(self, name: str, /) -> Any:
+        return self.outcomes[name].reference
+
+    def attribute(self, name: str, path: Sequence[Any], /) -> Any:
+        if name in self.opaque:
+            return Unknown(self.scope.path + name)
+        if path and (error := self.errors.get(name, {}).get(str(path[0]))):
+            raise BadProperty(f"Error in {name} output {path[0]}: {error}")
+        return self.scope.resources[name].schema.attribute(self.outcomes[name].attributes, path)
+
+    def matters(self, name: str) -> bool:
+        """Whether a change of its attributes can change another resource."""
+        return self.is_read or name in self._read_names
+
+    @cached_property
+    def _read_names(self) -> set[str]:
+        return {
+            read.resource for draft in self.scope.drafts.values() for read in draft.reads if read.attribute is not None
+        }
+
+    def unknown(self, name: str) -> Outcome:
+        """The outcome of a creation."""
+        path, schema = self.scope.path + name, self.scope.resources[name].schema
+        return Outcome(dict.fromkeys(schema.attributes, Unknown(path)), reference=Unknown(path, is_reference=True))
+
+    def updated(self, name: str, kind: ResourceType, last: Outcome, now: Outcome, changed: Set[str]) -> Outcome:
+        """The outcome of an update in place. That stores all attributes anew, also those that differ `now` already."""
+        moving = {*changed, *(each for key in changed for each in kind.changes_attributes.get(key, ()))}
+        moving |= {key for key, each in now.attributes.items() if last.attributes.get(key) != each}
+        unknown = dict.fromkeys(moving & kind.attributes.keys(), Unknown(self.scope.path + name))
+        return replace(last, attributes={**last.attributes, **unknown})
+
+    def as_attributes(self) -> tuple[dict[str, Any], dict[str, str]]:
+        """All that `get_attr` can read of this nested template, and the errors of its other outputs."""
+        values, errors = {}, {}
+        for key in (key for key in self.scope.outputs if self.is_read or key == "OS::stack_id"):
+            try:
+                values[key] = self.scope.output(key, self)
+            except TemplateError as error:
+                errors[key] = error.problem
+        for name in self.outcomes if self.is_read else ():
+            own = self.unknown(name).attributes if name in self.opaque else self.attribute(name, []) or {}
+            values |= {f"resource.{name}": self.reference(name)} | {f"resource.{name}.{key}": own[key] for key in own}
+        return values, errors
