@@ -5,6 +5,7 @@
 heat     a stack is created, updated and deleted by Ringstead and by real Heat, on one cluster with simulated hosts
 plan     the controller's CPU time for the plan of a large stack, with its checks of quotas and room
 memory   an idle controller beside that of another commit
+alarms   the CPU time of alarms on 1,000 servers
 
 Real Heat needs `make build/orchestration/installed`, and Debian's package postgresql.
 """
@@ -30,6 +31,7 @@ from bench.endings import unwind_on_signals
 from bench.load import WrongAnswerError
 from bench.measure import say
 from bench.openstack import Cloud, checkout_of, start
+from bench.stacks import alarms
 from bench.stacks.application import UPDATE, application
 from bench.stacks.engines import HEAT, Engine, own_engine, real_heat
 from bench.stacks.inventory import inventory
@@ -104,7 +106,9 @@ def plan(folder: Path, options: argparse.Namespace) -> bool:
             if len(planned["resources"]) != len(template["resources"]) or planned.get("ringstead:problems"):
                 raise WrongAnswerError(f"{len(planned['resources'])} resources: {planned.get('ringstead:problems')}")
     median_s, first_s = statistics.median(cloud.figures["plan"]) / 1000, cloud.figures["plan"][0] / 1000
-    say(f"plan {options.planned} resources: {median_s:.2f} s of CPU, the first {first_s:.2f} (target: {PLAN_CPU_S_MAX})")
+    say(
+        f"plan {options.planned} resources: {median_s:.2f} s of CPU, the first {first_s:.2f} (target: {PLAN_CPU_S_MAX})"
+    )
     return median_s < PLAN_CPU_S_MAX
 
 
@@ -122,7 +126,12 @@ def memory(folder: Path, options: argparse.Namespace) -> bool:
     return ours - other <= GROWTH_MB_MAX
 
 
-PARTS: dict[str, Callable[[Path, argparse.Namespace], bool]] = {"heat": beside_heat, "plan": plan, "memory": memory}
+PARTS: dict[str, Callable[[Path, argparse.Namespace], bool]] = {
+    "heat": beside_heat,
+    "plan": plan,
+    "memory": memory,
+    "alarms": lambda folder, _: alarms.measure(folder, 1000),
+}
 
 
 def main() -> int:
@@ -133,7 +142,9 @@ def main() -> int:
     parser.add_argument("parts", nargs="*", metavar="PART", default=list(PARTS), help="default: all")
     parser.add_argument("--resources", type=int, default=100, help="of the stack beside Heat")
     parser.add_argument("--planned", type=int, default=1000, help="resources of the plan")
-    parser.add_argument("--against", default="508842d6", metavar="COMMIT", help="for memory; default: the last without stacks")
+    parser.add_argument(
+        "--against", default="508842d6", metavar="COMMIT", help="for memory; default: the last without stacks"
+    )
     parser.add_argument("--folder", type=Path, help="where the data goes")
     options = parser.parse_args()
     if not {*options.parts} <= {*PARTS}:

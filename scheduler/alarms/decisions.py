@@ -94,6 +94,8 @@ def decide_threshold(rule: AlarmRule, readings: Sequence[Reading], previous: str
         else:
             is_starting = previous != NO_DATA and all(each.is_new for each in unmeasured)
             state, reason = None if is_starting else NO_DATA, f"Data is missing for {names}"
+    elif state is None and previous == NO_DATA:
+        state, reason = NO_DATA, "The limit is crossed, but not yet in every period"
     data = {
         "type": "threshold",
         "disposition": "outside" if state == ALARM else "inside" if state == OK else "unknown",

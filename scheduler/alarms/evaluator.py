@@ -39,12 +39,12 @@ from scheduler.sql.statements import stored_rows
 from scheduler.transactions.operations import TransactionContext
 
 ROUND_S: Final = 15.0
-"""As often as servers are sampled."""
+"""As often as servers are sampled. Only every second round is full, and has the rules with periods of a minute or more."""
 LEASE_S: Final = 60.0
 REPEAT_S_MAX: Final = 60.0
 """Actions repeat once a period, but at least as often as in Aodh."""
-WARM_UP_S: Final = 90.0
-"""A controller that has just started reports no missing data for so long."""
+GAP_S_MAX: Final = 60.0
+"""For so long an alarm without data keeps its state, and does nothing. Migrations and restarts cause such gaps."""
 SLOTS_MAX: Final = 300_000
 """The samples that one project's alarms read in a round: a day of 1,000 servers. Beyond that its alarms take turns."""
 SLOTS_PER_SERVER: Final = 10
@@ -68,29 +68,30 @@ class Evaluator:
         self._tools = controller.tools
         self._firing = firing
         self._on_commit = on_commit
-        self._started_s = trio.current_time()
+        self._gap_began_s: dict[str, float] = {}
         self._alarms: dict[str, AlarmRecord] = {}
         """The enabled ones. Those that have waited longest for their turn come first."""
-        self._observer: Observer | None = None
+        self._is_full = False
+        self._observers: dict[bool, Observer] = {}
+        """That of the last full round, and of the last other one."""
         self._errors: list[Exception] = []
 
     async def run(self) -> None:
         await self._tools.jobs.repeat("alarms", self.run_once, ROUND_S)
 
     async def run_once(self) -> None:
-        self._errors = []
+        self._errors, self._is_full = [], not self._is_full
         servers = await self._controller.read(self._begin)
         if servers is None:
-            self._observer = None
+            self._observers.clear()
             return
-        self._observer = Observer(self._controller, servers, self._observer)
-        decided = await self._decide_all(self._observer)
+        self._observers[self._is_full] = Observer(self._controller, servers, self._observers.get(self._is_full))
+        decided = await self._decide_all(self._observers[self._is_full])
         for first in range(0, len(decided), BATCH_MAX):
             await self._controller.request(partial(self._commit, decided[first : first + BATCH_MAX]))
             self._on_commit()
-        if any(each.type == EVENT for each in self._alarms.values()) and await self._controller.request(
-            self._on_events
-        ):
+        wants_events = any(each.type == EVENT for each in self._alarms.values())
+        if wants_events and await self._controller.request(self._on_events):
             self._on_commit()
         if self._errors:
             raise self._errors[0]
@@ -116,6 +117,7 @@ class Evaluator:
     def _read_alarms(self, connection: Connection) -> None:
         versions = {row[0]: row for row in stored_rows(connection, _VERSIONS, {})}
         kept = {k: a for k, a in self._alarms.items() if versions.get(k) == (k, a.revision, a.updated_s, a.acted_s)}
+        self._gap_began_s = {key: each for key, each in self._gap_began_s.items() if key in kept}
         changed = store.find_all(connection, AlarmRecord, sorted(versions.keys() - kept.keys()))
         self._alarms = kept | {each.id: each for each in changed if each.enabled}
 
@@ -133,7 +135,8 @@ class Evaluator:
         """The decisions that have to be written."""
         now_s, decided, spent, since_pause = self._tools.now_s(), [], Counter[str](), 0
         for alarm in list(self._alarms.values()):
-            if alarm.type == EVENT or spent[alarm.project] >= SLOTS_MAX:
+            can_wait = not self._is_full and alarm.rule.metric and alarm.rule.granularity >= 60
+            if alarm.type == EVENT or can_wait or spent[alarm.project] >= SLOTS_MAX:
                 continue
             self._alarms[alarm.id] = self._alarms.pop(alarm.id)
             server_count, window_s = 1, alarm.rule.window_s
@@ -148,10 +151,17 @@ class Evaluator:
             if (since_pause := since_pause + cost) >= SLOTS_PER_PAUSE or alarm.rule.query:
                 since_pause = 0
                 await trio.lowlevel.checkpoint()
-        is_warm = trio.current_time() - self._started_s >= WARM_UP_S
-        return [each for each in decided if is_warm or each[1].state != NO_DATA or each[0].state == NO_DATA]
+        return decided
+
+    def _is_short_gap(self, alarm: AlarmRecord, decision: Decision) -> bool:
+        if decision.state != NO_DATA or alarm.state == NO_DATA:
+            self._gap_began_s.pop(alarm.id, None)
+            return False
+        return trio.current_time() - self._gap_began_s.setdefault(alarm.id, trio.current_time()) < GAP_S_MAX
 
     def _acts(self, alarm: AlarmRecord, decision: Decision, now_s: float) -> bool:
+        if self._is_short_gap(alarm, decision):
+            return False
         if decision.state != alarm.state:
             return decision.state is not None
         is_due = abs(now_s - alarm.acted_s) >= min(alarm.rule.granularity, REPEAT_S_MAX)

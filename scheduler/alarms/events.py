@@ -26,7 +26,7 @@ from scheduler.records.alarms import AlarmCursorRecord
 from scheduler.records.tables import TASKS
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState
 from scheduler.tasks.task_data.common import Uses
-from scheduler.tasks.task_data.servers import PowerData
+from scheduler.tasks.task_data.servers import UNSHELVE, PowerData, ResizeData
 from scheduler.transactions.display_names import displayed
 
 LATE_TASKS_MAX: Final = 200
@@ -89,6 +89,8 @@ def _of_task(
     if work == "power":
         power = PowerData.of(task.data)
         work = "shelve" if power.shelve or power.offload else power.action.value
+    elif work == "resize" and ResizeData.of(task.data).action == UNSHELVE:
+        work = "unshelve"
     if not (operation := OPERATIONS.get(work)):
         return
     subject, name = task.subject.removeprefix(queue_of("")), task.data.subject_name

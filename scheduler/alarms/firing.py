@@ -82,6 +82,7 @@ class Firing:
             waiting = store.count_of(connection, AlarmMessageRecord, alarm_id=alarm.id, receiver=receiver_of(url))
             has_room = waiting < (WAITING_MAX if _is_news(alarm, body["current"]) else 1)
             return WAITING if has_room else "not sent: earlier messages still wait"
+        transaction = replace(transaction, secrets=self.secrets)
         try:
             with connection.begin_nested():
                 if kind is ActionKind.SIGNAL:

@@ -9,8 +9,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
-from functools import cached_property
-from typing import Any, Final
+from functools import cache, cached_property
 
 from sqlalchemy import Connection
 
@@ -26,58 +25,61 @@ from scheduler.records.alarms import MEMBER_HEALTH, NO_DATA, AlarmRecord, AlarmR
 from scheduler.records.balancers import BalancerRecord, MemberPoolRecord, MemberRecord
 from scheduler.records.types import ServerRecord, ServerState
 
-SELECTIONS_MAX: Final = 2000
-"""The queries of one project whose results are kept."""
 
+class _ProjectServers:
+    """The running servers of one project. A query of the `previous` round is applied only to those that have changed."""
 
-class ProjectServers:
-    """The running servers of one project. The results of queries are kept for as long as none of them changes."""
-
-    def __init__(self, by_id: Mapping[str, ServerRecord]) -> None:
-        self.by_id = by_id
-        self._selections: dict[str, list[ServerRecord]] = {}
-
-    @cached_property
-    def _resources(self) -> list[dict[str, Any]]:
-        return [as_resource(each) for each in self.by_id.values()]
+    def __init__(self, by_id: Mapping[str, ServerRecord], previous: _ProjectServers | None = None) -> None:
+        self._by_id = by_id
+        self._selections: dict[str, set[str]] = {}
+        self._earlier: Mapping[str, set[str]] = previous._selections if previous else {}
+        before = previous._by_id if previous else {}
+        self._changed = {key for key in before.keys() | by_id.keys() if before.get(key) is not by_id.get(key)}
+        self._resource = cache(lambda key: as_resource(by_id[key]))
 
     def watched_by(self, rule: AlarmRule) -> list[ServerRecord]:
         if rule.resource_id:
-            return [self.by_id[rule.resource_id]] if rule.resource_id in self.by_id else []
+            return [self._by_id[rule.resource_id]] if rule.resource_id in self._by_id else []
         if rule.query not in self._selections:
-            if len(self._selections) >= SELECTIONS_MAX:
-                self._selections.clear()
-            found = filter(parse_filter(rule.query, FIELDS), self._resources)
-            self._selections[rule.query] = [self.by_id[each["id"]] for each in found]
-        return self._selections[rule.query]
+            wanted, earlier = parse_filter(rule.query, FIELDS), self._earlier.get(rule.query)
+            candidates = self._by_id.keys() if earlier is None else self._changed & self._by_id.keys()
+            found = {key for key in candidates if wanted(self._resource(key))}
+            self._selections[rule.query] = found | ((earlier or set()) - self._changed)
+        return [self._by_id[key] for key in sorted(self._selections[rule.query])]
 
 
 class Observer:
-    """The cloud during one round. It takes over what the `previous` one knows of unchanged projects."""
+    """The cloud during one round. Alarms that need the same values of a server share them."""
 
     def __init__(
         self, controller: Controller, servers: Iterable[ServerRecord], previous: Observer | None = None
     ) -> None:
         self._controller = controller
         self._now_s = controller.tools.now_s()
+        self._readings: dict[tuple[object, ...], Reading] = {}
         running: defaultdict[str, dict[str, ServerRecord]] = defaultdict(dict)
         for server in servers:
             if server.state is ServerState.ACTIVE:
                 running[server.project][server.id] = server
-        known = previous.projects if previous else {}
-        self.projects: defaultdict[str, ProjectServers] = defaultdict(lambda: ProjectServers({}))
-        for project, by_id in running.items():
-            is_same = project in known and known[project].by_id == by_id
-            self.projects[project] = known[project] if is_same else ProjectServers(by_id)
+        known = previous._projects if previous else {}
+        self._projects: dict[str, _ProjectServers] = {
+            project: _ProjectServers(by_id, known.get(project)) for project, by_id in running.items()
+        }
 
     async def decide(self, alarm: AlarmRecord) -> Decision:
         if alarm.type == MEMBER_HEALTH:
             fabric = self._fabric
             return await self._controller.tools.database.look_up(lambda each: self._of_members(each, alarm, fabric))
-        servers = self.projects[alarm.project].watched_by(alarm.rule)
+        servers = self._projects[alarm.project].watched_by(alarm.rule) if alarm.project in self._projects else []
         return decide_threshold(alarm.rule, [self._read(alarm.rule, each) for each in servers], alarm.state)
 
     def _read(self, rule: AlarmRule, server: ServerRecord) -> Reading:
+        key = (server.id, rule.metric, rule.aggregation_method, rule.granularity, rule.evaluation_periods)
+        if key not in self._readings:
+            self._readings[key] = self._read_anew(rule, server)
+        return self._readings[key]
+
+    def _read_anew(self, rule: AlarmRule, server: ServerRecord) -> Reading:
         histories = self._controller.monitor.servers
         periods = histories.recent(server, METERS[rule.metric].field, rule.granularity, rule.evaluation_periods)
         is_fresh = histories.of_server(server)[0] is not None

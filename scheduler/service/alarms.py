@@ -6,17 +6,21 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+import trio
 from sqlalchemy import Connection
 
 from ring.messages import short
 from scheduler import references
 from scheduler.alarms import actions, events, history, resources
-from scheduler.alarms.evaluator import LOCK
+from scheduler.alarms.evaluator import LOCK, Evaluator
 from scheduler.alarms.filters import parse_filter
+from scheduler.alarms.firing import Firing
 from scheduler.alarms.observer import Observer
+from scheduler.alarms.outbox import Outbox, Send
 from scheduler.alarms.settings import checked_settings, settings_of
 from scheduler.alarms.wording import condition_text
 from scheduler.errors import RequestError
+from scheduler.lifecycle.controller import Controller
 from scheduler.records import store
 from scheduler.records.alarms import (
     ACTION_LISTS,
@@ -30,6 +34,7 @@ from scheduler.records.alarms import (
     AlarmRule,
 )
 from scheduler.records.balancers import BalancerRecord, MemberPoolRecord
+from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import ServerRecord
 from scheduler.requests.alarms import (
     CheckAlarmActions,
@@ -43,12 +48,26 @@ from scheduler.requests.alarms import (
 )
 from scheduler.requests.answers.alarms import AlarmDetails
 from scheduler.service.repeats import repeatable
-from scheduler.service.service import Context, handles
+from scheduler.service.service import CloudService, Context, handles
+from scheduler.stacks.engine import signals
 from scheduler.transactions.display_names import displayed, names_for
 from scheduler.transactions.new_records import add_record
 from scheduler.transactions.operations import TransactionContext, check_name
 
 Settings = Mapping[str, Any]
+
+
+async def run_alarms(controller: Controller, cloud: CloudService, secrets: PoolSecrets, send: Send) -> None:
+    """Evaluate alarms and send their messages, until cancelled."""
+    outbox = Outbox(controller, secrets, send)
+
+    def wake() -> None:
+        outbox.wake()
+        cloud.stacks.wake()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(outbox.run)
+        await Evaluator(controller, Firing(secrets, signals.deliver, signals.deliver_to), wake).run()
 
 
 @handles(CreateAlarm)

@@ -8,9 +8,12 @@ from pathlib import Path
 import httpx
 
 from tests.interop import cloud
-from tests.support.cluster import TestCluster
+from tests.support.cluster import GuestCluster, TestCluster
+from tests.support.guest import demo_image
 
 MEMBER = {"OS_USERNAME": "stacker", "OS_PASSWORD": "a password for tests", "OS_PROJECT_NAME": "stacks"}
+AUTOSCALING = {"alarm_granularity": 30, "alarm_threshold": 30 * 10**9 // 12}
+"""A twelfth of a processor, in nanoseconds a period: more than an idle guest takes, less than a busy one gets under load."""
 
 
 def prepare(cluster: TestCluster, folder: Path) -> None:
@@ -34,6 +37,8 @@ def prepare(cluster: TestCluster, folder: Path) -> None:
         "build_timeout": 120,
     }
     settings.read_dict({"service_available": {"heat": True}, "heat_plugin": heat})
+    if isinstance(cluster, GuestCluster):
+        settings.read_dict({"scenario": {"img_file": demo_image()}, "telemetry": AUTOSCALING})
     with (folder / "tempest.conf").open("w") as file:
         settings.write(file)
 

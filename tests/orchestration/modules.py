@@ -20,6 +20,7 @@ class Module(NamedTuple):
 
 
 _HEAT = "heat_tempest_plugin.tests"
+_TELEMETRY = "telemetry_tempest_plugin"
 MODULES = (
     Module(f"{_HEAT}.functional.test_nova_server_networks", 10),
     Module(f"{_HEAT}.api.test_heat_api", 37, pattern="^(?!.*softwareconfig)"),
@@ -38,6 +39,9 @@ MODULES = (
     Module(f"{_HEAT}.functional.test_templates", 3),
     Module(f"{_HEAT}.functional.test_unicode_template", 4),
     Module(f"{_HEAT}.scenario.test_base_resources", 1),
+    Module(f"{_TELEMETRY}.aodh.api.test_alarming_api", 11),
+    Module(f"{_TELEMETRY}.aodh.api.test_alarming_api_negative", 8),
+    Module(f"{_TELEMETRY}.scenario.test_telemetry_integration", 1, "libvirt", "test_autoscaling"),
 )
 
 

@@ -14,6 +14,7 @@ from ringstead.api.core.discovery import routes_beside
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.routes import Api, Routes, Rule
 from scheduler.alarms.resources import FIELDS
+from scheduler.records.quota_table import COUNTED
 from scheduler.requests.alarms import SearchServers
 from scheduler.requests.answers.projects import NetworkQuota
 from scheduler.requests.projects import SetNetworkQuota, ShowNetworkQuota
@@ -45,7 +46,10 @@ async def capabilities(call: Call) -> Json:
 
 
 def _quota(project: str, quota: NetworkQuota) -> Json:
-    return {"project_id": project, "quotas": [{"resource": "alarms", "limit": quota.limits.get("alarms", -1)}]}
+    return {
+        "project_id": project,
+        "quotas": [{"resource": "alarms", "limit": quota.limits.get("alarms", COUNTED["alarms"].default)}],
+    }
 
 
 @routes.get("/v2/quotas", Rule.READER)

@@ -32,6 +32,7 @@ from proxy.store.encryption.sealing import Sealer
 from proxy.store.model import KeysUnavailable
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
+from ringstead.alerts.records import AlertRecords
 from ringstead.api.core.rights import may
 from ringstead.api.service import LateApp, serve_api, serve_relayed
 from ringstead.control_data.sqlite_file import sqlite_path
@@ -44,6 +45,7 @@ from ringstead.rings.following import RingFollower
 from ringstead.rings.in_force import addresses
 from ringstead.rings.spread import sources_of
 from ringstead.services.controller import topology as cloud_topology
+from ringstead.services.controller.alarm_messages import AlarmSender
 from ringstead.services.controller.backup_store import StoreBackups
 from ringstead.services.controller.console_proxy import ConsoleProxy
 from ringstead.services.controller.control_api import OPERATOR, console_operations
@@ -84,6 +86,7 @@ from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord
 from scheduler.requests.images import CreateFlavor, ListFlavors
 from scheduler.requests.pools import AddPool, ListPools
+from scheduler.service.alarms import run_alarms
 from scheduler.service.service import CloudService
 from scheduler.sql.database import Database, lengthen_sqlite_log
 from scheduler.tasks.executor import ExecutorSettings
@@ -240,6 +243,8 @@ async def _control(
         nursery.start_soon(controller.monitor.run, cloud.tools.jobs)
         cloud.present_rights = partial(present_rights, Identity(objects, key, clock=cloud.tools.now_s))
         nursery.start_soon(cloud.stacks.run)
+        sender = AlarmSender(AlertRecords(objects).settings, key, controller.self_service.alarm_webhooks)
+        nursery.start_soon(run_alarms, controller, cloud, PoolSecrets(key), sender.send)
         nursery.start_soon(leave_cloud_figures, cloud, config.socket_dir, config.title)
         url = await nursery.start(ConsoleProxy(cloud.tools).run, config.console_address, config.console_port)
         operations = console_operations(cloud, url, config.console_url or url)

@@ -1,0 +1,113 @@
+"""Mail and webhooks: where they may go, and what happens if they fail."""
+
+from dataclasses import replace
+
+import pytest
+import trio
+
+from proxy.reports.senders import Endpoint
+from ringstead.alerts.settings import AlertSettings, AlertTarget
+from ringstead.services.controller.alarm_messages import AlarmSender
+from scheduler.alarms import outbox
+from scheduler.alarms.webhooks import post
+from scheduler.errors import ServiceError
+from scheduler.images.allow_list import AllowList
+from scheduler.lifecycle.self_service import SelfService
+from scheduler.records.alarms import ALARM, OK, AlarmMessageRecord
+from tests.scheduler.alarms.conftest import HOOK
+from tests.support.mail_server import mail_server
+from tests.support.webhook import webhook
+
+BODY = {
+    "alarm_name": "a\nBcc: b",
+    "alarm_id": "1",
+    "severity": "low",
+    "previous": OK,
+    "current": ALARM,
+    "reason": "Busy",
+}
+MESSAGE = AlarmMessageRecord("id", "1", "receiver", 1, 0, BODY)
+
+
+async def test_messages_survive_an_outage_and_a_restart_in_order(rig, mock_clock):
+    """Evaluation goes on meanwhile."""
+    rig.problem = "down"
+    await rig.create(alarm_actions=[HOOK], ok_actions=[HOOK])
+    await rig.run(60, a=100, b=100)
+    await rig.run(90, a=0, b=0)
+    assert (await rig.state(), set(rig.sent)) == (OK, {(HOOK, ALARM)})
+    rig.sent.clear()
+    await rig.another().run(150, a=0, b=0)
+    assert rig.sent == [(HOOK, ALARM), (HOOK, OK)]
+    assert [each.results[0][1] for each in (await rig.history())[:2]] == ["sent", "sent"]
+
+
+@pytest.mark.parametrize(("withdrawn", "result"), [(False, "failed 7 times: down"), (True, "not sent: alarms may not")])
+async def test_attempts_end(rig, mock_clock, withdrawn, result):
+    """They are bounded, and stop when the operator withdraws the receiver."""
+    rig.problem = "down"
+    await rig.create(alarm_actions=[HOOK])
+    await rig.run(30, a=100, b=100)
+    if withdrawn:
+        rig.controller.self_service = SelfService()
+    for _ in range(9):
+        rig.clock.jump(3600)
+        await rig.outbox.run_once()
+    assert len(rig.sent) == (1 if withdrawn else 7)
+    assert (await rig.history())[0].results[0][1].startswith(result)
+
+
+async def test_receivers_and_the_number_of_mails_are_limited(rig, mock_clock, monkeypatch):
+    """No refusal shows a URL's path."""
+    monkeypatch.setattr(outbox, "MAILS_PER_HOUR_MAX", 2)
+    mails = ("a@other.test", "a@other.test,b@example.test", "a%other.test@example.test", "a@example.test\n")
+    for url in (*(f"mailto:{each}" for each in mails), "http://127.0.0.1:1/top-secret", f"trust+{HOOK}", "heat://"):
+        with pytest.raises(ServiceError) as refused:
+            await rig.create(alarm_actions=[url])
+        assert "top-secret" not in str(refused.value)
+    await rig.create(alarm_actions=[f"mailto:{each}@example.test" for each in "abc"])
+    await rig.run(60, a=100, b=100)
+    assert len(rig.sent) == 2
+
+
+async def test_a_webhook_is_checked_when_it_is_connected():
+    """A listed name with an unlisted private address gets nothing, and a redirect is a failure."""
+    with webhook() as server:
+        by_name = server.url.replace("127.0.0.1", "localhost")
+        assert "no address that" in await post(by_name, MESSAGE, AllowList.parse([by_name]))
+        assert server.messages.empty()
+        assert await post(server.url, MESSAGE, AllowList.parse([server.url])) == ""
+        assert server.messages.get_nowait() == BODY
+        server.status = 302
+        assert await post(server.url, MESSAGE, AllowList.parse([server.url])) == "the webhook answered 302"
+
+
+async def test_a_cancelled_webhook_closes_its_connection():
+    """So a receiver that trickles keeps no thread."""
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    url = f"http://127.0.0.1:{listener.socket.getsockname()[1]}/"
+    async with listener, trio.open_nursery() as nursery:
+        nursery.start_soon(post, url, MESSAGE, AllowList.parse([url]))
+        stream = await listener.accept()
+        await stream.receive_some()
+        nursery.cancel_scope.cancel()
+    with trio.fail_after(5):
+        async with stream:
+            while await stream.receive_some():
+                pass
+
+
+async def test_mail_goes_through_the_server_of_the_alerts():
+    """It reaches only the alarm's recipient, and a name adds no header."""
+    with mail_server() as inbox:
+        target = AlertTarget.seal("mail", Endpoint(f"smtp://127.0.0.1:{inbox.port}"), bytes(32))
+        target = replace(target, recipients=("root@example.test",), from_address="cloud@example.test", tls=False)
+
+        async def settings():
+            return AlertSettings({"mail": target}, "lab")
+
+        sender = AlarmSender(settings, bytes(32), AllowList())
+        assert await sender.send("demo", "mailto:ops@example.test", MESSAGE) == ""
+        assert "did not take it" in await sender.send("demo", "mailto:nobody@example.test", MESSAGE)
+        (mail,) = inbox.mails.queue
+    assert (mail["To"], mail["Subject"]) == ("ops@example.test", "[lab] Project demo, ALARM: a Bcc: b")
