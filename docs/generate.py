@@ -1,4 +1,4 @@
-"""Write the two pages of the manual that the code already knows: configuration.md and command-line.md.
+"""Write the pages of the manual that the code already knows: settings, commands and the resource types of stacks.
 
     make docs
 
@@ -14,8 +14,10 @@ Rejected: writing at build time. The pages would be missing where people read th
 from __future__ import annotations
 
 import dataclasses
+import inspect
+import json
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,6 +28,8 @@ from ringstead.commands.groups import Group
 from ringstead.node.settings import NodeConfig
 from ringstead.settings.config import CONFIG_CLASSES, ServiceConfig
 from ringstead.settings.config_file import literal
+from scheduler.stacks.catalog import resource_types
+from scheduler.stacks.hot.schema import Property
 
 DOCS: Final = Path(__file__).resolve().parent
 COMMAND: Final = "make docs"
@@ -253,9 +257,44 @@ def _note() -> str:
     return f"<!-- Written by {COMMAND}: change the texts there or in the code. -->\n"
 
 
+def _property_rows(properties: Mapping[str, Property], prefix: str = "") -> Iterator[str]:
+    for name, each in properties.items():
+        notes = [each.description, "Required." * each.required]
+        if each.allowed:
+            notes.append(f"Values: {', '.join(f'`{_yaml(value)}`' for value in each.allowed)}.")
+        if each.default not in (None, "", [], {}) and not each.fields:
+            notes.append(f"Default: `{_yaml(each.default)}`.")
+        names = ", ".join(f"`{prefix}{one}`" for one in (name, *each.old_names))
+        yield f"| {names} | {each.type} | {'' if prefix else each.on_change} | {' '.join(filter(None, notes))} |"
+        yield from _property_rows((each.items or each).fields or {}, f"{prefix}{name}{'[]' * bool(each.items)}.")
+
+
+def _yaml(value: object) -> str:
+    return value if value and isinstance(value, str) else json.dumps(value)
+
+
+def stack_types() -> str:
+    """The page on the resource types of stacks."""
+    lines = [
+        "# Resource types\n",
+        "The types that [templates](templates.md) can use. *Change* says whether a new value updates the resource in place,",
+        f"replaces it, or is refused. `{COMMAND}` writes this page from the code.",
+    ]
+    for kind in sorted(set(resource_types().values()), key=lambda each: each.name):
+        lines.append(f"\n## {kind.name}\n\n{inspect.getdoc(kind)}")
+        if kind.old_names:
+            lines.append(f"\nOlder names: {', '.join(f'`{name}`' for name in kind.old_names)}.")
+        if rows := [*_property_rows(kind.properties or {}), *_property_rows(kind.update_policy, "update_policy: ")]:
+            lines += ["\n| property | type | change | meaning |\n| --- | --- | --- | --- |", *rows]
+        if kind.attributes:
+            lines.append(f"\nAttributes: {', '.join(f'`{name}`' for name in kind.attributes)}.")
+    return "\n".join(lines) + "\n"
+
+
 PAGES: Final[dict[str, Callable[[], str]]] = {
     "reference/configuration.md": configuration,
     "reference/command-line.md": command_line,
+    "reference/resource-types.md": stack_types,
 }
 
 if __name__ == "__main__":
