@@ -79,8 +79,8 @@ class FindConsole(InProject[str], action="server.console", reads=True):
 class DeleteServer(InProject["ServerWork"], action="server.delete"):
     """Whatever is being done with it is given up first."""
 
-    keep_volumes: bool = field(default=False, kw_only=True)
-    """Also those that were to be deleted with it."""
+    keep_volumes: tuple[str, ...] = field(default=(), kw_only=True)
+    """The ids of those of its volumes that stay even if they were to be deleted with it."""
 
 
 class SetServer(InProject["ServerDetails"], action="server.set"):

@@ -124,7 +124,7 @@ def set_server(
 
 
 def delete_server(
-    transaction: TransactionContext, name: str, project: str, *, keep_volumes: bool = False
+    transaction: TransactionContext, name: str, project: str, *, keep_volumes: Sequence[str] = ()
 ) -> tuple[ServerRecord, TaskRecord]:
     """Whatever is being done with it is given up first."""
     server = references.owned(transaction.connection, ServerRecord, name, project, lock=True)
@@ -134,7 +134,8 @@ def delete_server(
         return server, task
     check_not_cloned(transaction.connection, server)
     for volume in store.all_of(transaction.connection, VolumeRecord, server_id=server.id) if keep_volumes else ():
-        store.change(transaction.connection, VolumeRecord, volume.id, delete_with_server=False)
+        if volume.id in keep_volumes:
+            store.change(transaction.connection, VolumeRecord, volume.id, delete_with_server=False)
     tasks.cancel_open(transaction.connection, server.id)
     store.change(transaction.connection, ServerRecord, server.id, state=ServerState.DELETING)
     pool = "" if task is None else task.data.pool

@@ -170,7 +170,7 @@ def _addition(wanted: Wanted) -> dict[str, int]:
 
 def _sizes(claim: Claim) -> Counter[str]:
     host = {"vcpus": claim.host.vcpus, "memory_mib": claim.host.memory_mib} if claim.host else {}
-    return Counter(host, disk_bytes=sum(disk.size_bytes for disk in claim.disks))
+    return Counter(host | {"disk_bytes": sum(disk.size_bytes for disk in claim.disks)})
 
 
 def _quota_text(quota: Quota, *amounts: int) -> str:

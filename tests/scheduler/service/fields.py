@@ -52,7 +52,7 @@ PLAIN = """
     more_ranges prefixes device_id device_owner
     routes ChangeRoutes.added ChangeRoutes.removed
     allow_ports revoke_ports
-    spread_key NewServer.replaces planned_group
+    keep_volumes spread_key NewServer.replaces planned_group
     tag root_tag os_type scsi_model machine_type
     member_project member_status ImportImage.url
     NewImport.name disk_bus nic_model Machine.name Machine.source firmware firmware_state Machine.notes fingerprint

@@ -88,7 +88,7 @@ def _fields(properties: Values) -> dict[str, Any]:
     fields = {name: tuple(each) if isinstance(each, list) else each for name, each in given.items() if each is not None}
     for name in sorted(_TIMES.keys() & fields.keys()):
         try:
-            fields[f"{name}_s"] = _TIMES[name](fields.pop(name))
+            fields[f"{name}_s"] = _TIMES[name](str(fields.pop(name)))
         except ValueError as error:
             raise BadProperty(f"{error}{', in quotes' * (name == 'at')}", name) from None  # YAML reads 22:00 as 1320
     return fields

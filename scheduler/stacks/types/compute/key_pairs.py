@@ -41,7 +41,7 @@ class KeyPair(ResourceType):
 
     async def create(self, step: Step) -> Outcome:
         name, is_x509 = step.properties["name"], step.properties["type"] == "x509"
-        if not (public := step.properties["public_key"] or step.data.get("public_key")):
+        if not (public := step.properties["public_key"] or step.data.get("public_key", "")):
             if is_x509:
                 public, private = await trio.to_thread.run_sync(certificates.generate, step.project, step.now_s())
             else:

@@ -6,7 +6,7 @@ Idea: the old server is deleted first, and keeps all its volumes. It has no disk
 rollback builds it again under its id.
 
 The data key `released` has the volumes that it has let go, as block devices. `handed_over` has the ids of those that the
-replacement takes.
+replacement takes. `borrowed` has those that existed before the server: undoing its creation must not delete them.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from scheduler.public_names import zone_label
 from scheduler.records.types import ServerState, VolumeRecord, VolumeState
 from scheduler.requests.hosts import ListZones
 from scheduler.requests.servers import CreateServer, DeleteServer, SwitchServer
-from scheduler.requests.volumes import MoveVolume, ShowVolume
+from scheduler.requests.volumes import DeleteVolume, MoveVolume, ShowVolume
 from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
-from scheduler.stacks.resource_type import Cloud, Resource, Step
+from scheduler.stacks.resource_type import Cloud, Resource, ResourceFailed, Step
 from scheduler.stacks.types.compute import steps
 from scheduler.stacks.types.compute.steps import GIB, entries, known, run
 from scheduler.stacks.types.lookups import or_none, resolve
@@ -149,13 +149,17 @@ async def release(step: Step, successor: Values) -> None:
         else []
     )
     gives_root = any(each.boot and each.volume in wanted for each in held)
+    if gives_root and step.deletion_policy == "Retain":
+        raise ResourceFailed("a retained server keeps its boot volume: give its replacement another one")
+    if gives_root and step.deletion_policy == "Snapshot":
+        await steps.back_up(step, server=step.id)
     leaving = [each for each in held if gives_root or each.volume in wanted]
     noted = [asdict(each) for each in dict.fromkeys(released(step) + leaving)]
     await step.save(released=noted, handed_over=sorted(wanted))
     if gives_root:
         if server and server.record.state is ServerState.ACTIVE:  # so that the guest writes its caches to the volume
             await run(step, SwitchServer(step.id, step.project, PowerAction.SHUT_DOWN, or_hard=True))
-        await run(step, DeleteServer(step.id, step.project, keep_volumes=True))
+        await run(step, DeleteServer(step.id, step.project, keep_volumes=tuple(each.volume for each in held)))
     for each in leaving:
         await steps.detach(step, each.volume, step.id)
 
@@ -169,4 +173,17 @@ async def doomed(resource: Resource) -> list[VolumeRecord]:
         if each.delete_with_server and each.volume not in resource.data["handed_over"]:
             volume = await or_none(resource.ask(ShowVolume(each.volume, resource.project)))
             found += [volume.record] if volume and not volume.server and not volume.snapshots else []
-    return found
+    spared = () if resource.data.get("is_built") else resource.data.get("borrowed", ())
+    return [each for each in found if each.id not in spared]
+
+
+async def delete(step: Step) -> None:
+    """Delete the server, and wait for the volumes that go with it."""
+    has_predecessor = step.predecessor_id and step.predecessor_id == step.data.get("predecessor")
+    is_undone = step.is_rollback or has_predecessor or not step.data.get("is_built")
+    kept, volumes = tuple(step.data.get("borrowed", ()) if is_undone else ()), await doomed(step)
+    await or_none(run(step, DeleteServer(step.id, step.project, keep_volumes=kept)))
+    for volume in (each for each in volumes if each.id not in kept):
+        if not volume.server_id:
+            await or_none(step.ask(DeleteVolume(volume.id, step.project, with_snapshots=False)))
+        await or_none(steps.idle_volume(step, volume.id))

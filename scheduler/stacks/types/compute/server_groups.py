@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from scheduler.errors import ErrorKind
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.placement.request import Policy
 from scheduler.requests.servers import CreateGroup, DeleteGroup, ListGroups
 from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.resource_type import Outcome, Resource, ResourceType, Step
-from scheduler.stacks.types.lookups import ignoring, or_none
+from scheduler.stacks.types.lookups import or_none
 
 
 class ServerGroup(ResourceType):
@@ -37,10 +37,12 @@ class ServerGroup(ResourceType):
 
     async def create(self, step: Step) -> Outcome:
         name, (policy,) = step.properties["name"] or step.default_name, step.properties["policies"]
-        with ignoring(ErrorKind.CONFLICT):  # templates rely on names that may repeat, as in Nova
+        try:
             await step.ask(CreateGroup(name, step.project, policy, id=step.id))
-            return Outcome()
-        await step.ask(CreateGroup(f"{name[:54]}-{step.id[-8:]}", step.project, policy, id=step.id))
+        except ServiceError as error:
+            if error.kind is not ErrorKind.CONFLICT:  # templates rely on names that may repeat, as in Nova
+                raise
+            await step.ask(CreateGroup(f"{name[:54]}-{step.id[-8:]}", step.project, policy, id=step.id))
         return Outcome()
 
     async def delete(self, step: Step) -> None:

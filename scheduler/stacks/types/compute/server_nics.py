@@ -21,37 +21,27 @@ from ipaddress import ip_address
 from typing import Final
 
 from scheduler.lifecycle.servers.server_networks import usual_networks
-from scheduler.networks.operations.port_security import WantedPair
-from scheduler.networks.ports import DEFAULT_GROUP, NICS_MAX, NewNic, WantedAddress
+from scheduler.networks.ports import DEFAULT_GROUP, NICS_MAX, NewNic
 from scheduler.records.networks import Protection
 from scheduler.requests.answers.networks import PortDetails
 from scheduler.requests.networks import AddCard, ListNetworks, RemoveCard
-from scheduler.requests.ports import CreatePort, DeletePort, ListPorts
+from scheduler.requests.ports import DeletePort, ListPorts
 from scheduler.requests.routers import ListFloatingIps, UpdateFloatingIp
 from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
-from scheduler.stacks.resource_type import Cloud, Resource, Step
+from scheduler.stacks.resource_type import Cloud, Preview, Resource, Step
 from scheduler.stacks.types.compute.steps import entries, idle_server, known, run
 from scheduler.stacks.types.lookups import find, or_none, resolve
+from scheduler.stacks.types.network.ports import EXTRA_PROPERTIES, PORT, new_port
 
-_PAIR: Final = {
-    "ip_address": Property("string", "An address or CIDR.", required=True),
-    "mac_address": Property("string", "A MAC address."),
-}
-_EXTRA: Final = {
-    "admin_state_up": Property("boolean", "Whether the port carries packets."),
-    "allowed_address_pairs": Property("list", "Further addresses to send from.", items=Property("map", fields=_PAIR)),
-    "binding:vnic_type": Property("string", "The kind of NIC.", allowed=("normal",)),
-    "mac_address": Property("string", "Its MAC address."),
-    "port_security_enabled": Property("boolean", "Whether it has its network's protection."),
-    "qos_policy": Property("string", "Its QoS policy.", refers_to="neutron.qos_policy"),
-}
 FIELDS: Final = {
     "network": Property("string", "The network of a new port.", old_names=("uuid",), refers_to="neutron.network"),
     "subnet": Property("string", "The subnet of a new port.", refers_to="neutron.subnet"),
     "port": Property("string", "An existing port.", refers_to="neutron.port"),
     "fixed_ip": Property("string", "The address of a new port."),
     "floating_ip": Property("string", "A floating IP to point at the port.", refers_to="neutron.floatingip"),
-    "port_extra_properties": Property("map", "Settings of a new port. A change replaces the port.", fields=_EXTRA),
+    "port_extra_properties": Property(
+        "map", "Settings of a new port. A change replaces the port.", fields=EXTRA_PROPERTIES
+    ),
     "allocate_network": Property("string", "No NIC, or the project's only network.", allowed=("none", "auto")),
     "tag": Property("string", "A device tag, which the guest finds in its metadata."),
 }
@@ -68,6 +58,11 @@ class Nic:
     floating: str = ""
     tag: str = ""
     extra: Values = field(default_factory=dict)
+
+    def port_properties(self, groups: Iterable[str]) -> Values:
+        """As those of an OS::Neutron::Port."""
+        fixed_ips = [{"subnet": self.subnet or None, "ip_address": self.address or None}]
+        return {**self.extra, "network": self.network, "fixed_ips": fixed_ips, "security_groups": list(groups) or None}
 
     def suits(self, port: PortDetails) -> bool:
         held = [("", ""), *((each.subnet_id, each.address) for each in port.addresses)]
@@ -130,6 +125,21 @@ async def security_groups(cloud: Cloud, properties: Values) -> tuple[str, ...]:
     return tuple([await resolve(cloud, "neutron.security_group", each) for each in chosen])
 
 
+async def check_ports(preview: Preview, properties: Values) -> None:
+    """Raises BadProperty if the cloud would refuse one of the server's own ports."""
+    found, groups = entries(properties, "networks"), known(properties["security_groups"]) or []
+    if len(found) > 1 or groups == [DEFAULT_GROUP]:  # of several NICs, only the filtered ones get the groups
+        groups = []
+    for index, each in found:
+        extra = known(each["port_extra_properties"]) or {}
+        if (each["network"] or each["subnet"]) and (extra or groups or each["fixed_ip"]):
+            nic = Nic(each["network"], each["subnet"], each["fixed_ip"], extra=extra)
+            try:
+                await PORT.demand(preview, nic.port_properties(groups), None)
+            except BadProperty as error:
+                raise BadProperty(str(error), "networks", index) from None
+
+
 async def _ports(cloud: Cloud, ids: Iterable[str]) -> dict[str, PortDetails]:
     return {key: port for key in sorted(ids) for port in await cloud.ask(ListPorts(cloud.project, id=key))}
 
@@ -162,31 +172,14 @@ async def prepare(step: Step) -> list[Nic]:
     groups = await security_groups(step, step.properties) if new else ()
     filtered = [nic.port for nic in nics if groups and await _is_filtered(step, nic)]
     for nic in sorted(new, key=lambda each: not each.address):  # a free address must not be one that is named later
-        await _create_port(step, nic, groups if nic.port in filtered or not filtered else ())
+        properties = nic.port_properties(groups if nic.port in filtered or not filtered else ())
+        await step.ask(await new_port(step, nic.port, f"{step.default_name}-port", properties))
     return nics
 
 
 async def _is_filtered(cloud: Cloud, nic: Nic) -> bool:
     network = await find(cloud, "neutron.network", nic.network)
     return network.protection is Protection.SECURITY_GROUPS and nic.extra.get("port_security_enabled", True)
-
-
-async def _create_port(step: Step, nic: Nic, groups: tuple[str, ...]) -> None:
-    pairs = nic.extra.get("allowed_address_pairs", ())
-    request = CreatePort(
-        f"{step.default_name}-port",
-        step.project,
-        nic.network,
-        (WantedAddress(nic.subnet, nic.address),) if nic.subnet or nic.address else (),
-        groups or None,
-        nic.extra.get("port_security_enabled"),
-        address_pairs=tuple(WantedPair(each["ip_address"], each["mac_address"] or "") for each in pairs),
-        qos_policy=await resolve(step, "neutron.qos_policy", nic.extra.get("qos_policy")),
-        up=nic.extra.get("admin_state_up", True),
-        mac=nic.extra.get("mac_address", ""),
-        id=nic.port,
-    )
-    await step.ask(request)
 
 
 async def converge(step: Step) -> None:

@@ -9,8 +9,9 @@ from typing import Any, Final
 from scheduler.public_names import zone_label
 from scheduler.records.types import ServerState
 from scheduler.requests.answers.networks import PortDetails
+from scheduler.requests.answers.neutron import network_view, subnet_view
 from scheduler.requests.answers.servers import ServerDetails
-from scheduler.requests.networks import ListSubnets
+from scheduler.requests.networks import ListNetworks
 from scheduler.stacks.hot.schema import Property, Values
 from scheduler.stacks.resource_type import Cloud
 from scheduler.stacks.types.compute import server_disks, server_nics
@@ -104,7 +105,10 @@ async def _addresses(cloud: Cloud, server: ServerDetails, ports: Iterable[PortDe
         fixed = list(nic.reported)
         if port := by_id.get(nic.port_id):
             keys, fixed = [shown_name(port.network), port.network.id], [each.address for each in port.addresses]
-            more |= {"network": {"name": keys[0], "id": keys[1]}, "subnets": await _subnets(cloud, port)}
+            for network in await cloud.ask(ListNetworks(cloud.project, port.network.id)):
+                held = {each.subnet_id for each in port.addresses}
+                more["subnets"] = [subnet_view(each) for each in network.subnets if each.record.id in held]
+                more["network"] = network_view(network, admin=False)
         own = [_address(each, nic.mac, "fixed") | more for each in fixed]
         own += [_address(each, nic.mac, "floating") for each in nic.floating]
         for key in keys:
@@ -115,10 +119,3 @@ async def _addresses(cloud: Cloud, server: ServerDetails, ports: Iterable[PortDe
 def _address(address: str, mac: str, kind: str) -> dict[str, Any]:
     version = 6 if ":" in address else 4
     return {"addr": address, "version": version, "OS-EXT-IPS-MAC:mac_addr": mac, "OS-EXT-IPS:type": kind, "port": None}
-
-
-async def _subnets(cloud: Cloud, port: PortDetails) -> list[Values]:
-    found = [
-        each.record for held in port.addresses for each in await cloud.ask(ListSubnets(cloud.project, held.subnet_id))
-    ]
-    return [{"id": each.id, "name": shown_name(each), "cidr": each.cidr, "gateway_ip": each.gateway} for each in found]

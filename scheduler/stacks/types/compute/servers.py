@@ -6,7 +6,6 @@ does not erase the root disk again, and neither does a new name for the same ima
 
 from __future__ import annotations
 
-import re
 from collections.abc import Hashable, Iterable, Set
 from dataclasses import replace
 from functools import lru_cache
@@ -27,15 +26,13 @@ from scheduler.requests.guests import ShowUserData
 from scheduler.requests.ports import ListPorts
 from scheduler.requests.server_changes import RebuildServer, RenameServer, ResizeServer
 from scheduler.requests.servers import DeleteServer, SetServer, SwitchServer
-from scheduler.requests.volumes import DeleteVolume
 from scheduler.stacks.hot.schema import BadProperty, Values, follow
 from scheduler.stacks.resource_type import Cloud, Demand, Outcome, Preview, Resource, ResourceFailed, ResourceType, Step
 from scheduler.stacks.types.compute import server_disks, server_nics, steps
 from scheduler.stacks.types.compute.server_schema import ATTRIBUTES, PROPERTIES, attributes_of
 from scheduler.stacks.types.compute.steps import entries, idle_server, known, metadata_of, run, show_server
-from scheduler.stacks.types.lookups import differences, find, or_none, resolve, shown_name
+from scheduler.stacks.types.lookups import UUID, differences, find, or_none, resolve, shown_name
 
-_ID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _WITHOUT_DISK: Final = (ServerState.BUILDING, ServerState.ERROR, ServerState.DELETING)
 
 
@@ -84,6 +81,7 @@ class Server(ResourceType):
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
         nics = []
         if old is None or old.properties["networks"] != properties["networks"]:
+            await server_nics.check_ports(preview, properties)
             nics = await server_nics.wanted_nics(preview, properties)
         own = sum(not (each["port"] or each["allocate_network"]) for _, each in entries(properties, "networks"))
         ports = len(nics) if server_nics.is_automatic(properties) else own
@@ -98,7 +96,12 @@ class Server(ResourceType):
         return " and ".join(map(steps.volume_text, await server_disks.doomed(resource)))
 
     async def create(self, step: Step) -> Outcome:
-        await _build(step, await server_disks.block_devices(step, step.properties))
+        devices = await server_disks.block_devices(step, step.properties)
+        if borrowed := [each.volume for each in devices if each.volume]:
+            await step.save(borrowed=borrowed, predecessor=step.predecessor_id)
+        await _build(step, devices)
+        if borrowed:
+            await step.save(is_built=True)
         return await self._outcome(step)
 
     async def update(self, step: Step, old: Values, changed: Set[str]) -> Outcome:
@@ -120,12 +123,7 @@ class Server(ResourceType):
             server = await or_none(show_server(step, step.id))
             if server and server.record.state not in _WITHOUT_DISK:
                 await steps.back_up(step, server=step.id)
-        volumes = await server_disks.doomed(step)
-        await or_none(run(step, DeleteServer(step.id, step.project)))
-        for volume in volumes:
-            if not volume.server_id:
-                await or_none(step.ask(DeleteVolume(volume.id, step.project, with_snapshots=False)))
-            await or_none(steps.idle_volume(step, volume.id))
+        await server_disks.delete(step)
         await server_nics.delete(step)
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
@@ -140,10 +138,11 @@ class Server(ResourceType):
         return Outcome(await attributes_of(resource, server, ports), differences=found, fault=fault)
 
     async def release(self, step: Step, successor: Values) -> None:
-        successor = dict.fromkeys(PROPERTIES) | dict(successor)
         server = await or_none(idle_server(step, step.id))
-        if server and server.record.state is ServerState.ERROR and not server.record.host_id:
-            await run(step, DeleteServer(step.id, step.project, keep_volumes=True))  # a failed build keeps its ports
+        # Nothing can be unplugged from a lost server.
+        if server and server.record.state is ServerState.ERROR and step.deletion_policy != "Retain":
+            kept = tuple(each.volume for each in await server_disks.block_devices(step, successor))
+            await run(step, DeleteServer(step.id, step.project, keep_volumes=kept))
         await server_disks.release(step, successor)
         if not server_nics.is_automatic(successor):
             await server_nics.release(step, successor)
@@ -159,7 +158,7 @@ class Server(ResourceType):
             await steps.attach(step, each.volume, step.id, each.delete_with_server)
         if not server_nics.is_automatic(step.properties):
             await server_nics.converge(step)
-        await step.save(released=[])
+        await step.save(released=[], backup_number=step.data.get("backup_number", 0) + 1)
 
     async def suspend(self, step: Step) -> None:
         await _switch(step, PowerAction.SUSPEND)
@@ -202,7 +201,7 @@ def _encoded(user_data: str) -> bytes:
 
 async def _user_data(step: Step) -> bytes:
     text = step.properties["user_data"] or ""
-    if _ID.fullmatch(text) and (text := (await step.data_of(text)).get("config")) is None:
+    if UUID.fullmatch(text) and (text := (await step.data_of(text)).get("config")) is None:
         raise ResourceFailed("user_data refers to no config: use a SoftwareConfig, CloudConfig or MultipartMime")
     return _encoded(text)
 

@@ -112,7 +112,7 @@ async def detach(cloud: Cloud, volume_id: str, server_id: str) -> None:
 
 async def back_up(step: Step, *, server: str = "", volume: str = "") -> None:
     """For the deletion policy Snapshot. Return only once a verified backup exists."""
-    attempt = step.data.get("failed_backups", 0)
+    attempt = step.data.get("backup_number", 0)
     backup_id, reason = step.part_id(f"backup {attempt}"), "it is not available"
     try:
         await run(step, CreateBackup("", step.project, server, volume, id=backup_id))
@@ -120,5 +120,5 @@ async def back_up(step: Step, *, server: str = "", volume: str = "") -> None:
         reason = str(error)
     backup = await or_none(step.ask(ShowBackup(backup_id, step.project)))
     if backup is None or backup.state is not BackupState.AVAILABLE:
-        await step.save(failed_backups=attempt + 1)
+        await step.save(backup_number=attempt + 1)
         raise ResourceFailed(f"nothing was deleted, because the backup failed: {reason}")

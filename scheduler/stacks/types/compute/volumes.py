@@ -27,7 +27,7 @@ from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.resource_type import Cloud, Demand, Outcome, Preview, Resource, ResourceFailed, ResourceType, Step
 from scheduler.stacks.types.compute import steps
 from scheduler.stacks.types.compute.steps import GIB, idle_volume, known, metadata_of, run, type_name
-from scheduler.stacks.types.lookups import differences, find, ignoring, or_none, resolve, shown_name
+from scheduler.stacks.types.lookups import differences, find, or_none, resolve, shown_name
 
 _setting = partial(Property, on_change="update")
 _SOURCES: Final = ("image", "snapshot_id", "source_volid", "backup_id")
@@ -218,11 +218,13 @@ async def _change_disk(step: Step, volume: VolumeRecord, changed: Set[str]) -> N
         await _borrow(step, volume)
         await step.ask(SetVolume(step.id, step.project, read_only=bool(given["read_only"])))
     if (size_bytes := (given["size"] or 0) * GIB) > volume.size_bytes:
-        with ignoring(ErrorKind.CONFLICT):  # the pool may grow only detached volumes
+        try:
             await run(step, ExtendVolume(step.id, step.project, size_bytes))
-            return
-        await _borrow(step, volume)
-        await run(step, ExtendVolume(step.id, step.project, size_bytes))
+        except ServiceError as error:
+            if error.kind is not ErrorKind.CONFLICT:  # the pool may grow only detached volumes
+                raise
+            await _borrow(step, volume)
+            await run(step, ExtendVolume(step.id, step.project, size_bytes))
 
 
 async def _borrow(step: Step, volume: VolumeRecord) -> None:

@@ -114,3 +114,19 @@ async def test_an_offloaded_server_returns_in_another_zone(demo: Demo) -> None:
     actions = (await demo.call("GET", f"{path}/os-instance-actions"))["instanceActions"]
     assert [each["action"] for each in actions] == ["unshelve", "shelveOffload", "shelve", "create"]
     assert await cloud.differences() == []
+
+
+async def test_a_server_boots_from_the_older_mapping(demo: Demo) -> None:
+    """The volume named vda is the boot disk. An entry needs a source, and the two forms can't be mixed."""
+    data, root = await volume(demo, "data"), await volume(demo, "root")
+    mapping = [
+        {"device_name": "vdb", "volume_id": data},
+        {"device_name": "/dev/vda", "volume_id": root, "delete_on_termination": "True", "volume_size": ""},
+    ]
+    both = {"block_device_mapping": mapping, "block_device_mapping_v2": [{"source_type": "volume", "uuid": data}]}
+    for wrong in (both, {"block_device_mapping": [{"device_name": "vda"}]}):
+        await demo.call("POST", SERVERS, new_server(**wrong), status=400)
+    path = await demo.server(imageRef="", block_device_mapping=mapping)
+    attached = (await demo.call("GET", path))["server"]["os-extended-volumes:volumes_attached"]
+    assert {each["id"]: each["delete_on_termination"] for each in attached} == {root: True, data: False}
+    assert demo.api.cloud.devices("web")["0"] == "root"
