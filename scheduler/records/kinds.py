@@ -343,7 +343,9 @@ KINDS: Final = (
     ),
     Kind(
         "stack event",
-        Stored("scheduler.records.stacks.StackEventRecord", "stack_events", wide="resource_type physical_id reason"),
+        Stored(
+            "scheduler.records.stacks.StackEventRecord", "stack_events", wide="resource_type physical_id reason path"
+        ),
     ),
     Kind("deleted stack", Stored("scheduler.records.stacks.DeletedStackRecord", "deleted_stacks", indexed="owner")),
     Kind("BMC", Stored("scheduler.records.bmcs.BmcRecord", "host_bmcs", wide="url verify")),

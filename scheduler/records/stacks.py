@@ -124,6 +124,7 @@ class StackEventRecord:
     """A change of a resource or stack. The ids of a root stack's events are UUIDs that rise with time.
 
     ancestors   the ids of the stacks around `stack_id`, from the root inwards
+    path        the resource's, from the root; empty in a stack's own event
     """
 
     id: str
@@ -138,6 +139,7 @@ class StackEventRecord:
     reason: str
     time_s: float
     ancestors: tuple[str, ...] = ()
+    path: str = ""
 
 
 @dataclass(frozen=True, slots=True)

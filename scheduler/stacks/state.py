@@ -36,10 +36,10 @@ class State:
     drifted         the properties that the last check has found changed
     is_marked       a user has set the fault, so no check clears it
     output_errors   of a nested template, by output
-    created_by      the number of the operation that created it; 0 for a signal
+    created_by      the number of the operation that created it; 0 for a signal, and -1 if that is not known
     requires        the names that it depends on
     needs           the ids that it uses, which are deleted after it
-    needed          the ids that the leftovers in its nested stack may still use
+    needed          the ids that it used before an update; leftovers may still use them through it
     hooks_reached   as `OPERATION HOOK`, so that a restart does not pause at a cleared hook again
     is_released     `release` may have run, and `reclaim` has not
     """

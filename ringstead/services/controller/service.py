@@ -41,6 +41,7 @@ from ringstead.errors import ConfigError, RingsteadError
 from ringstead.processes.audit_collector import AuditCollector
 from ringstead.processes.control import Answer, control_path, serve_control
 from ringstead.processes.life import Stop
+from ringstead.processes.sockets import tcp_address
 from ringstead.rings.following import RingFollower
 from ringstead.rings.in_force import addresses
 from ringstead.rings.spread import sources_of
@@ -221,6 +222,17 @@ def _service_ports(config: ControllerConfig) -> tuple[int, ...]:
         return ProxyConfig.port, ApiConfig.port
 
 
+def _api_url(config: ControllerConfig) -> str:
+    """Where clients reach this machine's APIs, or would by default."""
+    try:
+        api = load(ApiConfig, config.api_file)
+        has_tls = api.tls_certificate_file or load(ProxyConfig, api.proxy_file).tls_certificate_file
+    except ConfigError:
+        return f"http://{tcp_address(config.node, ApiConfig.port)}"
+    host = config.node if api.listen in ("", "0.0.0.0", "::") else api.listen
+    return api.public_url.rstrip("/") or f"{'https' if has_tls else 'http'}://{tcp_address(host, api.port)}"
+
+
 async def _control(
     config: ControllerConfig,
     key: bytes,
@@ -242,6 +254,7 @@ async def _control(
             await controller.add_default_flavors()
         nursery.start_soon(controller.monitor.run, cloud.tools.jobs)
         cloud.present_rights = partial(present_rights, Identity(objects, key, clock=cloud.tools.now_s))
+        cloud.stacks.api_url = f"{_api_url(config)}/orchestration"
         nursery.start_soon(cloud.stacks.run)
         sender = AlarmSender(AlertRecords(objects).settings, key, controller.self_service.alarm_webhooks)
         nursery.start_soon(run_alarms, controller, cloud, PoolSecrets(key), sender.send)

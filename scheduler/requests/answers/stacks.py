@@ -14,6 +14,7 @@ class StackSummary:
     action, status   such as `CREATE` and `IN_PROGRESS`; see `scheduler.records.stacks`
     timeout_s        0 for the default
     revision         rises with everything that can change a plan
+    operation        counts the operations that users have started; a rollback keeps the number
     event_marker     in the answer to a change: the `marker` that lists the events since that request
     """
 
@@ -33,6 +34,7 @@ class StackSummary:
     user: str = ""
     parent_id: str = ""
     revision: int = 0
+    operation: int = 0
     event_marker: str = ""
 
     @property

@@ -61,7 +61,8 @@ async def create_stack(request: CreateStack, context: Context) -> StackSummary:
     settings |= _new_source(context, wanted)
 
     def create(transaction: TransactionContext) -> StackSummary:
-        connection, stack = transaction.connection, StackRecord(stack_id, request.name, project, transaction.now_s)
+        connection = transaction.connection
+        stack = StackRecord(stack_id, request.name, project, transaction.now_s, api_url=context.service.stacks.api_url)
         store.add(connection, stack)
         quotas.check(connection, project, "stacks")
         add_source(connection, context.secrets, stack_id, settings["source_id"], wanted.source)
@@ -114,7 +115,7 @@ async def cancel_stack(request: CancelStack, context: Context) -> StackSummary:
         stack = operations.stack
         if stack.status != IN_PROGRESS:
             raise WrongStateForThis(f"{_state(stack)}, so there is nothing to cancel")
-        if request.roll_back and (stack.action not in (CREATE, UPDATE) or stack.halt_cause):
+        if request.roll_back and stack.action not in (CREATE, UPDATE):
             raise WrongStateForThis(f"{_state(stack)}, which can't be rolled back; cancel it without a rollback")
         operations.fail(f"Stack {stack.action} cancelled", roll_back=request.roll_back, actor=_actor(context))
 
@@ -151,7 +152,10 @@ async def _operate(
 ) -> StackSummary:
     def operate(transaction: TransactionContext) -> StackSummary:
         stack = locked_root(transaction.connection, request.name, request.project)
-        work(transaction, operations := Operations(transaction.connection, context.secrets, stack, transaction.now_s))
+        operations = Operations(transaction.connection, context.secrets, stack, transaction.now_s)
+        if stack.halt_cause:
+            operations.halt_after_restore(stack.halt_cause)
+        work(transaction, operations)
         return replace(summary_of(operations.stack), event_marker=event_id(stack.id, stack.event_count))
 
     summary = await context.request(operate)

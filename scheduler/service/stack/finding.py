@@ -113,6 +113,7 @@ def summary_of(stack: StackRecord) -> StackSummary:
         rolls_back=stack.rolls_back,
         user=stack.author.user,
         revision=stack.version,
+        operation=stack.operation,
     )
 
 

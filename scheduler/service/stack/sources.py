@@ -52,7 +52,7 @@ async def for_creation(context: Context, source: StackSource, identity: Identity
         lookups, own = validate(scope), set(_given_names(scope))
         return Wanted(source, scope, [each for each in lookups if each.is_parameter or each.value not in own])
 
-    return await context.service.stacks.scopes.compute(check)
+    return await context.service.stacks.scopes.compute(check, str(identity.project_id))
 
 
 async def for_update(
@@ -64,7 +64,7 @@ async def for_update(
         old = await scopes.root(tree, stack.source_id)
     if patch and old:
         stored = await context.read(lambda connection: read_source(connection, context.secrets, stack.source_id))
-        source = await scopes.compute(lambda: _patched(stored, old, source, cleared))
+        source = await scopes.compute(lambda: _patched(stored, old, source, cleared), stack.project)
     wanted = await for_creation(context, source, tree.identity(stack.id))
     if old:
         wanted.scope.check_immutable(old.parameters)
@@ -83,7 +83,7 @@ async def check_lookups(cloud: CallersCloud, wanted: Wanted) -> None:
             missing[key] = lookup.error(str(error))
     if missing and (old := wanted.old):
         with suppress(TemplateError):
-            for each in await cloud.context.service.stacks.scopes.compute(lambda: validate(old)):
+            for each in await cloud.context.service.stacks.scopes.compute(lambda: validate(old), cloud.project):
                 missing.pop((each.constraint, each.value), None)
     if missing:
         raise missing.popitem()[1]

@@ -26,15 +26,15 @@ TURN_S: Final = 5.0
 
 
 class Turns:
-    """A project has only a few requests in the common queue, so the others wait for no more than these."""
+    """A project has only a few places in the common queue, so the others wait for no more than these."""
 
-    def __init__(self) -> None:
-        self._all = trio.Semaphore(REQUESTS_MAX)
+    def __init__(self, count_max: int = REQUESTS_MAX, project_count_max: int = PROJECT_REQUESTS_MAX) -> None:
+        self._all, self._project_count_max = trio.Semaphore(count_max), project_count_max
         self._projects: WeakValueDictionary[str, trio.Semaphore] = WeakValueDictionary()
 
     @asynccontextmanager
     async def take(self, project: str) -> AsyncIterator[None]:
-        async with self._projects.setdefault(project, trio.Semaphore(PROJECT_REQUESTS_MAX)), self._all:
+        async with self._projects.setdefault(project, trio.Semaphore(self._project_count_max)), self._all:
             yield
 
 

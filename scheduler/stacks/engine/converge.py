@@ -31,6 +31,7 @@ from scheduler.stacks.state import NESTED_TEMPLATE, Node, State, reference_diges
 
 GRACE_S: Final = 10.0
 """After a failure, the running steps of that template get this long. A later update finishes the interrupted ones."""
+ROWS_PER_COMMIT: Final = 200
 ROW_COUNT_MAX: Final = 12_000
 """The largest stack with a replacement of every resource, and some spares. Validation can't know what groups grow to."""
 
@@ -38,7 +39,11 @@ ROW_COUNT_MAX: Final = 12_000
 async def converge(run: Run, level: Level, source_id: str, grace_s: float = GRACE_S) -> None:
     """Raises ResourceFailed."""
     definitions = level.scope.resources
-    changes = {name: Change(run, level, name, source_id) for name in definitions}
+    changes = {}
+    for index, name in enumerate(definitions, 1):
+        changes[name] = Change(run, level, name, source_id)
+        if index % ROWS_PER_COMMIT == 0:
+            await run.journal.commit()
     graph = {name: each.depends_on for name, each in definitions.items()}
     await walk(graph, lambda name: changes.pop(name).apply(), run.pace, grace_s=grace_s)
     run.wanted[level.stack_id] = set(definitions)
@@ -77,7 +82,8 @@ class Change:
 
     async def _apply(self) -> None:
         run = self.run
-        self._journal.set_state(self.node, hooks=sorted(self._definition.hooks))
+        if set(self.node.state.hooks) != self._definition.hooks:
+            self._journal.set_state(self.node, hooks=sorted(self._definition.hooks))
         if self.node.state.phase == "created" and not run.has_created(self.node):
             await run.pause_at(self.node, "pre-update")
             if run.tree.stack.converges and not run.is_unattended:
@@ -140,7 +146,10 @@ class Change:
         await self._make_way()
         if node.state.phase == "new":
             self._journal.set_state(
-                node, phase="creating", created_by=self.run.operation, external_id=self._external_id
+                node,
+                phase="creating",
+                created_by=node.state.created_by or self.run.operation,
+                external_id=self._external_id,
             )
         if (self._type is NESTED_TEMPLATE or self._type.member_property) and not self._external_id:
             self._journal.set_columns(node, nested_name=self.run.tree.default_name(node.record))
@@ -159,7 +168,8 @@ class Change:
     async def _update(self, changed: Set[str]) -> None:
         node, state = self.node, self.node.state
         is_reported = node.record.status in (FAILED, IN_PROGRESS) or state.metadata != self.wanted.metadata
-        if changed or node.is_nested:
+        is_done = self.run.has_created(node) and node.record.source_id == self.source_id and not is_reported
+        if changed or (node.is_nested and not is_done):
             is_reported = True
             self._journal.set_state(node, stale=sorted(changed), needs=sorted({*state.needs, *self._needs()}))
             if self._type is NESTED_TEMPLATE:
@@ -209,7 +219,7 @@ class Change:
     async def _converge_template(self) -> Outcome:
         run, node = self.run, self.node
         scope = await run.scopes.compute(
-            partial(self.level.scope.child, self.name, self.wanted, run.tree.identity(node.id))
+            partial(self.level.scope.child, self.name, self.wanted, run.tree.identity(node.id)), run.tree.stack.project
         )
         await converge(run, inner := Level(run.tree, scope, node.id), self.source_id)
         attributes, errors = inner.attributes()
@@ -218,7 +228,7 @@ class Change:
 
     def _record_wanted(self) -> None:
         node, definition, needs = self.node, self._definition, self._needs()
-        earlier = {*node.state.needs, *node.state.needed} - set(needs) if self._type is NESTED_TEMPLATE else ()
+        earlier = {*node.state.needs, *node.state.needed} - set(needs)
         self._journal.set_columns(node, type=definition.type_name, source_id=self.source_id)
         self._journal.set_state(
             node,
@@ -266,7 +276,9 @@ class ChangingStep(RunningStep):
 
     async def apply_members(self, members: Mapping[str, Member | None]) -> Mapping[str, tuple[Schema, Outcome]]:
         run, given = self.run, {name: each for name, each in members.items() if each is not None}
-        scope = await run.scopes.compute(partial(self.scope.group, self.name, given, run.tree.identity(self.id)))
+        scope = await run.scopes.compute(
+            partial(self.scope.group, self.name, given, run.tree.identity(self.id)), self.project
+        )
         await converge(run, Level(run.tree, scope, self.id), self._source_id, math.inf)
         run.wanted[self.id] = set(members)
         await clean_up(run, self.id, untouched=members.keys() - given.keys())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from graphlib import CycleError, TopologicalSorter
+from itertools import pairwise
 
 import trio
 
@@ -58,13 +59,21 @@ def backwards(graph: Graph) -> Graph:
     return turned
 
 
-def _sorter(graph: Graph) -> TopologicalSorter[str]:
-    """Templates have no cycles, but the edges that several of them have left may form one. It is cut."""
-    edges = {key: sorted({each for each in earlier if each in graph}) for key, earlier in graph.items()}
+def combined(firm: Graph, weak: Graph) -> Graph:
+    """The edges of both. Those that several templates have left may form a cycle, which loses a weak edge if it can."""
+    edges = {key: sorted({*earlier, *weak.get(key, ())}) for key, earlier in firm.items()}
     while True:
-        sorter = TopologicalSorter(edges)
         try:
-            sorter.prepare()
-            return sorter
+            _sorter(edges)
+            return edges
         except CycleError as error:
-            edges[error.args[1][1]].remove(error.args[1][0])
+            before, key = min(pairwise(error.args[1]), key=lambda edge: edge[0] in firm[edge[1]])
+            edges[key].remove(before)
+
+
+def _sorter(graph: Graph) -> TopologicalSorter[str]:
+    sorter = TopologicalSorter(
+        {key: sorted(each for each in earlier if each in graph) for key, earlier in graph.items()}
+    )
+    sorter.prepare()
+    return sorter

@@ -45,7 +45,7 @@ class Observer:
             return await self._scopes.root(tree, tree.stack.source_id)
         node = tree.nodes[stack_id]
         return await self._scopes.compute(
-            partial(inner_scope, tree, await self.scope_around(node), node, self._members(node))
+            partial(inner_scope, tree, await self.scope_around(node), node, self._members(node)), tree.stack.project
         )
 
     async def outputs(self, scope: Bound, stack_id: str) -> tuple[dict[str, Any], dict[str, str]]:

@@ -28,7 +28,7 @@ from scheduler.records.stacks import (
 )
 from scheduler.stacks.engine import events
 from scheduler.stacks.redaction import plain
-from scheduler.stacks.state import Tree
+from scheduler.stacks.state import Tree, seal_state
 
 DELETED_KEPT_S: Final = 86400.0
 DELETED_COUNT_MAX: Final = 100
@@ -79,6 +79,14 @@ class Operations:
         )
         self._abort_steps()
         self._report(self.stack.action if self.stack.status == IN_PROGRESS else UPDATE, FAILED, reason, is_due=False)
+
+    def halt_after_restore(self, cause: str) -> None:
+        """A resource that is recorded as not begun may exist by now, with data. No rollback may take it for its own."""
+        for node in Tree.read(self._connection, self._secrets, self.stack).nodes.values():
+            if node.state.phase == "new":
+                sealed = seal_state(self._secrets, node.id, replace(node.state, created_by=-1))
+                store.change(self._connection, StackResourceRecord, node.id, sealed=sealed)
+        self.halt(f"Stopped, because {cause}. Check the stack, and then update or delete it")
 
     def change(self, **changes: Any) -> None:
         changes["version"] = self.stack.version + 1

@@ -8,8 +8,10 @@ from __future__ import annotations
 from collections.abc import Set
 from functools import partial
 
+import trio
+
 from scheduler.records.stacks import COMPLETE, DELETE, IN_PROGRESS, UPDATE
-from scheduler.stacks.engine.graph import backwards, walk
+from scheduler.stacks.engine.graph import backwards, combined, walk
 from scheduler.stacks.engine.run import Run
 from scheduler.stacks.engine.step import RunningStep
 from scheduler.stacks.state import Node
@@ -22,6 +24,7 @@ async def clean_up(run: Run, stack_id: str, untouched: Set[str] = frozenset()) -
     leftovers = {key: each for key, each in nodes.items() if not each.record.is_current or each.name not in wanted}
     # A volume that has to stay must not lose its attachment first.
     for node in leftovers.values():
+        await trio.lowlevel.checkpoint()
         with run.recording_failure(node, DELETE):
             await run.require_consent(node)
 
@@ -33,11 +36,13 @@ async def clean_up(run: Run, stack_id: str, untouched: Set[str] = frozenset()) -
         elif node_id in run.wanted:
             with run.recording_failure(node, UPDATE):
                 await clean_up(run, node_id)
-            run.journal.set_state(node, needed=[])
 
     if leftovers or any(key in run.wanted for key in nodes):
-        uses = {key: [*each.state.needs, *filter(leftovers.get, each.state.needed)] for key, each in nodes.items()}
-        await walk(backwards(uses), visit, run.pace)
+        needs = {key: each.state.needs for key, each in nodes.items()}
+        needed = {key: each.state.needed for key, each in nodes.items()}
+        await walk(backwards(combined(needs, needed)), visit, run.pace)
+    for node in (each for key, each in nodes.items() if each.state.needed and key not in leftovers):
+        run.journal.set_state(node, needed=[])
     run.wanted.pop(stack_id, None)
 
 

@@ -63,6 +63,8 @@ class Engine:
     def __init__(self, name: str, tools: Tools, secrets: PoolSecrets, log_in: LogIn) -> None:
         self._name, self.tools, self.secrets, self.log_in = name, tools, secrets, log_in
         self.random_bytes: Callable[[int], bytes] = os.urandom
+        self.api_url = ""
+        """For the signal URLs of stacks that were not created through the API."""
         self.scopes = Scopes(tools.database)
         self._turns, self._woken = Turns(), trio.Event()
         self._working: dict[str, _Work] = {}
@@ -108,8 +110,7 @@ class Engine:
             cause = cause or "a pool has seen work that the controller's database does not know"
         if not cause:
             return leases.take(connection, self.tools, stack, self._name)
-        reason = f"Stopped, because {cause}. Check the stack, and then update or delete it"
-        Operations(connection, self.secrets, stack, self.tools.now_s()).halt(reason)
+        Operations(connection, self.secrets, stack, self.tools.now_s()).halt_after_restore(cause)
         return None
 
     async def _drive(self, work: _Work) -> None:
@@ -136,7 +137,7 @@ class Engine:
             journal, access = Journal(self.tools, tree), Access(stack.project, log_in, self._turns, nursery)
             nursery.start_soon(journal.run, work.scope.cancel)
             with work.scope:
-                await self.scopes.compute(resource_types)
+                await self.scopes.compute(resource_types, stack.project)
                 work.failure = await _operate(
                     Run(self.tools, tree, journal, access, self.scopes, self.random_bytes), work
                 )

@@ -11,6 +11,7 @@ import trio
 from scheduler.records.stacks import STACK_TYPE
 from scheduler.sql.database import Database
 from scheduler.stacks.catalog import resource_types
+from scheduler.stacks.engine.access import Turns
 from scheduler.stacks.hot.definition import Evaluated
 from scheduler.stacks.hot.errors import TemplateError
 from scheduler.stacks.hot.schema import BadProperty, Member
@@ -28,12 +29,12 @@ class Scopes:
     """Parses in a thread, one template at a time. It keeps the last few, because clients poll."""
 
     def __init__(self, database: Database) -> None:
-        self._database, self._parsing = database, trio.Lock()
+        self._database, self._parsing = database, Turns(1, 1)
         self._cached: dict[str, tuple[Bound, float]] = {}
 
-    async def compute(self, work: Callable[[], T]) -> T:
-        """Run pure work that may take seconds."""
-        async with self._parsing:
+    async def compute(self, work: Callable[[], T], project: str = "") -> T:
+        """Run pure work that may take seconds. Projects take turns."""
+        async with self._parsing.take(project):
             return await self._database.block(work)
 
     def remember(self, source_id: str, scope: Bound) -> Bound:
@@ -50,7 +51,8 @@ class Scopes:
             return self._cached[source_id][0]
         source = await self._database.transact(lambda connection: read_source(connection, tree.secrets, source_id))
         identity = tree.identity(tree.stack.id)
-        return self.remember(source_id, await self.compute(lambda: bind(source, resource_types(), identity)))
+        scope = await self.compute(lambda: bind(source, resource_types(), identity), tree.stack.project)
+        return self.remember(source_id, scope)
 
     async def around(self, tree: Tree, node: Node) -> Bound:
         """The scope that defines a resource, from the source that it was last given. Raises SchedulerError."""

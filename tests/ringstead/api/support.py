@@ -21,6 +21,7 @@ from ringstead.settings.cluster_key import write_private
 from ringstead.settings.config import ApiConfig, ProxyConfig
 from tests.scheduler.served import ServedCloud, served_cloud
 from tests.support.small_cluster import small_cluster
+from tests.support.stacks import running_stacks
 
 KEY = bytes(range(32))
 PASSWORD = "correct horse battery"
@@ -56,6 +57,8 @@ async def served_api(folder: Path, *, with_cloud: bool = True, make_cloud=served
         cloud = await stack.enter_async_context(make_cloud(folder, may)) if with_cloud else None
         if cloud is not None and cloud.controller.tools.backups is None:
             object.__setattr__(cloud.controller.tools, "backups", StoreBackups(small.store))
+        if cloud is not None:
+            await stack.enter_async_context(running_stacks(cloud.service))
         sockets = open_listeners("127.0.0.1", 0)
         port = sockets[0].getsockname()[1]
         folder.mkdir(parents=True, exist_ok=True)
