@@ -191,6 +191,11 @@ class S3App:
         headers.append(SERVER)
         return response
 
+    async def run(self, call: Call) -> Response:
+        """Run an operation for a user whom the caller has authenticated, if they may. Raises S3Error, StoreError."""
+        await self._admit_with_all_keys(call)
+        return await self._operations[call.operation](call)
+
     def _error(self, request: Request, error: S3Error) -> Response:
         resource = request.path.decode("latin-1")
         response = error_response(error, request.method, resource, request.transaction_id, self._settings.host_id)

@@ -165,6 +165,10 @@ class SwiftApp:
         response.headers.append((b"X-Openstack-Request-Id", request.transaction_id.encode("ascii")))
         return response
 
+    async def run_for(self, user: User, request: Request, target: Target) -> Response:
+        """Run a request for a user whom the caller has authenticated. Raises what `errors.translated` knows."""
+        return await perform(self._service, Call(request, target, user, owns(user, target.account)))
+
     async def _answer(self, request: Request) -> Response:
         path = request.path
         if not path.startswith(b"/v1/"):

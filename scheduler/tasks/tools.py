@@ -49,6 +49,7 @@ if TYPE_CHECKING:  # commands import this module, and must not load numpy
     from scheduler.backups.repository import BackupStore
     from scheduler.claims.booking import Booked
     from scheduler.placement.moves import Move, MovePlan
+    from scheduler.requests.buckets import BucketService
 
 LACKS: Final = "lacks"
 """The key of `TaskData.lacks`, which is CAPACITY or QUOTA. A released name."""
@@ -150,6 +151,7 @@ class Tools:
     has_format_4: Callable[[], bool] = field(default=lambda: True)
     """Whether no node can go back to release 0.3, which must not see the ring."""
     jobs: PeriodicJobs = field(default_factory=PeriodicJobs)
+    buckets: BucketService | None = None
     metrics: MetricStore | None = None
 
 

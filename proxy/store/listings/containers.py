@@ -102,13 +102,19 @@ class Containers:
         self.initial_metadata: Callable[[Metadata], Awaitable[Metadata]] | None = None
         """Adds the cluster's defaults to the metadata of a client's new container."""
 
-    async def create_container(self, account: str, container: bytes, metadata: Metadata) -> bool:
-        """Create a container, or merge metadata into it; True if it is new."""
+    async def create_container(
+        self, account: str, container: bytes, metadata: Metadata, *, only_if_new: bool = False
+    ) -> bool:
+        """Create a container, or merge metadata into it unless `only_if_new`; True if it is new."""
         key = container_key(account, container)
         began_s = self.cluster.monotonic()
         find = self.catalogs.find_settings if internal(container) else self.catalogs.find_created
         catalog, consistency = await find(CONTAINER, key)
         new = catalog is None or not is_live(catalog)
+        if only_if_new and consistency.degraded:
+            raise Unavailable("too few devices that should know this container answer; retry")
+        if only_if_new and not new:
+            metadata = {}
         # After a degraded read the container may exist after all, and defaults would replace its settings.
         if new and self.initial_metadata is not None and not internal(container) and not consistency.degraded:
             metadata = await self.initial_metadata(metadata)

@@ -48,6 +48,7 @@ from ringstead.rings.spread import sources_of
 from ringstead.services.controller import topology as cloud_topology
 from ringstead.services.controller.alarm_messages import AlarmSender
 from ringstead.services.controller.backup_store import StoreBackups
+from ringstead.services.controller.buckets.service import StoreBuckets
 from ringstead.services.controller.console_proxy import ConsoleProxy
 from ringstead.services.controller.control_api import OPERATOR, console_operations
 from ringstead.services.controller.failover import Failover, require_newest
@@ -188,27 +189,34 @@ async def run_controller(config: ControllerConfig, stop: Stop, ready: Callable[[
         await nursery.start(cluster.run)
         await follower.catch_up((cluster,), sources)
         nursery.start_soon(partial(follower.run, connectivity=cluster.connectivity), (cluster,), sources)
-        await nursery.start(AuditCollector(objects, config.socket_dir, config.title).run)
+        audit = AuditCollector(objects, config.socket_dir, config.title)
+        await nursery.start(audit.run)
+        buckets = StoreBuckets(objects, key, partial(_proxy_config, config), audit.add)
         if path is None or config.failover == "off":
             if path is not None:
                 await require_newest(path, StoredDatabase(objects, key))
-            await _control(config, key, objects, None, stop, ready)
+            await _control(config, key, objects, buckets, None, stop, ready)
         else:
             failover = Failover(config, path, objects, key, Watchdog())
             ready = cache(ready)  # said once, by the standby or the active controller
             nursery.start_soon(failover.show_figures)
             while not stop.asked and await failover.stand_by(stop, ready):
                 async with failover.leading():
-                    await _control(config, key, objects, failover, stop, ready)
+                    await _control(config, key, objects, buckets, failover, stop, ready)
         nursery.cancel_scope.cancel()
 
 
-def _master_keys(config: ControllerConfig) -> list[bytes]:
-    """Those of this machine's proxy. Only recovery from an encrypted bucket needs them. Raises KeysUnavailable."""
+def _proxy_config(config: ControllerConfig) -> ProxyConfig:
+    """That of this machine's proxy. Raises ConfigError."""
     api_file = config.api_file
+    proxy_file = load(ApiConfig, api_file).proxy_file if api_file.exists() else api_file.with_name("proxy-1.toml")
+    return load(ProxyConfig, proxy_file)
+
+
+def _master_keys(config: ControllerConfig) -> list[bytes]:
+    """Those of this machine's proxy. Only encrypted buckets need them. Raises KeysUnavailable."""
     try:
-        proxy_file = load(ApiConfig, api_file).proxy_file if api_file.exists() else api_file.with_name("proxy-1.toml")
-        return MasterKeyFile(load(ProxyConfig, proxy_file)).load()
+        return MasterKeyFile(_proxy_config(config)).load()
     except ConfigError as error:
         raise KeysUnavailable(f"the controller needs a proxy's settings to read encrypted objects: {error}") from error
 
@@ -237,6 +245,7 @@ async def _control(
     config: ControllerConfig,
     key: bytes,
     objects: ObjectStore,
+    buckets: StoreBuckets,
     failover: Failover | None,
     stop: Stop,
     ready: Callable[[], None],
@@ -245,7 +254,7 @@ async def _control(
     engine = await trio.to_thread.run_sync(_open_database, config)  # the lease is renewed meanwhile
     database = Database(engine, replicated=failover.replicated if failover and config.failover == "automatic" else None)
     host_list = HostList(config.hosts_file, _service_ports(config))
-    controller, cloud = _assemble(config, key, objects, database, host_list)
+    controller, cloud = _assemble(config, key, objects, buckets, database, host_list)
     async with trio.open_nursery() as nursery:
         if failover is not None:
             nursery.start_soon(failover.replicate)
@@ -304,7 +313,12 @@ def _open_database(config: ControllerConfig) -> Engine:
 
 
 def _assemble(
-    config: ControllerConfig, key: bytes, objects: ObjectStore, database: Database, host_list: HostList
+    config: ControllerConfig,
+    key: bytes,
+    objects: ObjectStore,
+    buckets: StoreBuckets,
+    database: Database,
+    host_list: HostList,
 ) -> tuple[Controller, CloudService]:
     """The controller, and the service that takes requests for it. Neither runs yet."""
     cluster, engine = objects.cluster, database.engine
@@ -340,6 +354,7 @@ def _assemble(
         lambda: str(uuid.uuid4()),
         database_clock,
         backups=StoreBackups(objects),
+        buckets=buckets,
         metrics=StoreMetrics(objects),
         is_time_agreed=lambda: cluster.time.agreed_us() is not None,
         secrets=secrets,

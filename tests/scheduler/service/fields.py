@@ -57,6 +57,8 @@ PLAIN = """
     member_project member_status ImportImage.url
     NewImport.name disk_bus nic_model Machine.name Machine.source firmware firmware_state Machine.notes fingerprint
     Disk.key Disk.label Disk.bus Nic.network Nic.model
+    mark settings_json buckets ShowBucket.name CheckBucket.name PutBucket.name DeleteBucket.name
+    ShowBucketKey.name PutBucketKey.name DeleteBucketKey.name
     disk disks TraceConnection.target
     Notes.name ImageSettings.name NewServer.name SnapshotServer.snapshot SnapshotVolume.snapshot RestoreNewServer.server
     RestoreNewVolume.volume QueueImage.name CaptureImage.name NewClone.name

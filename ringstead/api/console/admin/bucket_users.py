@@ -10,7 +10,6 @@ Invariants: the policy denies everything outside the bucket. The key is created 
 
 from __future__ import annotations
 
-import json
 import re
 from contextlib import suppress
 from typing import Final
@@ -19,7 +18,7 @@ from urllib.parse import urlsplit
 from cryptography import x509
 
 from proxy.access.actions import Action
-from proxy.access.policy import BUCKET_ARN
+from proxy.access.bucket_user import buckets_policy
 from proxy.iam.protocol import IamError
 from proxy.identity.users import IdentityError
 from proxy.store.model import StoreError
@@ -37,37 +36,6 @@ routes = Routes()
 
 _POLICY_NAME: Final = "one-bucket"
 _LEVELS: Final = {"write": "Read, list, write and delete", "read": "Read and list"}
-_READS: Final = (
-    Action.LIST_BUCKET,
-    Action.GET_BUCKET_LOCATION,
-    Action.GET_BUCKET_VERSIONING,
-    Action.GET_BUCKET_OBJECT_LOCK_CONFIGURATION,
-    Action.GET_OBJECT,
-    Action.GET_OBJECT_ATTRIBUTES,
-    Action.GET_OBJECT_TAGGING,
-    Action.GET_OBJECT_VERSION,
-    Action.LIST_BUCKET_VERSIONS,
-)
-_WRITES: Final = (
-    Action.PUT_OBJECT,
-    Action.PUT_OBJECT_TAGGING,
-    Action.DELETE_OBJECT,
-    Action.LIST_BUCKET_MULTIPART_UPLOADS,
-    Action.LIST_MULTIPART_UPLOAD_PARTS,
-    Action.ABORT_MULTIPART_UPLOAD,
-)
-"""Without DeleteObjectVersion, so that a stolen key cannot destroy older versions."""
-
-
-def one_bucket_policy(bucket: str, *, writes: bool) -> str:
-    """The Deny also overrides what other buckets and roles grant to all users, or to an earlier user of the same name."""
-    arn = BUCKET_ARN + re.sub(r"[*?$]", r"${\g<0>}", bucket)
-    actions = [f"s3:{action.value}" for action in (_READS + _WRITES if writes else _READS)]
-    statements = [
-        {"Effect": "Allow", "Action": actions, "Resource": [arn, f"{arn}/*"]},
-        {"Effect": "Deny", "Action": "*", "NotResource": [arn, f"{arn}/*"]},
-    ]
-    return json.dumps({"Version": "2012-10-17", "Statement": statements})
 
 
 def private_ca(proxy: ProxyConfig) -> str:
@@ -106,7 +74,7 @@ async def create_user(visit: Visit) -> Done:
     name, writes = visit.text("name"), visit.choice("level", _LEVELS) == "write"
     endpoint = visit.backend.store_url(visit.request)
     ca = private_ca(visit.backend.proxy) if endpoint.startswith("https:") else ""
-    access_key, secret_key = await _create(visit, name, one_bucket_policy(bucket.name, writes=writes))
+    access_key, secret_key = await _create(visit, name, buckets_policy([bucket.name], writes=writes))
     settings = ClientSettings(
         endpoint=endpoint,
         region=visit.backend.proxy.s3_region,

@@ -1,0 +1,1 @@
+"""The buckets and keys of stacks, in the object store (`scheduler.requests.buckets`)."""

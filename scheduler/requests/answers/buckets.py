@@ -1,0 +1,31 @@
+"""Answers about buckets and their keys."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+
+@dataclass(frozen=True, slots=True)
+class BucketDetails:
+    """The totals include older versions and unfinished uploads.
+
+    digests   by setting, for those that are set: changes whenever the setting does
+    headers   Swift's metadata, without secrets
+    """
+
+    mark: str
+    object_count: int
+    size_bytes: int
+    endpoint: str
+    region: str
+    digests: dict[str, str]
+    headers: dict[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class BucketKeyDetails:
+    """`access_keys` are the active ones. Only the request that creates a key gets its secret."""
+
+    access_keys: tuple[str, ...]
+    has_policy: bool = True
+    secret_key: str = field(default="", repr=False)
