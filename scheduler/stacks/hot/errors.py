@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import difflib
-from collections.abc import Collection, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Collection, Iterable
 from itertools import islice
 from typing import Any
 
@@ -88,11 +87,6 @@ def as_text(value: object, *path: Any) -> str:
     return value
 
 
-@contextmanager
-def within(*prefix: Any) -> Iterator[None]:
-    """Put these keys before the path of a BadProperty."""
-    try:
-        yield
-    except BadProperty as error:
-        error.path = (*prefix, *error.path)
-        raise
+def prefixed(error: BadProperty, *keys: Any) -> BadProperty:
+    error.path = (*keys, *error.path)
+    return error

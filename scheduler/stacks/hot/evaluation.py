@@ -94,7 +94,9 @@ class Evaluation:
         return self.value(node, at) if holds else None
 
     def _walk(self, node: Any, at: Path) -> Any:
-        if isinstance(node, dict):
+        if isinstance(node, str):
+            self.meter.spend(len(node))
+        elif isinstance(node, dict):
             if len(node) == 1 and (name := next(iter(node))) in self._calls:
                 return self._call(name, node[name], at)
             self.meter.spend(NODE_BYTES * len(node) + sum(map(len, node)))
@@ -103,15 +105,13 @@ class Evaluation:
                 if (value := self._walk(each, (*at, key))) is not _OMITTED:
                     found[key] = value.value if type(value) is _MaybeOmitted else value
             return found
-        if isinstance(node, list):
+        elif isinstance(node, list):
             self.meter.spend(NODE_BYTES * len(node))
             items = [self._walk(each, (*at, index)) for index, each in enumerate(node)]
             for item in items:
                 if type(item) is _MaybeOmitted:
                     return item.value
             return [item for item in items if item is not _OMITTED]
-        if isinstance(node, str):
-            self.meter.spend(len(node))
         return node
 
     def _call(self, name: str, node: Any, at: Path) -> Any:

@@ -61,6 +61,13 @@ class Meter:
                 self.weigh(item, depth + 1)
 
 
+def check_copies(value: object, count: int) -> None:
+    """For a group, before it repeats its member's definition. Raises TooLarge."""
+    (meter := Meter()).weigh(value)
+    if meter.spent_bytes * count > WORK_BYTES_MAX:
+        raise TooLarge(TOO_MUCH)
+
+
 class Total:
     """A sum over a tree of stacks. A step that is repeated replaces its earlier share."""
 

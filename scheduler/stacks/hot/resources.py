@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from scheduler.stacks.hot.definition import Definition, Evaluated
-from scheduler.stacks.hot.errors import BadName, Path, TooLarge, as_list, as_text, unknown, within
+from scheduler.stacks.hot.errors import BadName, Path, TooLarge, as_list, as_text, prefixed, unknown
 from scheduler.stacks.hot.evaluation import Evaluation, Read
 from scheduler.stacks.hot.graph import ordered
 from scheduler.stacks.hot.limits import Meter
@@ -23,6 +23,7 @@ class Draft:
 
     values: Evaluated
     reads: list[Read]
+    size_bytes: int = 0
     is_usable: bool = True
 
 
@@ -45,8 +46,10 @@ def evaluate_resource(definition: Definition[Any], body: Values, evaluation: Eva
     evaluation.meter.spend(len(schema.properties or ()) * 16)
     properties = check_fields(schema.properties, given, (*at, "properties"), require=is_own)
     if is_own and not isinstance(given, Unknown):
-        with within(*at, "properties"):
+        try:
             schema.validate(properties)
+        except BadProperty as error:
+            raise prefixed(error, *at, "properties") from None
     return Evaluated(
         properties,
         check_fields(None, metadata, (*at, "metadata")),
@@ -66,7 +69,8 @@ def draft_resource(definition: Definition[Any], body: Values, evaluation: Evalua
         definition.external_id = _setting(body, (*at, "external_id"), evaluation) or None
         if definition.external_id and definition.type is None:
             raise BadName("a nested template can't be external; remove external_id", *at, "external_id")
-        return Draft(evaluate_resource(definition, body, evaluation, is_lax=is_lax), evaluation.reads)
+        values = evaluate_resource(definition, body, evaluation, is_lax=is_lax)
+        return Draft(values, evaluation.reads, evaluation.meter.spent_bytes)
     except BadProperty as error:
         error.path = error.path or at
         if definition.is_certain or isinstance(error, BadName | TooLarge):
@@ -95,6 +99,17 @@ def sample_members(schema: Schema, values: Evaluated) -> tuple[Mapping[str, Memb
     if not isinstance(body, dict) or not isinstance(body.get("type"), str):
         return {}, 0
     return {"0": Member(body["type"], body.get("properties") or {}, body.get("metadata") or {})}, 0
+
+
+def member_attribute(group: Schema, path: Path) -> Path | None:
+    """What a group passes on to its members, after `resource.NAME` or `outputs`. None if it asks for no attribute."""
+    if not path or path[0] == "show":
+        return ()
+    if path[0].startswith("resource."):
+        return (*path[0].split(".", 2)[2:], *path[1:]) or None
+    if path[0] not in group.attributes:
+        return path
+    return path[1:] if path[0] in ("attributes", "outputs", "outputs_list") else None
 
 
 def _without(placeholder: object, value: Any) -> Any:

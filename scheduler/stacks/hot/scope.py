@@ -16,7 +16,7 @@ from typing import Any, Generic, NamedTuple
 from scheduler.records.stack_source import StackSource
 from scheduler.stacks.hot.definition import Definition, Evaluated, Identity, Resolver, S
 from scheduler.stacks.hot.environment import MASK
-from scheduler.stacks.hot.errors import Path, TemplateError, TooLarge, as_text, within
+from scheduler.stacks.hot.errors import Path, TemplateError, TooLarge, as_text, prefixed
 from scheduler.stacks.hot.evaluation import Context, Evaluation, Read
 from scheduler.stacks.hot.library import Library
 from scheduler.stacks.hot.limits import NESTING_MAX, NODE_BYTES, WORK_BYTES_MAX, Meter
@@ -76,10 +76,11 @@ class Scope(Generic[S]):
         self._parent, self._identity, self._is_sample = parent, identity, is_sample
         # Heat's /validate does not look at properties below the top stack, and its tests rely on that.
         self._is_lax = bool(parent and template.version and not library.need_values)
+        self._sample_identity = Identity(project_id=identity.project_id)
         self._mapped_by: dict[str, str] = {}
         self._samples: dict[str, tuple[Scope[S], int] | None] = {}
         meter = Meter(WORK_BYTES_MAX)
-        with self._locating():
+        try:
             self.parameters = library.parameters(template, self.given, self.parameter_error, meter)
             self._registry: Registry = (
                 parent.scope._registry.below(parent.name, parent.scope._mapped_by.get(parent.name, ""), meter)
@@ -89,6 +90,8 @@ class Scope(Generic[S]):
             self._context = self._make_context()
             self._define_resources(meter)
             self._draft_resources(meter)
+        except BadProperty as error:
+            raise self.error(error) from None
 
     def _make_context(self) -> Context:
         library, file = self.library, self.template.document.name
@@ -120,10 +123,12 @@ class Scope(Generic[S]):
         for name, body in self.template.resources.items():
             if (holds := evaluation.holds(body, ("resources", name))) is False:
                 continue
-            with within("resources", name, "type"):
+            try:
                 entries = self._registry.entries(name)
                 target, key = self._registry.resolve(as_text(body["type"]), entries, types)
                 schema = types.get(target) or self.library.template(target, "" if key else self.template.document.name)
+            except BadProperty as error:
+                raise prefixed(error, "resources", name, "type") from None
             self._mapped_by[name] = "" if target in types else key
             self.resources[name] = each = Definition(name, body["type"], types.get(target), schema, holds is True)
             if entries:
@@ -203,13 +208,15 @@ class Scope(Generic[S]):
         """A resource's nested stack as far as it is known now, and how many times the real one repeats it."""
         if name not in self._samples:
             definition, draft = self.resources[name], self.drafts[name]
-            identity, found = Identity(project_id=self._identity.project_id), None
+            identity, found = self._sample_identity, None
             if definition.type is None:
                 found = self.child(name, draft.values, identity, is_sample=True), 1
             elif draft.is_usable and definition.external_id is None:
-                with self._locating(), within("resources", name, "properties"):
+                try:
                     members, count = sample_members(definition.schema, draft.values)
-                    self.library.work.set((self.path, "members", name), count * NODE_BYTES * 16)
+                    self.library.work.set((self.path, "members", name), count * draft.size_bytes // 4)
+                except BadProperty as error:
+                    raise self.locate(name, error) from None
                 found = (self.group(name, members, identity, is_sample=True), count) if members else None
             self._samples[name] = found
         return self._samples[name]
@@ -264,13 +271,6 @@ class Scope(Generic[S]):
             error.path = ("resources", name, *(("properties", key, *error.path[2:]) if key and error.path else ()))
             return scope.error(error)
         return self.template.document.error(error)
-
-    @contextmanager
-    def _locating(self) -> Iterator[None]:
-        try:
-            yield
-        except BadProperty as error:
-            raise self.error(error) from None
 
     @contextmanager
     def _evaluating(self, resolver: Resolver | None, *at: str) -> Iterator[Evaluation]:

@@ -16,7 +16,7 @@ from scheduler.stacks.hot.environment import MASK
 from scheduler.stacks.hot.errors import Path, brief
 from scheduler.stacks.hot.evaluation import Evaluation, Read
 from scheduler.stacks.hot.properties import current_name
-from scheduler.stacks.hot.resources import Draft
+from scheduler.stacks.hot.resources import Draft, member_attribute
 from scheduler.stacks.hot.schema import Property, Schema, Values, first_unknown
 from scheduler.stacks.hot.template import REFERENCE_OUTPUT
 from scheduler.stacks.hot.versions import FUNCTIONS
@@ -103,16 +103,9 @@ class Secrets:
         return any(map(self.in_output, outputs))
 
     def _in_members(self, group: Schema, path: Path | None) -> bool:
-        """A group passes a path on to its members, after `resource.NAME` or an attribute such as `outputs`."""
         if path is None or path[:1] in (("current_size",), ("removed_rsrc_list",)):
             return False
-        if path[:1] in (("refs",), ("refs_map",)):
-            path = None
-        elif path and path[0].startswith("resource."):
-            path = (*path[0].split(".", 2)[2:], *path[1:]) or None
-        elif path and path[0] in (*group.attributes, "show"):
-            path = () if path[0] == "show" else path[1:]
-        return any(self.in_attribute(name, path) for name in self._stack.resources)
+        return any(self.in_attribute(name, member_attribute(group, path)) for name in self._stack.resources)
 
 
 def below(paths: Iterable[Path], *prefix: str) -> set[Path]:

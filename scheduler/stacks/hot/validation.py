@@ -9,8 +9,10 @@ from typing import Any
 
 from scheduler.stacks.hot.constraints import FORMATS, format_problem
 from scheduler.stacks.hot.environment import MASK
-from scheduler.stacks.hot.errors import Path, TemplateError
+from scheduler.stacks.hot.errors import Path, TemplateError, unknown
+from scheduler.stacks.hot.evaluation import Read
 from scheduler.stacks.hot.limits import RESOURCES_MAX, TOO_MANY
+from scheduler.stacks.hot.resources import member_attribute
 from scheduler.stacks.hot.schema import BadProperty, Property
 from scheduler.stacks.hot.scope import Scope
 
@@ -39,6 +41,7 @@ def validate(scope: Scope[Any]) -> list[Lookup]:
     """Raises TemplateError. As in Heat, a wrong output of a nested template fails only when it is read."""
     for name in scope.outputs:
         scope.output(name, None)
+        _check_member_attributes(scope, scope.output_reads(name))
     found: list[Lookup] = []
     _visit(scope, found)
     distinct: dict[tuple[str, str, bool], Lookup] = {}
@@ -61,12 +64,26 @@ def _visit(scope: Scope[Any], found: list[Lookup]) -> int:
                 found.append(
                     Lookup(kind, value, False, path[0] in definition.secret, partial(scope.locate, name), path)
                 )
+        _check_member_attributes(scope, scope.drafts[name].reads)
         if sample := scope.sample(name):
             nested, times = sample
             count += times * _visit(nested, found if times and definition.is_certain else [])
         if count > RESOURCES_MAX:
             raise scope.error(BadProperty(TOO_MANY, "resources", name))
     return count
+
+
+def _check_member_attributes(scope: Scope[Any], reads: list[Read]) -> None:
+    """A group takes any attribute, because only its members can tell."""
+    for read in reads:
+        if not read.attribute or not isinstance(read.attribute[0], str):
+            continue
+        group = scope.resources[read.resource].schema
+        if group.member_property and (sample := scope.sample(read.resource)):
+            name, *_ = member_attribute(group, tuple(read.attribute)) or [None]
+            (member,) = sample[0].resources.values()
+            if isinstance(name, str) and not member.schema.has_attribute(name):
+                raise scope.error(unknown("attribute", name, [*member.schema.attributes, *group.attributes], *read.at))
 
 
 def _parameter_lookups(scope: Scope[Any]) -> Iterator[Lookup]:
@@ -85,5 +102,5 @@ def _references(field: Property, value: Any, path: Path) -> Iterator[tuple[str, 
             yield from _references(items, each, (*path, index))
     elif isinstance(value, dict) and field.fields:
         for key, each in value.items():
-            if each:
+            if each and isinstance(each, str | list | dict):
                 yield from _references(field.fields[key], each, (*path, key))
