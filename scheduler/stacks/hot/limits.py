@@ -8,7 +8,6 @@ a value pays for it first. Rejected: a deadline, by which a stack would be valid
 
 from __future__ import annotations
 
-from collections.abc import Hashable
 from typing import Final
 
 from scheduler.stacks.hot.errors import TooLarge
@@ -73,11 +72,15 @@ class Total:
 
     def __init__(self, limit: int, refusal: str) -> None:
         self._left, self._refusal = limit, refusal
-        self._shares: dict[Hashable, int] = {}
+        self._shares: dict[tuple[str, ...], int] = {}
 
-    def set(self, key: Hashable, share: int) -> None:
-        """Raises TooLarge."""
+    def set(self, key: tuple[str, ...], share: int) -> None:
+        """A key begins with the path of its stack. Raises TooLarge."""
         self._left -= share - self._shares.get(key, 0)
         self._shares[key] = share
         if self._left < 0:
             raise TooLarge(self._refusal)
+
+    def forget(self, path: str) -> None:
+        """Drop the shares of a stack and of those below it."""
+        self._left += sum(self._shares.pop(key, 0) for key in list(self._shares) if key[0].startswith(path))

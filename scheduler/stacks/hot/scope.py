@@ -77,6 +77,7 @@ class Scope(Generic[S]):
         # Heat's /validate does not look at properties below the top stack, and its tests rely on that.
         self._is_lax = bool(parent and template.version and not library.need_values)
         self._sample_identity = Identity(project_id=identity.project_id)
+        self._grouped: set[str] = set()
         self._mapped_by: dict[str, str] = {}
         self._samples: dict[str, tuple[Scope[S], int] | None] = {}
         meter = Meter(WORK_BYTES_MAX)
@@ -135,7 +136,7 @@ class Scope(Generic[S]):
                 each.hooks, each.restricted_actions = marks(entries, "hooks"), marks(entries, "restricted_actions")
         count = len(self.template.resources) + len(self.template.conditions) + len(self.outputs)
         meter.spend(evaluation.meter.spent_bytes + count * NODE_BYTES * 8)
-        self.library.resources[self._is_sample].set(self.path, len(self.resources))
+        self.library.resources[self._is_sample].set((self.path,), len(self.resources))
 
     def _draft_resources(self, meter: Meter) -> None:
         for name, definition in self.resources.items():
@@ -149,7 +150,7 @@ class Scope(Generic[S]):
             inherited = below(places, "properties", key) if key else {() for _ in places}
         order = dependencies(self.template, self.resources, self.drafts, meter)
         meter.spend(len(inherited) * len(order) * NODE_BYTES)
-        self.library.work.set(self.path, meter.spent_bytes)
+        self.library.work.set((self.path,), meter.spent_bytes)
         for name, depends_on in order.items():
             self.resources[name] = definition = self.resources.pop(name)
             definition.depends_on, definition.secret = depends_on, self.secrets.trace(name, inherited)
@@ -191,6 +192,10 @@ class Scope(Generic[S]):
         self, name: str, members: Mapping[str, Member], identity: Identity, *, is_sample: bool = False
     ) -> Scope[S]:
         """The stack of a group's members."""
+        if not is_sample and name in self._grouped:  # or members that come and go would use up the limits
+            for total in (self.library.work, *self.library.resources.values()):
+                total.forget(f"{self.path}{name}/")
+        self._grouped.update(() if is_sample else [name])
         bodies = {
             key: {"type": each.type, "properties": each.properties, "metadata": each.metadata}
             for key, each in members.items()

@@ -1,0 +1,54 @@
+"""Templates that are bound and evaluated without a cloud."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from scheduler.records.stack_source import StackSource
+from scheduler.stacks.catalog import resource_types
+from scheduler.stacks.hot.errors import TemplateError
+from scheduler.stacks.hot.schema import Property, Schema
+from scheduler.stacks.hot.scope import Scope, bind
+from scheduler.stacks.hot.validation import validate
+
+HEAD = "heat_template_version: wallaby\n"
+
+
+class Thing(Schema):
+    """A type with one property of each kind."""
+
+    name = "Thing"
+    properties = {  # noqa: RUF012
+        "any": Property("any"),
+        "size": Property("integer", default=1, minimum=1),
+        "flavor": Property(refers_to="nova.flavor", old_names=("flavor_id",)),
+        "disks": Property("list", items=Property("map", fields={"bus": Property(required=True, allowed=("ide",))})),
+        "gives": Property(),
+        "needs": Property(),
+    }
+    attributes = {"address": "", "password": ""}  # noqa: RUF012
+    secret_attributes = ("password",)
+
+    def provides(self, properties):
+        return filter(None, [properties["gives"]])
+
+    def waits_for(self, properties):
+        return [properties["needs"]]
+
+
+def bound(text: str, head: str = HEAD, **source: Any) -> Scope:
+    """Validated, with the real types and `Thing`."""
+    scope = bind(StackSource(head + text, "app.yaml", **source), {**resource_types(), "Thing": Thing()})
+    validate(scope)
+    return scope
+
+
+def mistake(text: str, head: str = HEAD, **source: Any) -> str:
+    """The message, which is one short line."""
+    with pytest.raises(TemplateError) as caught:
+        bound(text, head, **source)
+    assert str(caught.value).isprintable()
+    assert len(str(caught.value)) < 1000
+    return str(caught.value)
