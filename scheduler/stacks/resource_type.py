@@ -88,6 +88,9 @@ class Cloud(Protocol):
 class Preview(Cloud, Protocol):
     """The cloud during a plan. It takes only requests that read, and answers equal ones from a cache."""
 
+    predecessor_id: str
+    """The id that the resource being checked has so far, also if it is to be replaced. Empty for a new one."""
+
     def planned(self, reference: object) -> tuple[Schema, Values] | None:
         """The type and properties of the resource to be created, if `reference` is its `Unknown`."""
 

@@ -134,9 +134,12 @@ def _str_split(arguments: Any, meter: Meter) -> Any:
     separator, text, *index = positional(arguments, 2, 3)
     if text is None:
         return None
-    if not expect(str, separator):
+    if separator is None:  # any white space
+        meter.spend(len(expect(str, text)) * NODE_BYTES // 2)
+    elif not expect(str, separator):
         raise BadArguments("got an empty separator")
-    meter.spend(expect(str, text).count(separator) * NODE_BYTES)
+    else:
+        meter.spend(expect(str, text).count(separator) * NODE_BYTES)
     parts = text.split(separator)
     try:
         return parts[to_integer(known(index[0]))] if index else parts

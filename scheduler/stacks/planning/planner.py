@@ -154,6 +154,8 @@ class Planner:
     ) -> None:
         old = self._resource(kept) if kept and kept.state.phase == "created" else None
         if self.checks_cloud and (old or not kept):  # a creation that has begun has its room
+            node = kept or self.tree.current(level.stack_id, name)
+            self.preview.predecessor_id = node.id if node else ""
             await self.preview.check(level.scope, name, properties, old)
         if kept and old:
             now = await kind.observe(old, kept.outcome) if level.matters(name) else None

@@ -21,6 +21,7 @@ class CloudPreview:
 
     def __init__(self, cloud: Cloud) -> None:
         self.project, self._cloud = cloud.project, cloud
+        self.predecessor_id = ""
         self.creations: dict[str, tuple[Schema, Values]] = {}
         self.demands: dict[str, Demand] = {}
         self._answers: dict[object, Any] = {}

@@ -135,10 +135,8 @@ async def test_data_needs_consent_and_a_purge(tmp_path):
         await stacks.create("s", bucket(versioning=True, purge_on_delete=True))
         await write(store)
         await store.delete_object(*DATA, b"a")
-        assert (
-            "would destroy bucket data"
-            in (await stacks.update("s", bucket(name="other"), expect="UPDATE_FAILED")).reason
-        )
+        with pytest.raises(ServiceError, match="would destroy bucket data"):
+            await stacks.update("s", bucket(name="other"))
         await stacks.update("s", bucket(name="other"), destroy_data=("b",))
         with pytest.raises(NoSuchContainer):
             await settings_of(store)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Set
-from typing import Any
+from typing import Any, Final
 from urllib.parse import urlsplit
 
 from scheduler.errors import ErrorKind
@@ -18,7 +18,9 @@ from scheduler.requests.answers.buckets import BucketDetails
 from scheduler.requests.buckets import CheckBucket, DeleteBucket, PutBucket, ShowBucket
 from scheduler.stacks.hot.schema import BadProperty, Values, first_unknown
 from scheduler.stacks.resource_type import Demand, Outcome, Preview, Resource, ResourceFailed, ResourceType, Step
-from scheduler.stacks.types.lookups import ignoring
+from scheduler.stacks.types.lookups import ignoring, or_none
+
+_IN_THE_WAY: Final = "the bucket {} has objects; empty it, or give its replacement another name"
 
 
 class BucketType(ResourceType):
@@ -43,9 +45,13 @@ class BucketType(ResourceType):
         name = _name(old) if old else properties["name"] or "generated-name"
         known = {key: None if first_unknown(each) else each for key, each in properties.items()}
         settings = json.dumps(self._settings(known, known, name))
-        problems = await preview.ask(CheckBucket(name, preview.project, old.id if old else "", settings, self.for_s3))
-        if "name" in problems and properties["name"] and not old:
-            raise BadProperty(problems["name"], "name")
+        problems = await preview.ask(CheckBucket(name, preview.project, preview.predecessor_id, settings, self.for_s3))
+        if properties["name"] and not old:
+            if "name" in problems:
+                raise BadProperty(problems["name"], "name")
+            replaced = preview.predecessor_id and await or_none(preview.ask(ShowBucket(name, preview.project)))
+            if replaced and replaced.object_count:
+                raise BadProperty(_IN_THE_WAY.format(name), "name")
         for key in known:
             for setting in self.settings(key, known, name).keys() & problems:
                 raise BadProperty(problems[setting], key)
@@ -100,7 +106,7 @@ class BucketType(ResourceType):
     async def release(self, step: Step, successor: Values) -> None:
         """Never a purge, because the update may still be rolled back."""
         if successor.get("name") == _name(step) and not await _delete(step, purge=False):
-            raise ResourceFailed(f"the bucket {_name(step)} has objects; empty it, or give the new one another name")
+            raise ResourceFailed(_IN_THE_WAY.format(_name(step)))
 
     async def reclaim(self, step: Step) -> None:
         if "digests" in step.data and step.properties["name"]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -148,3 +150,11 @@ outputs:
     assert lookup.value not in str(lookup.error(f"no {lookup.value}"))
     assert scope.locate("t", BadProperty(f"hunter2 {lookup.value}")).problem == "****** ******"
     assert "hunt" not in mistake(text + "  o: {value: {get_file: {str_split: [e, {get_param: p}, 0]}}}", files=FILES)
+
+
+def test_the_manuals_examples():
+    """They are valid, and the message is the real one."""
+    manual = (Path(__file__).parents[4] / "docs/reference/templates.md").read_text()
+    template, environment = re.findall(r"```yaml\n(.*?)```", manual, re.DOTALL)
+    assert bound(template, "", environments=(environment,)).evaluate("uploads", CLOUD).properties["versioning"]
+    assert mistake(template.replace("versioning", "versionning"), "") in manual
