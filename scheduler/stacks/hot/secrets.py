@@ -98,7 +98,7 @@ class Secrets:
         if path and path[0] in outputs:
             return self.in_output(path[0])
         if path and path[0].startswith("resource."):
-            _, name, *rest = *path[0].split(".", 2), *path[1:]
+            _, name, *rest = str(path[0]).split(".", 2) + list(path[1:])
             return name in self._stack.resources and self.in_attribute(name, rest or None)
         return any(map(self.in_output, outputs))
 

@@ -49,7 +49,7 @@ class BucketType(ResourceType):
         if properties["name"] and not old:
             if "name" in problems:
                 raise BadProperty(problems["name"], "name")
-            replaced = preview.predecessor_id and await or_none(preview.ask(ShowBucket(name, preview.project)))
+            replaced = await or_none(preview.ask(ShowBucket(name, preview.project)))
             if replaced and replaced.object_count:
                 raise BadProperty(_IN_THE_WAY.format(name), "name")
         for key in known:

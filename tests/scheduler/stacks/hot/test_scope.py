@@ -157,4 +157,4 @@ def test_the_manuals_examples():
     manual = (Path(__file__).parents[4] / "docs/reference/templates.md").read_text()
     template, environment = re.findall(r"```yaml\n(.*?)```", manual, re.DOTALL)
     assert bound(template, "", environments=(environment,)).evaluate("uploads", CLOUD).properties["versioning"]
-    assert mistake(template.replace("versioning", "versionning"), "") in manual
+    assert mistake(template.replace("lifecycle", "lifecyle"), "") in manual
