@@ -20,6 +20,7 @@ from scheduler.requests.stacks import FindStack, ListStackEvents
 ALL_LEVELS: Final = 100
 POLL_S: Final = 0.25
 _FILLER: Final = re.compile(r"^(state changed|Stack \w+ (started|completed successfully))$")
+_PLACE: Final = re.compile(r"(?:Resource \w+ failed: )?resources\.(.+?): ")
 _DONE: Final = {
     "CREATE": "created",
     "UPDATE": "updated",
@@ -41,19 +42,26 @@ def state_text(thing: Fields) -> str:
 
 
 def reason_text(thing: Fields) -> str:
-    """Empty for the reasons that only repeat the state."""
-    return _FILLER.sub("", thing["reason"])
+    """Without the words of Heat that only repeat the state or the resource."""
+    reason: str = thing["reason"]
+    if place := _PLACE.match(reason):
+        names = place[1].split(".resources.")[bool(thing.get("path")) :]
+        return ": ".join(filter(None, ("/".join(names), reason[place.end() :])))
+    return _FILLER.sub("", reason)
 
 
 def follow(session: Session, started: Fields) -> Fields:
     """The stack at the end. Raises RingsteadError unless the operation that was started has succeeded."""
     progress, marker, where = Progress(), started["event_marker"], (started["id"], started["project"])
     running: dict[str, None] = {}
+    cause = ""
     try:
         while True:
             stack: Fields = session.send(FindStack(*where))["answer"]
             for event in session.send(ListStackEvents(*where, nested_depth=ALL_LEVELS, marker=marker))["answer"]:
                 marker = event["id"]
+                if event["status"] == "FAILED" and not (event["path"] or event["ancestors"]):
+                    cause = reason_text(event)
                 if event["path"] and not session.as_json:
                     progress.clear()
                     _show(event, running)
@@ -70,7 +78,7 @@ def follow(session: Session, started: Fields) -> Fields:
     if stack["operation"] != started["operation"] and not stack["deleted_s"]:
         raise RingsteadError(f"another request has changed stack {stack['name']} meanwhile: {state_text(stack)}")
     if (stack["action"], stack["status"]) != (started["action"], "COMPLETE"):
-        words = (f"stack {stack['name']}", state_text(stack), reason_text(stack))
+        words = (f"stack {stack['name']}", state_text(stack), reason_text(stack) or cause)
         raise RingsteadError(safe_text(": ".join(filter(None, words))))
     return stack
 

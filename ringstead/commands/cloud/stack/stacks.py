@@ -212,6 +212,8 @@ def show(session: Session, name: str, project: str | None) -> None:
     resources.sort(key=lambda each: each["path"].split("/"))
     columns: Fields = {"RESOURCE": "path", "TYPE": "type", "STATE": state_text, "ID": "physical_id"}
     show_list(resources, columns, as_json=False)
+    for each in (each for each in resources if each["status"] == "FAILED" and not each["nested_id"]):
+        click.echo(safe_text(f"{each['path']}: {reason_text(each)}", "red"))
 
 
 def _print_outputs(outputs: list[Fields]) -> None:
