@@ -127,6 +127,8 @@ class Step(Resource, Protocol):
     """The id of the nearest scaling group above it, or empty."""
     predecessor_id: str
     """During a creation: the id of the resource that it replaces, or empty."""
+    predecessor_data: Values
+    """What that resource has saved."""
     is_rollback: bool
 
     is_unattended: bool

@@ -30,6 +30,7 @@ class RunningStep(RecordedResource):
         self.predecessor_id = next(
             (each.id for each in run.tree.creations(self.stack_id, self.name) if each is not node), ""
         )
+        self.predecessor_data = run.tree.nodes[self.predecessor_id].data if self.predecessor_id else {}
 
     def digest_of(self, type_name: str) -> str:
         return type_name

@@ -140,10 +140,12 @@ def ignoring(*kinds: ErrorKind) -> Iterator[None]:
 
 async def or_none(work: Awaitable[T]) -> T | None:
     """None instead of NOT_FOUND."""
-    answer = None
-    with ignoring(ErrorKind.NOT_FOUND):
-        answer = await work
-    return answer
+    try:
+        return await work
+    except ServiceError as error:
+        if error.kind is not ErrorKind.NOT_FOUND:
+            raise
+    return None
 
 
 async def finish(cloud: Cloud, task_id: int | None) -> None:

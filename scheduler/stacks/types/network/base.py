@@ -106,7 +106,10 @@ async def _with_ids(cloud: Cloud, schema: Property, value: Any, tolerated: tuple
     if schema.items and isinstance(value, list):
         return [await _with_ids(cloud, schema.items, each, tolerated) for each in value]
     if schema.fields and isinstance(value, dict):
-        return {key: await _with_ids(cloud, each, value.get(key), tolerated) for key, each in schema.fields.items()}
+        return {
+            key: value.get(key) and await _with_ids(cloud, each, value[key], tolerated)
+            for key, each in schema.fields.items()
+        }
     return value
 
 
@@ -130,6 +133,7 @@ class NetworkType(ResourceType):
     def __init__(self) -> None:
         self._specs = self.properties.get("value_specs", Property()).fields or {}
         self._fields = {**self._specs, **self.properties}
+        self._schema = Property("map", fields=self._fields)
         always = ("status", "updated_at", "revision_number", *self.volatile)
         own = {"value_specs": tuple(self._specs), "qos_policy": ("qos_policy_id",), **self.changes_attributes}
         self.changes_attributes = {name: (*always, *own.get(name, ())) for name in self.properties}
@@ -178,9 +182,7 @@ class NetworkType(ResourceType):
     async def settings(self, cloud: Cloud, properties: Values, name: str = "", *, strict: bool = False) -> Values:
         """Unless `strict` is set, a name that can't be resolved stays."""
         tolerated = () if strict else (ErrorKind.NOT_FOUND, ErrorKind.CONFLICT)
-        found: dict[str, Any] = await _with_ids(
-            cloud, Property(fields=self._fields), self.merged(properties), tolerated
-        )
+        found: dict[str, Any] = await _with_ids(cloud, self._schema, self.merged(properties), tolerated)
         return found | {"name": found["name"] or name} if "name" in found else found
 
     async def _wanted(self, step: Step) -> Values:
@@ -190,14 +192,15 @@ class NetworkType(ResourceType):
     # -------------------------------------------------------------------------------------------------- the contract
 
     def validate(self, properties: Values) -> None:
-        if not is_decided(Property(fields=self.properties), dict(properties)):
+        if not is_decided(self._schema, dict(properties)):
             return
         settings = self.merged(properties)
-        for key in ("name", "description"):
+        for key in filter(settings.get, ("name", "description")):
             with blaming(key):
-                check_text(key, settings.get(key) or "")
-        with blaming("tags"):
-            check_tags(settings.get("tags") or ())
+                check_text(key, settings[key])
+        if settings.get("tags"):
+            with blaming("tags"):
+                check_tags(settings["tags"])
         with blaming():
             self.check(settings)
 
@@ -208,7 +211,7 @@ class NetworkType(ResourceType):
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
         _check_owner(preview, properties)
-        if is_decided(Property(fields=self.properties), dict(properties)):
+        if is_decided(self._schema, dict(properties)):
             with blaming():
                 await self.foresee(preview, await self.settings(preview, properties), old)
         return Demand(dict.fromkeys(() if old else self.quotas, 1))

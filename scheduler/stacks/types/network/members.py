@@ -107,6 +107,7 @@ class HealthMonitor(OctaviaType):
         "delay": updatable("integer", "The seconds between checks.", required=True),
         "timeout": updatable("integer", "The seconds that a check may take.", required=True),
         "max_retries": updatable("integer", "The good checks after which a member is up.", required=True),
+        "max_retries_down": updatable("integer", "The bad checks after which it is down.", default=3),
         "http_method": updatable("string", "The method of an HTTP check.", default="GET"),
         "url_path": updatable("string", "The path of an HTTP check.", default="/"),
         "expected_codes": updatable("string", "Good statuses, such as 200,204 or 200-299.", default="200"),

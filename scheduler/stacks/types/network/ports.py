@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Set
 from dataclasses import replace
+from ipaddress import ip_network
 from typing import Final
 
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.networks import xcp_limits
-from scheduler.networks.addresses import host_address, mac_of_port, parse_address, parse_cidr, parse_mac
+from scheduler.networks.addresses import host_address, mac_of_port, parse_address, parse_mac
 from scheduler.networks.flows import check_enforceable
 from scheduler.networks.operations import port_security
 from scheduler.networks.operations.port_security import WantedPair
@@ -112,7 +113,7 @@ async def check_address(preview: Preview, wanted: WantedAddress) -> None:
     ):
         cidr = found.record.cidr
     if cidr and isinstance(cidr, str):
-        host_address(wanted.address, parse_cidr(cidr))
+        host_address(wanted.address, ip_network(cidr.strip(), strict=False))
 
 
 def _next_addresses(settings: Values, found: Values, subnets: list[Values]) -> tuple[WantedAddress, ...]:
@@ -193,7 +194,8 @@ class Port(NetworkType):
             count = len(wanted_addresses(settings["fixed_ips"]))
         if count > (0 if settings["no_fixed_ips"] else ADDRESSES_MAX):
             raise BadProperty(f"a port has at most {ADDRESSES_MAX} addresses, and none with no_fixed_ips", "fixed_ips")
-        _draft(settings)
+        if settings["mac_address"] or settings["allowed_address_pairs"]:
+            _draft(settings)
 
     async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
         for index, each in enumerate(wanted_addresses(settings["fixed_ips"])):

@@ -6,7 +6,7 @@ A link has no id of its own. So it saves what it is about to add, and removes on
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_network
 from typing import Final
 
 from scheduler.errors import ErrorKind
@@ -18,7 +18,7 @@ from scheduler.requests.networks import ListSubnets
 from scheduler.requests.ports import ListPorts
 from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.resource_type import Demand, Preview, Resource, ResourceFailed, Step
-from scheduler.stacks.types.lookups import differences, finish, ignoring, or_none
+from scheduler.stacks.types.lookups import differences, find, finish, ignoring, or_none
 from scheduler.stacks.types.network.base import (
     ROUTE,
     NetworkType,
@@ -122,6 +122,8 @@ class RouterInterface(NetworkType):
                 else requests.AddRouterSubnet(*key, settings["subnet"], id=step.id)
             )
             await finish(step, (await step.ask(add)).task_id)
+        if aside := step.data.get("aside") or step.predecessor_data.get("aside"):
+            await _put_back(step, aside, router.record.id)
 
     async def release(self, step: Step, successor: Values) -> None:
         """A subnet has one gateway. A router's subnets must not overlap, and a VM has one NIC on each network."""
@@ -154,25 +156,35 @@ class RouterInterface(NetworkType):
             await finish(step, (await ask_patiently(step, remove(router.id, step.project, found[end]), InUse)).task_id)
 
     async def give_way(self, step: Step, found: Values, successor: Values) -> None:
-        """If the subnet is replaced, its floating IPs follow their new ports later. They can't stay without a route."""
-        if successor["subnet"] not in (None, found["subnet_id"]):
-            ports = await step.ask(ListPorts(step.project))
-            behind = {
-                each.record.id for each in ports if any(ip.subnet_id == found["subnet_id"] for ip in each.addresses)
-            }
-            floating = await step.ask(requests.ListFloatingIps(step.project, router_id=step.data["router"]))
-            links = {each.record.id: each.record.port_id for each in floating if each.record.port_id in behind}
-            await step.save(floating=step.data.get("floating", {}) | links)
-            for each in links:
-                await step.ask(requests.UpdateFloatingIp(each, step.project, ""))
+        """Floating IPs and routes can't stay without the interface. They are set aside for the next one."""
+        router = (await settled(step, step.data["router"])).record
+        block = ip_network((await find(step, "neutron.subnet", found["subnet_id"])).cidr)
+        routes = tuple(each for each in router.routes if ip_address(each[1]) in block)
+        floating = [
+            [each.record.id, each.record.port_id, each.fixed_address]
+            for each in await step.ask(requests.ListFloatingIps(step.project, router_id=router.id))
+            if each.fixed_address and ip_address(each.fixed_address) in block
+        ]
+        await step.save(aside=step.data.get("aside") or {"router": router.id, "routes": routes, "floating": floating})
+        for floating_id, *_ in floating:
+            await step.ask(requests.UpdateFloatingIp(floating_id, step.project, ""))
+        if routes:
+            await step.ask(requests.ChangeRoutes(router.id, step.project, removed=routes))
         await self.delete(step)
 
-    async def restore(self, step: Step, settings: Values, before: Values) -> None:
-        await self.make(step, settings)
-        for floating, port in step.data.get("floating", {}).items():
-            with ignoring(ErrorKind.NOT_FOUND, ErrorKind.INVALID):  # the port may have left the subnet
-                await step.ask(requests.UpdateFloatingIp(floating, step.project, port))
-        await step.save(floating={})
+
+async def _put_back(step: Step, aside: Values, router_id: str) -> None:
+    """As far as they fit: with another subnet or router, their own resources move them."""
+    for floating_id, *target in aside["floating"]:
+        with ignoring(ErrorKind.NOT_FOUND, ErrorKind.INVALID):
+            if not (await find(step, "neutron.floatingip", floating_id)).router_id:
+                await step.ask(requests.UpdateFloatingIp(floating_id, step.project, *target))
+    if aside["routes"] and aside["router"] == router_id:
+        with ignoring(ErrorKind.INVALID):
+            await step.ask(
+                requests.ChangeRoutes(router_id, step.project, tuple((to, by) for to, by in aside["routes"]))
+            )
+    await step.save(aside=None)
 
 
 class ExtraRouteSet(NetworkType):

@@ -74,7 +74,7 @@ def _rule(values: Values, remote_group: object) -> NewRule:
         return replace(rule, icmp_type=low, icmp_code=high)
     if (low == ANY) != (high == ANY):
         raise RequestError("give both port_range_min and port_range_max, or neither")
-    return rule if low == ANY else replace(rule, ports=(low, high))
+    return rule if (low, high) in ((ANY, ANY), (0, 65535)) else replace(rule, ports=(max(low, 1), high))
 
 
 def _listed_rule(values: Values, group_id: str) -> NewRule:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable
+from contextlib import suppress
 from dataclasses import replace
 from ipaddress import ip_network
-from typing import Final
+from typing import Any, Final
 
 from scheduler.networks.addresses import parse_cidr
 from scheduler.networks.operations import dhcp, subnets
@@ -91,6 +92,13 @@ class Subnet(NetworkType):
     )
     changes_attributes = {"gateway_ip": ("allocation_pools",)}
     quotas, compared = ("subnets",), ("enable_dhcp",)
+
+    def merged(self, properties: Values) -> dict[str, Any]:
+        """As in Neutron, the host bits of `cidr` don't count."""
+        settings = super().merged(properties)
+        with suppress(ValueError):  # `check` words the error
+            settings["cidr"] = str(ip_network(settings["cidr"], strict=False))
+        return settings
 
     def provides(self, properties: Values) -> Iterable[Hashable]:
         return [("subnet on", properties["network"])]

@@ -1,0 +1,237 @@
+"""Neutron's and Octavia's types, through the engine. The simulator's area `stacks` adds servers and crashes."""
+
+from __future__ import annotations
+
+import json
+import re
+import uuid
+from dataclasses import replace
+
+import pytest
+import trio
+import yaml
+
+from ringstead.api.core.rights import may
+from scheduler.drivers.fabric import BalancerStatus
+from scheduler.errors import ServiceError
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
+from scheduler.networks.rules import NewRule
+from scheduler.requests import balancers, networks, ports, routers, security_groups
+from scheduler.requests.stack_plans import PlanStack
+from scheduler.stacks.types.network import members
+from tests.scheduler.lifecycle.world import World
+from tests.support.model_hosts import model_cloud, model_hosts
+from tests.support.stacks import running_stacks, source_of
+
+ALL = yaml.safe_load("""
+net: [Neutron::Net, {tags: [b, a], value_specs: {mtu: 1400}}]
+subnet: [Neutron::Subnet, {network_id: $net, cidr: 10.0.0.0/24}]
+rules: [Neutron::SecurityGroup, {description: "two\\nlines\\n", rules: [{protocol: icmp}, {remote_mode: remote_group_id}]}]
+rule: [Neutron::SecurityGroupRule, {security_group: $rules, port_range_min: 22, port_range_max: 22}]
+port: [Neutron::Port, {network: $net, fixed_ips: [{ip_address: 10.0.0.50}], security_groups: [$rules, default]}]
+router: [Neutron::Router, {external_gateway_info: {network: public}}]
+interface: [Neutron::RouterInterface, {router_id: $router, subnet_id: $subnet}]
+routes: [Neutron::ExtraRouteSet, {router: $router, routes: [{destination: 10.9.0.0/16, nexthop: 10.0.0.9}]}]
+floating: [Nova::FloatingIP, {}]
+link: [Neutron::FloatingIPAssociation, {floatingip_id: $floating, port_id: $port}]
+second: [Neutron::Router, {}]
+gateway: [Neutron::RouterGateway, {router_id: $second, network: public}]
+leg: [Neutron::Port, {network: $net}]
+joint: [Neutron::RouterInterface, {router: $second, port: $leg}]
+balancer: [Neutron::LBaaS::LoadBalancer, {vip_subnet: $subnet}]
+vip: [Neutron::FloatingIP, {floating_network: public, port_id: {get_attr: [balancer, vip_port_id]}}]
+listener: [Octavia::Listener, {loadbalancer: $balancer, protocol: HTTP, protocol_port: 80}]
+pool: [Octavia::Pool, {listener: $listener, protocol: HTTP, lb_algorithm: ROUND_ROBIN}]
+member: [Octavia::PoolMember, {pool: $pool, address: 10.0.0.50, protocol_port: 80}]
+monitor: [Octavia::HealthMonitor, {pool: $pool, type: HTTP, delay: 3, timeout: 2, max_retries: 1}]
+""")
+BALANCED = "net subnet balancer listener pool monitor"
+
+
+def template(names: str = "", *, fails: bool = False, **changes: dict) -> dict:
+    """These resources of ALL, or all, with other properties. `$name` refers to one."""
+    resources = {
+        name: {"type": f"OS::{ALL[name][0]}", "properties": ALL[name][1] | changes.get(name, {})}
+        for name in names.split() or ALL
+    }
+    if fails:
+        resources["last"] = {"type": "OS::Heat::TestResource", "properties": {"fail": True}, "depends_on": [*resources]}
+    return json.loads(re.sub(r'"\$(\w+)"', r'{"get_resource": "\1"}', json.dumps({"resources": resources})))
+
+
+def tcp(port: int, cidr: str) -> dict:
+    return {"protocol": "tcp", "port_range_min": port, "port_range_max": port, "remote_ip_prefix": cidr}
+
+
+@pytest.fixture
+def hosts(monkeypatch):
+    """The host runs every router and load balancer of its plan. `health` is what it says of members."""
+    with model_hosts(1) as made:
+        made.health, (host,), apply = {}, made, made[0]._apply
+
+        def with_status(call):
+            status = apply(call)
+            reports = dict.fromkeys(host.plan.balancers, BalancerStatus(made.health))
+            return replace(status, active=(*reports, *host.plan.routers), balancers=reports)
+
+        host._apply = with_status
+        monkeypatch.setattr(members, "DRAIN_S", 0.0)
+        yield made
+
+
+@pytest.fixture
+async def stacks(hosts, tmp_path, autojump_clock):
+    async with model_cloud(hosts, tmp_path, may) as cloud, running_stacks(cloud.service) as running:
+        await cloud.ask(
+            networks.CreateNetwork("public", "admin", NewNetwork(external=True), NewSubnet("198.51.100.0/24"))
+        )
+        yield running
+
+
+@pytest.fixture
+async def xcp(nursery, autojump_clock):
+    world = World()
+    world.new_id = lambda: str(uuid.uuid4())
+    await nursery.start((controller := world.controller()).run)
+    async with running_stacks(world.service(controller, may)) as running:
+        yield running
+
+
+async def problems(stacks, wanted: dict) -> str:
+    try:
+        return "; ".join((await stacks.do(PlanStack, "web", source_of(wanted))).problems)
+    except ServiceError as error:
+        return str(error)
+
+
+async def test_every_type_is_created_changed_in_place_and_deleted(stacks):
+    """After each step the cloud matches the template, and in the end only the operator's network is left."""
+    assert not await problems(stacks, template())
+    await stacks.create("web", template())
+    ids = await stacks.ids("web")
+    changed = template(
+        net={"name": "lan", "tags": []},
+        subnet={"dns_nameservers": ["9.9.9.9"], "allocation_pools": [{"start": "10.0.0.1", "end": "10.0.0.99"}]},
+        rules={"rules": [{"direction": "egress", "protocol": "udp"}]},
+        port={"fixed_ips": [{"ip_address": "10.0.0.51"}], "security_groups": None, "port_security_enabled": False},
+        router={"name": "edge"},
+        routes={"routes": [{"destination": "10.9.0.0/16", "nexthop": "10.0.0.8"}]},
+        vip={"port_id": None},
+        balancer={"description": "front"},
+        listener={"allowed_cidrs": ["10.0.0.0/8"], "connection_limit": 5},
+        pool={"session_persistence": {"type": "APP_COOKIE", "cookie_name": "id"}},
+        member={"weight": 0},
+        monitor={"url_path": "/health"},
+    )
+    for wanted, address in ((changed, "10.0.0.51"), (template(), "10.0.0.50")):
+        assert not await problems(stacks, wanted)
+        await stacks.update("web", wanted)
+        await stacks.check("web")
+        assert (await stacks.ask(routers.ListFloatingIps("demo", ids["floating"])))[0].fixed_address == address
+    assert await stacks.ids("web") == ids
+    await stacks.delete("web")
+    assert [each.record.name for each in await stacks.ask(networks.ListNetworks("demo"))] == ["public"]
+    assert not await stacks.ask(ports.ListPorts("demo")) + await stacks.ask(routers.ListFloatingIps("demo"))
+
+
+@pytest.mark.slow
+async def test_replacements_take_over_what_only_one_can_have(stacks):
+    """A rollback gives it back to the same resources."""
+    await stacks.create("web", template())
+    for changes in (
+        {"port": {"mac_address": "02:00:00:00:00:07"}, "rule": {"description": "ssh"}, "second": {"ha": True}},
+        {"listener": {"protocol": "TCP"}, "vip": {"floating_ip_address": "198.51.100.77"}},
+        {"pool": {"protocol": "PROXY"}},
+        {"monitor": {"type": "TCP"}, "member": {"subnet": "$subnet"}, "router": {"ha": True}},
+        {"net": {"value_specs": {"provider:network_type": "vxlan"}}},
+    ):
+        ids = await stacks.ids("web")
+        await stacks.update("web", template(fails=True, **changes), rolls_back=True, expect="ROLLBACK_COMPLETE")
+        await stacks.check("web")
+        assert await stacks.ids("web") == ids
+        for wanted in (template(**changes), template()):
+            await stacks.update("web", wanted, rolls_back=False)
+            await stacks.check("web")
+
+
+@pytest.mark.slow
+async def test_a_subnet_drops_its_gateway_and_pools_and_makes_way(stacks):
+    """Null is no gateway, and an unused subnet can be replaced by one that overlaps it."""
+    given = {"gateway_ip": "10.0.0.5", "allocation_pools": [{"start": "10.0.0.10", "end": "10.0.0.20"}]}
+    await stacks.create("web", template("net subnet", subnet=given))
+    for wanted, pool_count in (({}, 0), ({"cidr": "10.0.0.7/16", "gateway_ip": None}, 1)):
+        await stacks.update("web", template("net subnet", subnet=wanted))
+        found = await stacks.attributes("web", "subnet")
+        assert (found["gateway_ip"], len(found["allocation_pools"])) == (None, pool_count)
+
+
+@pytest.mark.slow
+async def test_what_others_have_added_is_reported_and_stays(stacks):
+    """An update repairs the stack's own settings, and removes neither a foreign rule nor a foreign subnet."""
+    await stacks.create("web", template("net rules rule"))
+    ids = await stacks.ids("web")
+    await stacks.ask(networks.UpdateNetwork(ids["net"], "demo", "other", mtu=1300))
+    await stacks.ask(networks.CreateSubnet("mine", "demo", ids["net"], NewSubnet("10.5.0.0/24")))
+    await stacks.ask(security_groups.AddRule(ids["rules"], "demo", NewRule(ports=(23, 23))))
+    await stacks.check("web", "CHECK_FAILED")
+    assert "1300 instead of 1400" in (await stacks.resources("web"))["net"].reason
+    await stacks.update("web", template("net rules rule"))
+    await stacks.check("web", "CHECK_FAILED")
+    found = await stacks.resources("web")
+    assert "instead" not in found["net"].reason
+    assert "tcp 23 from 0.0.0.0/0 is not in the template" in found["rules"].reason
+    assert "still has subnet mine" in (await stacks.delete("web", "DELETE_FAILED")).reason
+
+
+@pytest.mark.slow
+async def test_a_member_is_faulty_only_when_down_and_is_drained(stacks, hosts):
+    """Its deletion waits for a silent host, and then gives open requests their time."""
+    await stacks.create("web", template(f"{BALANCED} member"))
+    await stacks.check("web")
+    hosts.health[member := (await stacks.ids("web"))["member"]] = False
+    assert "health check" in (await stacks.check("web", "CHECK_FAILED")).reason
+    hosts[0].is_silent, members.DRAIN_S = True, 3.0
+    await stacks.update("web", template(BALANCED), expect=None)
+    await trio.sleep(7)
+    hosts[0].is_silent = False
+    while member in repr(hosts[0].plan):
+        await trio.sleep(0.5)
+    await trio.sleep(2)
+    assert await stacks.ask(balancers.ListBalancers("demo", member))
+    await stacks.settled("web", "UPDATE_COMPLETE")
+    assert not await stacks.ask(balancers.ListBalancers("demo", member))
+
+
+async def test_a_plan_names_what_the_cloud_would_refuse(stacks):
+    """Each mistake is found before anything is created."""
+    for name, properties, words in (
+        ("subnet", {"cidr": "10.0.0/24"}, "not a CIDR"),
+        ("subnet", {"gateway_ip": "10.1.0.1"}, "not a host address"),
+        ("subnet", {"gateway_ip": None}, "no gateway address"),
+        ("net", {"shared": True}, "only administrators"),
+        ("net", {"value_specs": {"colour": 1}}, "colour"),
+        ("net", {"port_security_enabled": False}, "has no security groups"),
+        ("net", {"tenant_id": "other"}, "its own project"),
+        ("leg", {"network": "public"}, "not shared"),
+        ("leg", {"fixed_ips": [{"subnet": "$subnet", "ip_address": "10.1.0.1"}]}, "not a host address"),
+        ("vip", {"floating_network": "pubilc"}, "did you mean 'public'"),
+        ("vip", {"floating_network": "$net"}, "not external"),
+        ("rule", {"port_range_max": None}, "give both"),
+        ("listener", {"protocol": "TERMINATED_HTTPS"}, "needs a certificate"),
+        ("pool", {"protocol": "UDP"}, "pool protocol"),
+        ("monitor", {"type": "TCP", "url_path": "/x"}, "sends no HTTP request"),
+    ):
+        assert words in await problems(stacks, template(**{name: properties}))
+
+
+async def test_rules_change_in_one_step_on_xcp_ng(xcp):
+    """The pool can't enforce the old and the new rule together. A plan says so, and what else the pool lacks."""
+    old, new = tcp(22, "10.0.0.0/8"), tcp(80, "192.168.0.0/16")
+    await xcp.create("web", template("rules", rules={"rules": [old]}))
+    await xcp.update("web", template("rules", rules={"rules": [new]}))
+    await xcp.check("web")
+    found = await problems(
+        xcp, template(f"{BALANCED} rules second routes", rules={"rules": [old, new]}, routes={"router": "$second"})
+    )
+    for words in ("cannot enforce", "no free VLAN", "static routes", "no image for routers", "run on libvirt hosts"):
+        assert words in found
