@@ -64,6 +64,8 @@ class Server(ResourceType):
     def waits_for(self, properties: Values) -> Iterable[Hashable]:
         for _, each in entries(properties, "networks"):
             yield ("subnet on", each["network"])
+            if isinstance(each["port"], str):  # given by its id, so it may be on any of the stack's subnets
+                yield "subnet"
             if each["floating_ip"]:
                 yield from ("router interface", "router gateway")
 

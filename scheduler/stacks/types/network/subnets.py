@@ -101,7 +101,7 @@ class Subnet(NetworkType):
         return settings
 
     def provides(self, properties: Values) -> Iterable[Hashable]:
-        return [("subnet on", properties["network"])]
+        return [("subnet on", properties["network"]), "subnet"]
 
     def check(self, settings: Values) -> None:
         wanted = _new_subnet(settings)
