@@ -2,8 +2,8 @@
 
 Problem: each of a hundred servers may fit alone, although they don't fit together.
 
-Idea: place each by the usual rule, and suppose its claims before the next one. Alternates, soft policies and the ring's
-order are left out. They take most of the time, and only choose among the hosts that have room.
+Idea: place each by the usual rule, and suppose its claims before the next one. Alternates, soft policies, cached
+images and the ring's order are left out. They are slow, and only choose among the hosts that have room.
 
 So the verdict is exact for equal servers. Servers of different sizes can be packed in another order when they are created.
 """
@@ -38,7 +38,7 @@ class Trial:
 
     def __init__(self, inventory: Inventory, claims: Iterable[Claim], settings: PlacementSettings) -> None:
         self._inventory = inventory
-        self._settings = replace(settings, ring=0.0, soft_affinity=0.0, choice_count=1, alternate_count=0)
+        self._settings = replace(settings, ring=0.0, image=0.0, soft_affinity=0.0, choice_count=1, alternate_count=0)
         self._shares = Counter(claim.host for claim in claims if claim.host and claim.role is Role.HELD)
         self._used_hosts: set[str] = set()
 

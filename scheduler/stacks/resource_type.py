@@ -91,6 +91,9 @@ class Preview(Cloud, Protocol):
     predecessor_id: str
     """The id that the resource being checked has so far, also if it is to be replaced. Empty for a new one."""
 
+    known_demands: dict[str, Demand]
+    """For a type that has many alike: the demands that it has worked out, under keys of its choice."""
+
     def planned(self, reference: object) -> tuple[Schema, Values] | None:
         """The type and properties of the resource to be created, if `reference` is its `Unknown`."""
 

@@ -24,6 +24,7 @@ class CloudPreview:
         self.predecessor_id = ""
         self.creations: dict[str, tuple[Schema, Values]] = {}
         self.demands: dict[str, Demand] = {}
+        self.known_demands: dict[str, Demand] = {}
         self._answers: dict[object, Any] = {}
         self._problems: dict[str, None] = {}
 

@@ -20,7 +20,7 @@ from scheduler.drivers.traits import Traits
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.servers.new_server import BlockDevice, NewServer, is_root_device
 from scheduler.public_names import zone_label
-from scheduler.records.types import ServerState, VolumeRecord, VolumeState
+from scheduler.records.types import ServerState, VolumeRecord
 from scheduler.requests.hosts import ListZones
 from scheduler.requests.servers import CreateServer, DeleteServer, SwitchServer
 from scheduler.requests.volumes import DeleteVolume, MoveVolume, ShowVolume
@@ -168,7 +168,7 @@ async def doomed(resource: Resource) -> list[VolumeRecord]:
     """The volumes that go with the server: attached ones, and released ones that no other server has got."""
     server = await or_none(steps.show_server(resource, resource.id))
     held = server.volumes if server else ()
-    found = [each for each in held if each.delete_with_server and each.state is not VolumeState.CREATING]
+    found = [each for each in held if each.delete_with_server]
     for each in released(resource):
         if each.delete_with_server and each.volume not in resource.data["handed_over"]:
             volume = await or_none(resource.ask(ShowVolume(each.volume, resource.project)))

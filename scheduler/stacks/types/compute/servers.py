@@ -21,7 +21,7 @@ from scheduler.lifecycle.servers.new_server import BlockDevice, DefaultNetwork, 
 from scheduler.lifecycle.servers.server_notes import ServerNotes
 from scheduler.lifecycle.servers.server_operations import POWER_STATES
 from scheduler.networks.ports import NewNic
-from scheduler.records.types import ServerRecord, ServerState
+from scheduler.records.types import ServerRecord, ServerState, VolumeState
 from scheduler.requests.guests import ShowUserData
 from scheduler.requests.ports import ListPorts
 from scheduler.requests.server_changes import RebuildServer, RenameServer, ResizeServer
@@ -33,6 +33,7 @@ from scheduler.stacks.types.compute.server_schema import ATTRIBUTES, PROPERTIES,
 from scheduler.stacks.types.compute.steps import entries, idle_server, known, metadata_of, run, show_server
 from scheduler.stacks.types.lookups import UUID, differences, find, or_none, resolve, shown_name
 
+_OWN: Final = ("port", "floating_ip", "volume_id")
 _WITHOUT_DISK: Final = (ServerState.BUILDING, ServerState.ERROR, ServerState.DELETING)
 
 
@@ -81,6 +82,12 @@ class Server(ResourceType):
         return "it restarts" if "RESIZE" in policies else ""
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
+        key = old.id if old else _demand_key(properties)
+        if key not in preview.known_demands:
+            preview.known_demands[key] = await self._demand(preview, properties, old)
+        return preview.known_demands[key]
+
+    async def _demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
         nics = []
         if old is None or old.properties["networks"] != properties["networks"]:
             await server_nics.check_ports(preview, properties)
@@ -95,7 +102,8 @@ class Server(ResourceType):
         return Demand({"ports": max(ports, 0)}, await steps.checked(preview, need) if need else ())
 
     async def data_at_risk(self, resource: Resource) -> str:
-        return " and ".join(map(steps.volume_text, await server_disks.doomed(resource)))
+        volumes = await server_disks.doomed(resource)
+        return " and ".join(steps.volume_text(each) for each in volumes if each.state is not VolumeState.CREATING)
 
     async def create(self, step: Step) -> Outcome:
         devices = await server_disks.block_devices(step, step.properties)
@@ -224,6 +232,18 @@ async def _placement(cloud: Cloud, properties: Values, devices: Iterable[BlockDe
         servers = hints[hint] if isinstance(hints.get(hint), list) else [hints.get(hint)]
         fields[name] = tuple([await resolve(cloud, "nova.server", str(each)) for each in servers if known(each)])
     return fields
+
+
+def _demand_key(properties: Values) -> str:
+    """Equal for new servers that ask the same of the cloud, also if each has its own planned port or volume."""
+    parts = [
+        properties[name] for name in ("flavor", "image", "availability_zone", "scheduler_hints", "security_groups")
+    ]
+    for name in ("networks", *server_disks.PROPERTIES):
+        parts.append((name, bool(properties[name])))
+        for _, entry in entries(properties, name):
+            parts += [each and (known(each) or True) if key in _OWN else each for key, each in entry.items()]
+    return repr(parts)
 
 
 async def _new_need(preview: Preview, properties: Values, nics: Iterable[server_nics.Nic]) -> Need | None:

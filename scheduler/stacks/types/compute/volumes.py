@@ -50,7 +50,7 @@ class Volume(ResourceType):
         "snapshot_id": Property("string", "The snapshot to copy.", refers_to="cinder.snapshot"),
         "source_volid": Property("string", "The volume to copy.", refers_to="cinder.volume"),
         "backup_id": Property("string", "The backup to restore.", refers_to="cinder.backup"),
-        "read_only": _setting("boolean", "Servers can only read it. It is detached during a change."),
+        "read_only": _setting("boolean", "Servers can only read it. This can change only while it is detached."),
         "multiattach": Property("boolean", "A volume has one server at a time.", default=False, allowed=(False,)),
         "scheduler_hints": Property(
             "map",
@@ -81,7 +81,6 @@ class Volume(ResourceType):
         "description": ("display_description",),
         "metadata": ("metadata_values",),
         "size": _ATTACHMENTS,
-        "read_only": _ATTACHMENTS,
         "volume_type": ("availability_zone", *_ATTACHMENTS),
     }
 
@@ -104,6 +103,8 @@ class Volume(ResourceType):
             return Demand()
         elif refusal := _shrinking(volume, old.properties, given):
             raise BadProperty(refusal, "size")
+        elif volume.server_id and bool(properties["read_only"]) != bool(old.properties["read_only"]):
+            raise BadProperty("read_only can't change while the volume is attached: detach it first", "read_only")
         elif size_bytes <= volume.size_bytes:
             return Demand()
         else:
@@ -215,7 +216,6 @@ async def _change_disk(step: Step, volume: VolumeRecord, changed: Set[str]) -> N
         await _borrow(step, volume)
         await run(step, MoveVolume(step.id, step.project, zone=volume.zone, near=volume.server_id, type=kind))
     if "read_only" in changed and bool(given["read_only"]) != bool(volume.read_only):
-        await _borrow(step, volume)
         await step.ask(SetVolume(step.id, step.project, read_only=bool(given["read_only"])))
     if (size_bytes := (given["size"] or 0) * GIB) > volume.size_bytes:
         try:
