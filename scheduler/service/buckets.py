@@ -2,24 +2,49 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from scheduler.errors import RequestError
 from scheduler.requests import buckets
-from scheduler.requests.base import Request
+from scheduler.requests.answers.buckets import BucketDetails, BucketKeyDetails
+from scheduler.requests.base import A, Request
 from scheduler.service.service import Context, handles
 
 
-async def _ask_store(request: Request[Any], context: Context) -> Any:
+async def _ask_store(request: Request[A], context: Context) -> A:
     if context.tools.buckets is None:
         raise RequestError("this controller has no object store")
     return await context.tools.buckets(request, context.caller.user, context.caller.admin)
 
 
-handles(buckets.ShowBucket)(_ask_store)
-handles(buckets.CheckBucket)(_ask_store)
-handles(buckets.PutBucket)(_ask_store)
-handles(buckets.DeleteBucket)(_ask_store)
-handles(buckets.ShowBucketKey)(_ask_store)
-handles(buckets.PutBucketKey)(_ask_store)
-handles(buckets.DeleteBucketKey)(_ask_store)
+@handles(buckets.ShowBucket)
+async def show_bucket(request: buckets.ShowBucket, context: Context) -> BucketDetails:
+    return await _ask_store(request, context)
+
+
+@handles(buckets.CheckBucket)
+async def check_bucket(request: buckets.CheckBucket, context: Context) -> dict[str, str]:
+    return await _ask_store(request, context)
+
+
+@handles(buckets.PutBucket)
+async def put_bucket(request: buckets.PutBucket, context: Context) -> None:
+    await _ask_store(request, context)
+
+
+@handles(buckets.DeleteBucket)
+async def delete_bucket(request: buckets.DeleteBucket, context: Context) -> bool:
+    return await _ask_store(request, context)
+
+
+@handles(buckets.ShowBucketKey)
+async def show_bucket_key(request: buckets.ShowBucketKey, context: Context) -> BucketKeyDetails:
+    return await _ask_store(request, context)
+
+
+@handles(buckets.PutBucketKey)
+async def put_bucket_key(request: buckets.PutBucketKey, context: Context) -> BucketKeyDetails:
+    return await _ask_store(request, context)
+
+
+@handles(buckets.DeleteBucketKey)
+async def delete_bucket_key(request: buckets.DeleteBucketKey, context: Context) -> None:
+    await _ask_store(request, context)
