@@ -87,6 +87,19 @@ def take_five(tab: Tab) -> None:
     save("ring", "/ring")
 
 
+def take_stack(tab: Tab) -> None:
+    """It needs the image debian-12."""
+    tab.page.set_viewport_size({"width": 1360, "height": 880})
+    tab.open("/stacks")
+    tab.click("Create stack")
+    tab.submit(new_name="shop", template=Path(__file__).with_name("sample_stack.yaml").read_text())
+    tab.click("Apply plan")
+    tab.page.get_by_role("button", name="Update").wait_for()
+    tab.page.reload()  # without the toast
+    Image.open(io.BytesIO(tab.page.screenshot())).save(IMAGES / "console-stack.png", optimize=True)
+    click.echo(IMAGES / "console-stack.png")
+
+
 def take_diagram() -> None:
     """It needs libvirt hosts, so it has a cloud of its own."""
     with (
@@ -183,6 +196,7 @@ def docs() -> None:
     with new_console() as tab:
         sample_data.add_ten(tab.cluster)
         take_five(tab)
+        take_stack(tab)
     take_diagram()
 
 

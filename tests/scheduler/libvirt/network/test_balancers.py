@@ -172,6 +172,7 @@ def test_http_is_checked_by_path_and_status(scene):
     scene.balance(listener("HTTP"), web_pool(check=check))
     scene.await_members(a=False, b=True)
     assert {scene.get()[1] for _ in range(4)} == {"b"}
+    until(lambda: scene.host.status().balancers["lb"].listeners["front"]["requests"] >= 4, scene.host.status)
     scene.web["b"].health = 404
     scene.await_members(a=False, b=False)
     assert scene.get()[0].status == 503

@@ -1,0 +1,183 @@
+"""Creates, updates and deletes stacks, and starts their other operations.
+
+Problem: between reading a plan and applying it, the visitor can edit the form, and others can change the stack.
+
+Idea: the form is sent twice. The first answer is the plan, with a digest of it and of the source. The second request plans
+again, and goes ahead only if the digest is the same. The update then names the revision that was planned.
+
+Invariant: nothing is applied but the plan that was shown, and data is destroyed only where its own box was ticked.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import astuple
+from typing import Final
+
+import trio
+
+from ringstead.api.console.cloud import things
+from ringstead.api.console.frame.routes import Routes, cloud
+from ringstead.api.console.frame.view import Block, Custom, Done, Field, Form, Notice, Refused, Tone, url
+from ringstead.api.console.frame.visit import Visit
+from ringstead.api.console.stacks.source import read_source, source_fields
+from scheduler.errors import ServiceError
+from scheduler.records.stacks import CREATE, UPDATE
+from scheduler.requests import stacks
+from scheduler.requests.answers.stack_plans import StackPlan
+from scheduler.requests.answers.stacks import StackSummary
+from scheduler.requests.base import Request
+from scheduler.requests.stack_plans import PlanStack, PlanStackDeletion
+
+routes = Routes()
+
+_TONES: Final[Mapping[str, Tone]] = {
+    "create": "good",
+    "update": "busy",
+    "replace": "warn",
+    "delete": "bad",
+    "retain": "plain",
+}
+_SHOW_PLAN: Final = "Show plan"
+
+
+def _plan_block(plan: StackPlan) -> Block:
+    counts = Counter[str](each.action for each in plan.resources)
+    changing = [each for each in plan.resources if each.action != "keep"]
+    summary = ", ".join(f"{counts[action]:,} to {action}" for action in (*_TONES, "keep") if counts[action])
+    return Custom(
+        "stack_plan.html",
+        {"changing": changing, "summary": summary if changing else "no resource changes", "tones": _TONES},
+    )
+
+
+def _at_risk(plan: StackPlan) -> dict[str, str]:
+    return {each.path: f"{each.path}: {each.data_at_risk}" for each in plan.resources if each.data_at_risk}
+
+
+def _question(visit: Visit, request: PlanStack, plan: StackPlan) -> Done | None:
+    """The plan to show, or None if the visitor has seen and accepted this one. Raises Refused."""
+    steps = [(each.path, each.action, bool(each.data_at_risk)) for each in plan.resources]
+    digest = hashlib.sha256(ascii((astuple(request), plan.stack_id, plan.revision, steps)).encode()).hexdigest()
+    seen, at_risk = visit.exact("plan", ""), _at_risk(plan)
+    if seen == digest and not plan.problems:
+        if missing := at_risk.keys() - set(visit.all("destroy_data")):
+            raise Refused(
+                f"Allow the loss of the data of {min(missing)}, or change the template.", field="destroy_data"
+            )
+        return None
+    notices, fields = [], [Field("plan", "", "hidden", value="" if plan.problems else digest)]
+    if plan.problems:
+        notices.append(Notice("This plan cannot be applied", "bad", plan.problems))
+    elif seen:
+        notices.append(Notice("Something has changed since the last plan. Review this one.", "warn"))
+    if at_risk and not plan.problems:
+        fields.append(Field("destroy_data", "Destroy this data", "checkboxes", choices=at_risk))
+    blocks = [*notices, _plan_block(plan), Custom("fields.html", {"fields": fields})]
+    return Done("Showed the plan of a stack", show=blocks, data={"asks": True})
+
+
+def _api_url(visit: Visit) -> str:
+    return f"{visit.backend.url(visit.request)}/orchestration"
+
+
+def _follow(verb: str, stack: StackSummary) -> Done:
+    return Done(f"{verb} {stack.name}", go=url("/stacks/show", things.key_of(stack)))
+
+
+def _rollback_field(*, value: bool) -> Field:
+    return Field("rolls_back", "Roll back if it fails", "checkbox", value=value, advanced=True)
+
+
+async def _create_form(visit: Visit) -> Form:
+    name = things.free_name("stack", (each.name for each in await visit.ask(stacks.ListStacks(visit.project))))
+    fields = [things.new_id_field(), things.name_field(name), *source_fields(is_new=True), _rollback_field(value=False)]
+    return Form(fields, submit=_SHOW_PLAN)
+
+
+@routes.action("/stacks/create", "Create stack", cloud("stack.create"), form=_create_form)
+async def create(visit: Visit) -> Done:
+    wanted = visit.text("new_name"), visit.project, await trio.to_thread.run_sync(read_source, visit)
+    planning = PlanStack(*wanted, is_new=True)
+    if question := _question(visit, planning, await visit.ask(planning)):
+        return question
+    request = stacks.CreateStack(
+        *wanted, rolls_back=visit.flag("rolls_back"), api_url=_api_url(visit), id=visit.text("id", "")
+    )
+    return _follow("Creating", await visit.ask(request))
+
+
+async def _update_form(visit: Visit) -> Form:
+    stack = await visit.ask(stacks.FindStack(*things.target(visit)))
+    options = [
+        Field("patch", "Keep the present parameters, environment and files unless given here", "checkbox", value=True),
+        Field("converge", "Undo changes that were made outside the stack", "checkbox", advanced=True),
+        _rollback_field(value=stack.rolls_back),
+    ]
+    return Form([*source_fields(is_new=False), *options], submit=_SHOW_PLAN)
+
+
+@routes.action("/stacks/update", "Update", cloud("stack.update"), form=_update_form)
+async def update(visit: Visit) -> Done:
+    stack = await visit.ask(stacks.FindStack(*things.target(visit)))
+    target, patch, converge = (stack.id, stack.project), visit.flag("patch"), visit.flag("converge")
+    present = (await visit.ask(stacks.ShowStackDocuments(*target))).files if patch and visit.all("file_name") else {}
+    source = await trio.to_thread.run_sync(read_source, visit, present)
+    planning = PlanStack(*target, source, patch, converge=converge)
+    plan = await visit.ask(planning)
+    if question := _question(visit, planning, plan):
+        return question
+    request = stacks.UpdateStack(
+        *target,
+        source,
+        patch,
+        converge=converge,
+        destroy_data=tuple(_at_risk(plan)),
+        revision=plan.revision,
+        rolls_back=visit.flag("rolls_back"),
+        api_url=_api_url(visit),
+    )
+    return _follow("Updating", await visit.ask(request))
+
+
+async def _delete_form(visit: Visit) -> Form:
+    stack = await visit.ask(stacks.FindStack(*things.target(visit)))
+    try:
+        block = _plan_block(await visit.ask(PlanStackDeletion(stack.id, stack.project)))
+    except ServiceError as error:  # a stack in any state can be deleted
+        block = Notice("The plan cannot be shown", "warn", [str(error)])
+    return Form(intro="This deletes what the stack has created, with its data. It can't be undone.", blocks=[block])
+
+
+async def _cancel_form(visit: Visit) -> Form:
+    stack = await visit.ask(stacks.FindStack(*things.target(visit)))
+    fields = [Field("roll_back", "Roll back what it has done", "checkbox", value=True)]
+    return Form(fields * (stack.action in (CREATE, UPDATE)), "This stops the operation in progress.", submit="Stop it")
+
+
+@routes.action("/stacks/cancel", "Cancel operation", cloud("stack.cancel"), form=_cancel_form)
+async def cancel(visit: Visit) -> Done:
+    stack = await visit.ask(stacks.CancelStack(*things.target(visit), visit.flag("roll_back")))
+    return Done(f"Cancelling the operation on {stack.name}")
+
+
+@routes.action("/stacks/delete", "Delete", cloud("stack.delete"), form=_delete_form, danger=True)
+async def delete(visit: Visit) -> Done:
+    return _follow("Deleting", await visit.ask(stacks.DeleteStack(*things.target(visit))))
+
+
+def _add_operation(
+    verb: str, doing: str, request: Callable[[str, str], Request[StackSummary]], form: Form | None = None
+) -> None:
+    @routes.action(f"/stacks/{verb}", verb.capitalize(), cloud(f"stack.{verb}"), form=form, bulk=True)
+    async def start(visit: Visit) -> Done:
+        return Done(f"{doing} {(await visit.ask(request(*things.target(visit)))).name}")
+
+
+_add_operation("check", "Checking", stacks.CheckStack)
+_add_operation(
+    "suspend", "Suspending", stacks.SuspendStack, Form(intro="Its servers and alarms stop until you resume it.")
+)
+_add_operation("resume", "Resuming", stacks.ResumeStack)

@@ -1,0 +1,152 @@
+"""The list of stacks, and the tabs of one. `actions` changes them."""
+
+from __future__ import annotations
+
+import json
+import textwrap
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from ringstead.api.console.cloud import things
+from ringstead.api.console.cloud.other_projects import with_hint
+from ringstead.api.console.cloud.things import key_of
+from ringstead.api.console.frame.routes import Menu, Routes, cloud
+from ringstead.api.console.frame.view import Badge, Block, Button, Cell, Code, Facts, Link, Notice, Page, Table, Time
+from ringstead.api.console.frame.visit import Visit
+from ringstead.api.console.stacks.resources import resource_blocks, state_badge
+from scheduler.records.stacks import FAILED, IN_PROGRESS, RESUME, ROLLBACK, SUSPEND
+from scheduler.requests.answers.stacks import StackOutput, StackSummary
+from scheduler.requests.stacks import FindStack, ListStackEvents, ListStackResources, ListStacks, ShowStack
+from scheduler.stacks.hot.limits import NESTING_MAX
+
+routes = Routes()
+
+EVENTS_MAX: Final = 1000
+_SCRIPTS: Final = ("stacks.js",)
+_STYLES: Final = ("stacks.css",)
+_ACTIONS: Final = tuple(f"/stacks/{verb}" for verb in ("update", "cancel", "check", "suspend", "resume", "delete"))
+_TABS: Final = {"Resources": "show", "Events": "events", "Outputs": "outputs", "Parameters": "parameters"}
+
+
+def _offers(stack: StackSummary, path: str) -> bool:
+    if stack.parent_id or stack.deleted_s:
+        return False
+    if stack.status == IN_PROGRESS:
+        verbs = ["cancel"]
+    elif stack.action == SUSPEND:
+        verbs = ["resume"]
+    else:
+        verbs = ["update", "check", "resume" if (stack.action, stack.status) == (RESUME, FAILED) else "suspend"]
+    return path.rpartition("/")[2] in (*verbs, "delete")
+
+
+@routes.page("/stacks", "Stacks", cloud("stack.list"), menu=Menu("Compute", "rectangle-stack", 60))
+async def all_stacks(visit: Visit) -> Page:
+    table = Table(
+        await visit.ask(ListStacks(things.scope(visit))),
+        {
+            "Name": lambda one: things.link(one, "/stacks/show"),
+            **things.project_column(visit),
+            "State": state_badge,
+            "Description": _summary,
+            "Changed": lambda one: Time(one.updated_s or one.created_s),
+        },
+        empty="No stacks. A stack creates a whole application from one template.",
+        key=key_of,
+        actions=_ACTIONS,
+        offers=_offers,
+    )
+    blocks, buttons = await with_hint(visit, table, ListStacks, "stacks"), things.list_buttons(visit, "/stacks/create")
+    return Page("Stacks", blocks, buttons=buttons, scripts=_SCRIPTS, styles=_STYLES)
+
+
+def _summary(stack: StackSummary) -> str:
+    return textwrap.shorten(stack.description[:1000], 160, placeholder="…")
+
+
+async def _page(visit: Visit, stack: StackSummary, blocks: Sequence[Block]) -> Page:
+    key, state, crumbs = key_of(stack), state_badge(stack), [Link("Stacks", "/stacks")]
+    outer = stack
+    while outer.parent_id:
+        outer = await visit.ask(FindStack(outer.parent_id, stack.project))
+        crumbs.insert(1, things.link(outer, "/stacks/show"))
+    has_failed = stack.status == FAILED or stack.action == ROLLBACK
+    return Page(
+        stack.name,
+        [*[Notice(state.text.capitalize(), state.tone, [stack.reason])] * has_failed, *blocks],
+        subtitle=(state, _summary(stack)),
+        buttons=[Button(path, key) for path in _ACTIONS if _offers(stack, path)],
+        crumbs=crumbs,
+        tabs=[Link(title, f"/stacks/{tab}", key) for title, tab in _TABS.items()],
+        scripts=_SCRIPTS,
+        styles=_STYLES,
+    )
+
+
+@routes.page("/stacks/show", "Stack", cloud("stack.resource-list"))
+async def show(visit: Visit) -> Page:
+    stack = await visit.ask(FindStack(*things.shown(visit)))
+    resources = () if stack.deleted_s else await visit.ask(ListStackResources(stack.id, stack.project))
+    return await _page(visit, stack, resource_blocks(stack, resources, visit.exact("box", "")))
+
+
+@routes.page("/stacks/events", "Events", cloud("stack.event-list"))
+async def events(visit: Visit) -> Page:
+    stack = await visit.ask(FindStack(*things.shown(visit)))
+    found = await visit.ask(
+        ListStackEvents(stack.id, stack.project, nested_depth=NESTING_MAX, limit=EVENTS_MAX, newest_first=True)
+    )
+    table = Table(
+        found,
+        {
+            "Resource": lambda one: one.path or f"Stack {one.stack_name}",
+            "State": state_badge,
+            "Reason": lambda one: "" if one.reason == "state changed" else one.reason,
+            "Time": lambda one: Time(one.time_s),
+        },
+        title=f"The last {EVENTS_MAX:,} events" if len(found) == EVENTS_MAX else "",
+        empty="No events.",
+        key=lambda one: {"event": one.id},
+    )
+    return await _page(visit, stack, [table])
+
+
+def _output(output: StackOutput) -> Cell:
+    if output.error:
+        return Badge("error", "bad"), output.error
+    if output.value is None:
+        return "\N{EN DASH}"
+    return Code(
+        output.value if isinstance(output.value, str) else json.dumps(output.value, indent=2, ensure_ascii=False),
+        copy=True,
+    )
+
+
+@routes.page("/stacks/outputs", "Outputs", cloud("stack.show"))
+async def outputs(visit: Visit) -> Page:
+    """Outputs are read from the cloud, so the page is live only while the stack changes."""
+    details = await visit.ask(ShowStack(*things.shown(visit)))
+    table = Table(
+        details.outputs,
+        {"Output": lambda one: one.key, "Value": _output, "Description": lambda one: one.description},
+        empty="No outputs.",
+    )
+    return replace(await _page(visit, details.stack, [table]), live=details.stack.status == IN_PROGRESS)
+
+
+@routes.page("/stacks/parameters", "Parameters", cloud("stack.show"))
+async def parameters(visit: Visit) -> Page:
+    details = await visit.ask(ShowStack(*things.shown(visit), resolve_outputs=False))
+    stack, values = details.stack, details.parameters
+    names = sorted(name for name in values if not name.startswith("OS::"))
+    table = Table(names, {"Parameter": str, "Value": lambda name: Code(values[name])}, empty="No parameters.")
+    facts: dict[str, Cell] = {
+        "After a failure": "Roll back" if stack.rolls_back else "Keep what was done",
+        "Tags": ", ".join(stack.tags),
+        "User": stack.user,
+        "Created": Time(stack.created_s),
+        "Updated": Time(stack.updated_s),
+        "ID": Code(stack.id),
+    }
+    return await _page(visit, stack, [table, Facts("Stack", facts)])

@@ -1,0 +1,125 @@
+"""A stack's resources as a graph and as a list, and the words for their states."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+from ringstead.api.console.frame.tables import natural
+from ringstead.api.console.frame.view import Badge, Block, Cell, Custom, Link, Table, Tone
+from ringstead.api.console.stacks.layout import BOX_HEIGHT, Node, lay_out
+from scheduler.records import stacks
+from scheduler.requests.answers.stacks import StackResource, StackSummary
+
+_WORDS: Final = {
+    stacks.CREATE: ("creating", "created"),
+    stacks.UPDATE: ("updating", "updated"),
+    stacks.DELETE: ("deleting", "deleted"),
+    stacks.ROLLBACK: ("rolling back", "rolled back"),
+    stacks.CHECK: ("checking", "checked"),
+    stacks.SUSPEND: ("suspending", "suspended"),
+    stacks.RESUME: ("resuming", "resumed"),
+    stacks.SIGNAL: ("signalling", "signalled"),
+}
+_ICONS: Final[Mapping[Tone, str]] = {
+    "bad": "exclamation-circle",
+    "busy": "arrow-path",
+    "warn": "pause-circle",
+    "plain": "clock",
+    "good": "check-circle",
+}
+"""The most urgent comes first."""
+_PAGES: Final = {
+    "OS::Nova::Server": "/servers/show",
+    "OS::Nova::KeyPair": "/key-pairs/show",
+    "OS::Cinder::Volume": "/volumes/show",
+    "OS::Neutron::Net": "/networks/show",
+    "OS::Neutron::Router": "/networks/routers/show",
+    "OS::Neutron::SecurityGroup": "/networks/security-groups/show",
+    "OS::Octavia::LoadBalancer": "/networks/load-balancers/show",
+    "OS::Neutron::LBaaS::LoadBalancer": "/networks/load-balancers/show",
+}
+_BUCKETS: Final = ("OS::Swift::Container", "Ringstead::Bucket")
+_NAMES_MAX: Final = 8
+
+
+def state_badge(thing: StackSummary | StackResource | stacks.StackEventRecord) -> Badge:
+    if isinstance(thing, StackResource) and thing.hook:
+        return Badge(f"held at {thing.hook}", "warn")
+    if thing.status == stacks.FAILED:
+        return Badge(f"{thing.action.lower()} failed", "bad")
+    if thing.action not in _WORDS:
+        return Badge("not created")
+    during, after = _WORDS[thing.action]
+    if thing.status == stacks.IN_PROGRESS:
+        return Badge(during, "busy")
+    return Badge(after, "warn" if thing.action in (stacks.ROLLBACK, stacks.SUSPEND) else "good")
+
+
+def _urgency(state: Badge) -> int:
+    return list(_ICONS).index(state.tone)
+
+
+def _link(resource: StackResource, project: str) -> Cell:
+    """Its name, which leads to its own page if it has one."""
+    if resource.nested_id:
+        return Link(resource.name, "/stacks/show", {"name": resource.nested_id, "project": project}, "rectangle-stack")
+    if not resource.physical_id:
+        return resource.name
+    if resource.type in _BUCKETS:
+        return Link(resource.name, "/buckets/browse", {"bucket": resource.physical_id})
+    path = "/alarms/show" if resource.type.endswith("Alarm") else _PAGES.get(resource.type)
+    return Link(resource.name, path, {"name": resource.physical_id, "project": project}) if path else resource.name
+
+
+class _Box(NamedTuple):
+    node: Node
+    name: Cell
+    type: str
+    state: Badge
+    hint: str
+
+
+def _box(node: Node, stack: StackSummary) -> _Box:
+    """A box for several shows their most urgent state, and leads to the list of them."""
+    first, states = node.resources[0], Counter(map(state_badge, node.resources))
+    kinds, worst = {each.type for each in node.resources}, min(states, key=_urgency)
+    kind = first.type.rpartition("::")[2].rpartition("/")[2] if len(kinds) == 1 else f"{len(kinds):,} types"
+    if len(node.resources) == 1:
+        return _Box(node, _link(first, stack.project), kind, worst, f"{first.name} ({first.type})")
+    query = {"name": stack.id, "project": stack.project, "box": first.name}
+    link = Link(f"{len(node.resources):,} resources", "/stacks/show", query)
+    hint = ", ".join(f"{count:,} {state.text}" for state, count in states.items())
+    return _Box(node, link, kind, Badge(f"{states[worst]:,} {worst.text}", worst.tone), hint)
+
+
+def resource_blocks(stack: StackSummary, resources: Sequence[StackResource], box_of: str) -> list[Block]:
+    """The graph and the list, or only the list of those that share a box with the resource `box_of`."""
+    if not resources:
+        return [_table(stack, resources, "Resources")]
+    graph = lay_out(resources)
+    for node in graph.boxes:
+        if any(each.name == box_of for each in node.resources):
+            return [_table(stack, node.resources, f"{len(node.resources):,} of {len(resources):,} resources")]
+    boxes = [_box(node, stack) for node in graph.boxes]
+    picture = Custom("stack_graph.html", {"graph": graph, "boxes": boxes, "height": BOX_HEIGHT, "icons": _ICONS})
+    return [picture, _table(stack, resources, "Resources")]
+
+
+def _table(stack: StackSummary, resources: Sequence[StackResource], title: str) -> Block:
+    def required(resource: StackResource) -> str:
+        more = len(resource.requires) - _NAMES_MAX
+        return ", ".join(sorted(resource.requires)[:_NAMES_MAX]) + f" and {more:,} more" * (more > 0)
+
+    return Table(
+        sorted(resources, key=lambda one: (one.status != stacks.FAILED, natural(one.name))),
+        {
+            "Name": lambda one: _link(one, stack.project),
+            "Type": lambda one: one.type,
+            "State": lambda one: (state_badge(one), one.reason if one.status == stacks.FAILED else ""),
+            "Depends on": required,
+        },
+        title=title,
+        empty="No resources.",
+    )

@@ -1,0 +1,84 @@
+"""The fields that describe a stack, and the `StackSource` that they give.
+
+static/stacks.js reads uploads into these fields. A browser tells a file's name without its folder, so a reference such as
+`lib/web.yaml` gets the upload `web.yaml`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from posixpath import basename
+
+from ringstead.api.console.frame.inputs import Inputs
+from ringstead.api.console.frame.view import Field, Refused
+from ringstead.api.console.text_lists import pairs, pairs_field
+from scheduler.records.stack_source import StackSource
+from scheduler.stacks.hot.errors import TemplateError
+from scheduler.stacks.hot.references import environment_files, template_files
+
+
+def source_fields(*, is_new: bool) -> list[Field]:
+    advice = "Paste it, or choose its file above." + ("" if is_new else " Leave it empty to keep the present one.")
+    return [
+        Field("template_upload", "Template file", "file"),
+        Field("template", "Template", "textarea", required=is_new, help=advice),
+        Field(
+            "uploads",
+            "Further files",
+            "file",
+            help="Nested templates, and what get_file reads. The form takes 1 MiB in all.",
+        ),
+        pairs_field("parameters", "Parameters", {}),
+        Field("environment_upload", "Environment file", "file", advanced=True),
+        Field("environment", "Environment", "textarea", advanced=True),
+    ]
+
+
+def read_source(inputs: Inputs, present_files: Iterable[str] = ()) -> StackSource:
+    """Uploads also replace the `present_files` of a stack. Parses templates, so run it in a thread. Raises Refused."""
+    # Not stripped: mistakes are reported by line, and the last line break may belong to a script.
+    template, environment = (
+        inputs.exact(name, "").replace("\r\n", "\n") if inputs.text(name, "") else ""
+        for name in ("template", "environment")
+    )
+    uploads = dict(zip(inputs.all("file_name"), inputs.all("file_text"), strict=False))
+    source = StackSource(
+        template,
+        inputs.text("template_name", "template"),
+        {},
+        (environment,) if environment else (),
+        dict(pairs(inputs, "parameters")),
+    )
+    if not uploads:
+        return source
+    referenced = _referenced(source, uploads)
+    names = set(map(basename, referenced))
+    keys: dict[str, str] = {}
+    for key in [*referenced, *(each for each in present_files if basename(each) not in names)]:
+        if basename(key) in uploads:
+            _claim(keys, key)
+    return replace(source, files={keys.get(name, name): text for name, text in uploads.items()})
+
+
+def _referenced(source: StackSource, uploads: Mapping[str, str]) -> list[str]:
+    """The keys by which the source, and the uploads that it uses, refer to uploads."""
+    keys: dict[str, str] = {}
+    documents = [
+        (template_files, source.template, source.name),
+        *((environment_files, text, "environment") for text in source.environments),
+    ]
+    for find, text, name in documents:
+        with suppress(TemplateError):  # the plan reports it
+            new = [each for each in find(text, name) if basename(each.key) in uploads and _claim(keys, each.key)]
+            documents += [(template_files, uploads[basename(each.key)], each.key) for each in new if each.is_template]
+    return list(keys.values())
+
+
+def _claim(keys: dict[str, str], key: str) -> bool:
+    """Note which key an upload stands for. Returns whether that is new."""
+    is_new = basename(key) not in keys
+    if (other := keys.setdefault(basename(key), key)) != key:
+        raise Refused(f"One upload cannot be both {other} and {key}. Use `ringstead stack apply`.", field="uploads")
+    return is_new
