@@ -13,6 +13,7 @@ from ringstead.api.core.cloud import listed_project
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
+from ringstead.api.identity.forms import require_delegation
 from ringstead.api.orchestration.bodies import SETTINGS, UPDATE_SETTINGS, source_of, stack_body, tags_of
 from ringstead.api.orchestration.paths import STACK, api_url, find_stack, links, stack_url
 from ringstead.api.orchestration.queries import PAGING, after_marker, limited, matching, sorted_by
@@ -155,6 +156,8 @@ async def wanted_stack(call: Call) -> stacks.CreateStack:
 
 @routes.post("/stacks", Rule.MEMBER, 201)
 async def create_stack(call: Call) -> Response:
+    """A stack outlives the token and can create keys, so it needs the right to delegate, as Heat's trust does."""
+    await require_delegation(call, call.project, call.user.role_ids)
     stack = await call.ask(await wanted_stack(call))
     url = stack_url(call, stack.name, stack.id)
     return json_response({"stack": {"id": stack.id, "links": links(self=url)}}, 201, {"location": url})
@@ -181,6 +184,7 @@ async def wanted_update(call: Call, stack: StackSummary) -> stacks.UpdateStack:
 @routes.put(STACK, Rule.MEMBER, 202)
 @routes.patch(STACK, Rule.MEMBER, 202)
 async def update_stack(call: Call) -> None:
+    await require_delegation(call, call.project, call.user.role_ids)
     await call.ask(await wanted_update(call, await find_stack(call)))
 
 

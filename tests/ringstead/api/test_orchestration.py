@@ -145,6 +145,22 @@ async def test_a_signal_needs_its_secret_and_no_log_shows_it(api):
     assert secret not in str(logs)
 
 
+async def test_a_restricted_credential_makes_no_stack(api):
+    """It could otherwise give itself a lasting key."""
+    alice = await api.user()
+    url, body = await create(alice, template=EMPTY), {"stack_name": "other", "template": EMPTY}
+    for unrestricted, statuses in ((False, (403, 403)), (True, (201, 202))):
+        wanted = {"application_credential": {"name": f"ci-{unrestricted}", "unrestricted": unrestricted}}
+        made = (await alice.post("/identity/v3/users/demo:alice/application_credentials", json=wanted)).json()
+        login = {"application_credential": {key: made["application_credential"][key] for key in ("id", "secret")}}
+        token = await alice.post(
+            "/identity/v3/auth/tokens", json={"auth": {"identity": {"methods": [*login], **login}}}
+        )
+        client = await api.client(token.headers["x-subject-token"])
+        answers = await client.post(f"{V1}/stacks", json=body), await client.put(url, json=body)
+        assert tuple(each.status_code for each in answers) == statuses
+
+
 async def test_an_operators_own_heat_replaces_ours_in_the_catalog(api):
     """Ours stays beside one in another region, and returns when theirs is disabled."""
     root, v3 = await api.user(name="root", admin=True), "/identity/v3"
