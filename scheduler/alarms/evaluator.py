@@ -16,7 +16,6 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -25,7 +24,8 @@ from sqlalchemy import Connection, select
 from sqlalchemy.exc import DBAPIError
 
 from scheduler.alarms.decisions import Decision
-from scheduler.alarms.event_types import Event, matches
+from scheduler.alarms.event_alarms import decide_events
+from scheduler.alarms.event_types import Event
 from scheduler.alarms.events import take_events
 from scheduler.alarms.firing import Firing
 from scheduler.alarms.meters import slot_s
@@ -33,7 +33,7 @@ from scheduler.alarms.observer import Observer
 from scheduler.alarms.time_constraints import is_within
 from scheduler.lifecycle.controller import Controller
 from scheduler.records import store
-from scheduler.records.alarms import ALARM, EVENT, NO_DATA, AlarmLeaseRecord, AlarmRecord
+from scheduler.records.alarms import EVENT, NO_DATA, AlarmLeaseRecord, AlarmRecord
 from scheduler.records.types import ServerRecord
 from scheduler.sql.statements import stored_rows
 from scheduler.transactions.operations import TransactionContext
@@ -53,8 +53,6 @@ SLOTS_PER_PAUSE: Final = 2000
 """After so many samples other tasks get their turn."""
 BATCH_MAX: Final = 20
 """The decisions in one transaction, for which requests wait."""
-EVENT_FIRINGS_MAX: Final = 200
-"""In one project and round. Each alarm that matches fires at least once."""
 LOCK: Final = "alarm evaluator"
 _TABLE: Final = store.TABLES[AlarmRecord]
 _VERSIONS: Final = select(*_TABLE.c["id", "revision", "updated_s", "acted_s"]).where(_TABLE.c.enabled)
@@ -203,16 +201,12 @@ class Evaluator:
 
     def _fire_events(self, transaction: TransactionContext, alarms: list[AlarmRecord], events: list[Event]) -> None:
         connection = transaction.connection
-        matched = {alarm.id: found for alarm in alarms if (found := _matching(alarm, events))}
-        for alarm_id, found in matched.items():
+        for alarm_id, decisions in decide_events(alarms, events).items():
             alarm = store.find(connection, AlarmRecord, alarm_id, lock=True)
-            if alarm is None or not alarm.enabled:
-                continue
-            count_max = max(1, EVENT_FIRINGS_MAX // len(matched)) if alarm.repeat_actions else 1
-            with self._isolated(alarm), connection.begin_nested():
-                timely = [each for each in found if is_within(alarm.time_constraints, each.time_s)]
-                for decision in _event_decisions(timely, count_max):
-                    alarm = self._firing.fire(transaction, alarm, decision)
+            if alarm is not None:
+                with self._isolated(alarm), connection.begin_nested():
+                    for decision in decisions:
+                        alarm = self._firing.fire(transaction, alarm, decision)
 
 
 def _locked_lease(connection: Connection) -> AlarmLeaseRecord:
@@ -223,16 +217,3 @@ def _locked_lease(connection: Connection) -> AlarmLeaseRecord:
 def _has_new_reason(alarm: AlarmRecord, decision: Decision) -> bool:
     """Data is still missing, for another cause. That is shown, but runs no action."""
     return alarm.state == decision.state == NO_DATA and alarm.reason != decision.reason
-
-
-def _matching(alarm: AlarmRecord, events: Sequence[Event]) -> list[Event]:
-    if alarm.state == ALARM and not alarm.repeat_actions:
-        return []
-    return [each for each in events if each.time_s >= alarm.watching_s and matches(alarm.rule, each)]
-
-
-def _event_decisions(events: Sequence[Event], count_max: int) -> list[Decision]:
-    decisions = [Decision(ALARM, each.text, {"type": "event", "event": each.as_json()}) for each in events[:count_max]]
-    if (more := len(events) - count_max) > 0:
-        decisions[-1] = replace(decisions[-1], reason=f"{decisions[-1].reason} (and {more} more)")
-    return decisions

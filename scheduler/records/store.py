@@ -83,7 +83,8 @@ def add(connection: Connection, record: R) -> None:
             statements.write(connection, _insert(TABLES[type(record)]), _columns(record))
     except IntegrityError:
         name = getattr(record, "name", "") or getattr(record, "id", "")
-        raise NameTaken(f"there is a {NOUNS[type(record)]} {name!r} already") from None
+        noun = NOUNS[type(record)]
+        raise NameTaken(f"there is {'an' if noun[0] in 'aeio' else 'a'} {noun} {name!r} already") from None
 
 
 def add_task(connection: Connection, record: TaskRecord) -> TaskRecord:

@@ -8,12 +8,13 @@ from itertools import product
 import pytest
 
 from scheduler.alarms.decisions import Reading, decide_threshold, reading
-from scheduler.alarms.event_types import OPERATIONS
+from scheduler.alarms.event_alarms import decide_events
+from scheduler.alarms.event_types import OPERATIONS, Event
 from scheduler.alarms.filters import parse_filter
 from scheduler.alarms.settings import RULES, SETTINGS, BadSetting, checked_settings
 from scheduler.alarms.time_constraints import is_within
 from scheduler.drivers.hypervisor import PowerAction
-from scheduler.records.alarms import ALARM, GROUP_THRESHOLD, NO_DATA, OK, AlarmRule
+from scheduler.records.alarms import ALARM, GROUP_THRESHOLD, NO_DATA, OK, AlarmRecord, AlarmRule
 from scheduler.records.types import ServerRecord, ServerState
 from scheduler.tasks.task_kinds import all_kinds
 
@@ -111,6 +112,18 @@ def test_time_constraints(start, hours, time, is_open):
     """Windows follow local time, can span days, and need only one of day and weekday."""
     constraint = {"start": start, "duration": hours * 3600, "timezone": "Europe/Paris"}
     assert is_within([constraint], datetime.fromisoformat(time).timestamp()) == is_open
+
+
+def test_a_flood_of_events_starves_no_alarm():
+    """The alarms that match share the firings, and the last one says that there were more."""
+
+    def alarm(name, *query):
+        checked = AlarmRule.of(checked_settings({"type": "event", "rule": {"query": query}})["rule"])
+        return AlarmRecord(id=name, name=name, project="demo", type="event", rule=checked, repeat_actions=True)
+
+    events = [Event("volume.create.end", "demo", 1, {"name": str(number)}) for number in range(500)]
+    decided = decide_events([alarm("all"), alarm("last", {"field": "traits.name", "value": "499"})], events)
+    assert [each[-1].reason.partition(" of ")[2] for each in decided.values()] == ["99 (and more events)", "499"]
 
 
 def test_every_event_has_a_source():
