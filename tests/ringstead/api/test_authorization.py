@@ -69,7 +69,8 @@ def test_rules_fit_their_routes():
             public = r"GET /\w+/?(v[0-9.]+/?|versions)?|POST /identity/v3/(auth/tokens|users/{user}/password)"
             assert re.fullmatch(public, f"{method} {path}") or path.endswith("/signal/{resource_id}/{url_secret}")
         assert rule is not Rule.USER or path.startswith("/identity/")
-        assert rule is not Rule.READER or method == "GET", path
+        is_search = path.startswith(("/alarming/v2/query/", "/alarming/v1/search/"))
+        assert rule is not Rule.READER or method == "GET" or is_search, path
 
 
 async def furnish(api, member):

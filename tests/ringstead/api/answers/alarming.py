@@ -55,6 +55,9 @@ async def tour(t: Tour) -> None:
     since = json.dumps({">=": {"timestamp": made["timestamp"] + "Z"}})
     found = await t.call("POST /v2/query/alarms/history", {"filter": since, "orderby": '[{"type": "ASC"}]', "limit": 1})
     assert [each["type"] for each in found] == ["creation"]
+    stranger = await t.api.user("other", "eve")
+    for path in ("alarms", "alarms/history"):
+        assert (await stranger.post(f"/alarming/v2/query/{path}", json={})).json() == []
     for route in ANSWERS:
         if not route.startswith("P"):
             await t.call(route)
