@@ -121,7 +121,7 @@ def find_all(connection: Connection, kind: type[R], ids: Collection[str | int]) 
     return [record for query, values in queries for record in _records(connection, kind, query, values)]
 
 
-def all_of(connection: Connection, kind: type[R], **where: Any) -> list[R]:
+def all_of(connection: Connection, kind: type[R], /, **where: Any) -> list[R]:
     """All records of a kind (with these values in these columns), in the order of names or ids."""
     values = {name: _plain(value) for name, value in where.items()}
     return _records(connection, kind, _select(TABLES[kind], *where), values)
@@ -147,7 +147,7 @@ def names_of(connection: Connection, kind: type[R], ids: Collection[str]) -> dic
     return dict(_lookup(TABLES[kind], "id", "name").rows(connection, ids))
 
 
-def count_of(connection: Connection, kind: type[R], **where: Any) -> int:
+def count_of(connection: Connection, kind: type[R], /, **where: Any) -> int:
     values = {name: _plain(value) for name, value in where.items()}
     return int(statements.stored_rows(connection, _count(TABLES[kind], *where), values)[0][0])
 

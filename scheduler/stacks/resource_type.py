@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Set
 from dataclasses import dataclass, field
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.lifecycle.servers.needs import Need
@@ -24,9 +24,6 @@ from scheduler.stacks.hot.schema import Member as Member
 from scheduler.stacks.hot.schema import Schema, Values
 
 T = TypeVar("T")
-
-DELIVERY: Final = "delivery"
-"""The key in a guest's signal by which a second delivery is recognized."""
 
 
 class ResourceFailed(SchedulerError):
@@ -115,7 +112,7 @@ class Resource(Cloud, Protocol):
     def part_id(self, key: str) -> str:
         """A UUID that follows from `id` and the key."""
 
-    def signal_url(self, *, for_guest: bool = False) -> str:
+    def signal_url(self) -> str:
         """A URL with a secret that works for this resource alone."""
 
 
@@ -136,9 +133,11 @@ class Step(Resource, Protocol):
 
     is_unattended: bool
     """`request_update` has started it, and no user."""
+    template_digest: str
+    """For groups: it changes with the files and the environment that decide what a member is."""
 
-    def digest_of(self, type_name: str) -> str:
-        """It changes with the files and the environment that decide what a member of this type is."""
+    async def metadata_address(self, *, of_all_guests: bool) -> str:
+        """Empty unless the metadata service runs for some of the cloud's guests, or for all."""
 
     async def read_members(self, names: Collection[str] | None = None) -> Mapping[str, MemberState]:
         """These members of the nested stack, or all."""

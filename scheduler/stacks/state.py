@@ -220,7 +220,7 @@ class RecordedResource:
     def part_id(self, key: str) -> str:
         return str(uuid.uuid5(uuid.NAMESPACE_OID, f"{self.id} {key}"))
 
-    def signal_url(self, *, for_guest: bool = False) -> str:
+    def signal_url(self) -> str:
         return f"{self.tree.stack.api_url}/signal/{self.node.id}/{signal_secret(self.tree.secrets, self.node.id)}"
 
 

@@ -21,10 +21,11 @@ from scheduler.drivers.network_plan import NetworkPlan
 from scheduler.drivers.notes import MemoryNotes
 from scheduler.libvirt.calls.host import AwaitChange, Describe
 from scheduler.libvirt.calls.marks import ReadMarks, WriteMarks
-from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, Identity, NetworkStatus
+from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, ExchangeSignals, Identity, NetworkStatus
 from scheduler.libvirt.controller.driver import LibvirtPool
 from scheduler.libvirt.controller.hosts import Member
 from scheduler.libvirt.model import Nic, Report, Vm, VmReport
+from scheduler.libvirt.network.signals import SignalQueue
 from scheduler.libvirt.wire import NO_ANSWER, SILENCE_S, Access, Agent, Call, pack, unpack
 from scheduler.lifecycle.controller import Controller, ControllerSettings
 from scheduler.pools.chooser import RingChooser, TrackedClaims
@@ -62,6 +63,7 @@ class ModelHost:
     is_silent: bool = False
     network_agent: Agent | None = None
     """A real one, which then gets the plan."""
+    signals: SignalQueue = field(default_factory=SignalQueue)
     calls: list[tuple[Call, NetworkPlan]] = field(default_factory=list)
 
     @property
@@ -91,6 +93,8 @@ class ModelHost:
             case AwaitChange():
                 await trio.sleep(1)
                 return True
+            case ExchangeSignals():
+                return await self.signals.exchange(call.answers, call.wait_s)
             case ReadMarks() | WriteMarks():
                 return ()
         self.calls.append((call, self.plan))
@@ -142,7 +146,9 @@ def model_hosts(count: int) -> Iterator[ModelHosts]:
 
 
 @asynccontextmanager
-async def model_cloud(hosts: ModelHosts, folder: Path, may=lambda *question: True) -> AsyncIterator[ServedCloud]:
+async def model_cloud(
+    hosts: ModelHosts, folder: Path, may=lambda *question: True, now_s=time.time
+) -> AsyncIterator[ServedCloud]:
     """A controller whose only pool is these hosts."""
     engine, shelf = open_database(sqlite_url(folder / "controller.db"), one_connection=True), Shelf()
     with engine.begin() as connection:
@@ -155,7 +161,7 @@ async def model_cloud(hosts: ModelHosts, folder: Path, may=lambda *question: Tru
     claims = SqlClaims(engine, time.time)
     chooser = RingChooser(claims, time.monotonic)
     database, tracked = Database(engine, in_threads=False), TrackedClaims(claims, chooser.apply)
-    tools = Tools(database, tracked, Pools(connect), chooser, shelf, time.time, lambda: str(uuid.uuid4()))
+    tools = Tools(database, tracked, Pools(connect), chooser, shelf, now_s, lambda: str(uuid.uuid4()))
     secrets = PoolSecrets(bytes(32))
     controller = Controller("one", tools, chooser, connect, ControllerSettings(), secrets=secrets)
     async with trio.open_nursery() as nursery:

@@ -18,6 +18,7 @@ from typing import Final
 from scheduler.records.stacks import COMPLETE, CREATE, FAILED, IN_PROGRESS, UPDATE, StackResourceRecord
 from scheduler.stacks.engine.actions import inspect
 from scheduler.stacks.engine.graph import walk
+from scheduler.stacks.engine.members import template_digest
 from scheduler.stacks.engine.removal import clean_up, remove
 from scheduler.stacks.engine.run import Refused, Run
 from scheduler.stacks.engine.scopes import Level, recorded_values
@@ -273,6 +274,8 @@ class ChangingStep(RunningStep):
     def __init__(self, change: Change) -> None:
         super().__init__(change.run, change.node, change.wanted)
         self.scope, self._source_id = change.level.scope, change.source_id
+        if change.node.type.member_property:
+            self.template_digest = template_digest(self.scope, self.name)
 
     async def apply_members(self, members: Mapping[str, Member | None]) -> Mapping[str, tuple[Schema, Outcome]]:
         run, given = self.run, {name: each for name, each in members.items() if each is not None}

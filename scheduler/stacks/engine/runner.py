@@ -19,10 +19,11 @@ from scheduler.records import store
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.stacks import CREATE, DELETE, IN_PROGRESS, ROLLBACK, UPDATE, StackRecord
 from scheduler.stacks.catalog import resource_types
-from scheduler.stacks.engine import leases
+from scheduler.stacks.engine import guest_signals, leases
 from scheduler.stacks.engine.access import Access, Turns
 from scheduler.stacks.engine.actions import act
 from scheduler.stacks.engine.converge import converge
+from scheduler.stacks.engine.healing import Healer
 from scheduler.stacks.engine.journal import Journal
 from scheduler.stacks.engine.operations import Operations, forget_expired
 from scheduler.stacks.engine.removal import clean_up
@@ -82,6 +83,8 @@ class Engine:
                 await trio.sleep(0.1)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(jobs.repeat, "deleted stacks", self._expire, EXPIRY_S)
+            nursery.start_soon(Healer(self.tools, self.secrets, self.log_in).run)
+            nursery.start_soon(guest_signals.run, self.tools, self.secrets)
             await jobs.repeat("stacks", partial(self._poll, nursery), POLL_S, wake=lambda: self._woken.wait())
 
     async def _expire(self) -> None:

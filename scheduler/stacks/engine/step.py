@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
 from typing import Any, TypeVar
 
 from sqlalchemy import Connection
 
+from scheduler.networks.guest_services import read_settings
+from scheduler.networks.operations.fabric import cluster_fabric, is_libvirt_only
+from scheduler.stacks.engine.members import read_members
 from scheduler.stacks.engine.run import Run
 from scheduler.stacks.engine.signals import by_reference
 from scheduler.stacks.hot.definition import Evaluated
 from scheduler.stacks.hot.schema import Member, Schema, Values
-from scheduler.stacks.resource_type import Outcome, ResourceFailed
+from scheduler.stacks.resource_type import MemberState, Outcome, ResourceFailed
 from scheduler.stacks.state import Node, RecordedResource, merge_data, open_data
 
 T = TypeVar("T")
@@ -20,6 +23,8 @@ T = TypeVar("T")
 
 class RunningStep(RecordedResource):
     """Without `wanted`, it has the recorded properties."""
+
+    template_digest = ""
 
     def __init__(self, run: Run, node: Node, wanted: Evaluated | None = None) -> None:
         super().__init__(run.tree, node, partial(run.access.ask, node.id), wanted.properties if wanted else None)
@@ -32,8 +37,13 @@ class RunningStep(RecordedResource):
         )
         self.predecessor_data = run.tree.nodes[self.predecessor_id].data if self.predecessor_id else {}
 
-    def digest_of(self, type_name: str) -> str:
-        return type_name
+    async def metadata_address(self, *, of_all_guests: bool) -> str:
+        pools = self.run.tools.pools
+        is_served = is_libvirt_only(pools) if of_all_guests else cluster_fabric(pools) is not None
+        return (await self.run.read(read_settings)).metadata_address if is_served else ""
+
+    async def read_members(self, names: Collection[str] | None = None) -> Mapping[str, MemberState]:
+        return await read_members(self.tree, self.id, self.ask, names)
 
     def now_s(self) -> float:
         return self.run.tools.now_s()

@@ -19,6 +19,7 @@ from typing import Any, Final
 
 import trio
 
+from scheduler.stacks.hot.limits import check_copies
 from scheduler.stacks.hot.schema import BadProperty, Member, Property, Schema, Unknown, Values, first_unknown, follow
 from scheduler.stacks.resource_type import Outcome, ResourceFailed, ResourceType, Step
 from scheduler.stacks.types.heat.group_rules import batches
@@ -51,8 +52,6 @@ class Group(ResourceType):
     """Its outcome has all that its members have reported, under `members`. The attributes are derived from that."""
 
     secret_attributes = ("members",)
-    counts_by_position = False
-    """Whether the N in `resource.N` is a position instead of a name."""
 
     def member(self, properties: Values, name: str) -> Member:
         given = properties[self.member_property]
@@ -74,7 +73,7 @@ class Group(ResourceType):
             {"name": name, "ref": each.reference, "values": dict(each.attributes), "is_group": isinstance(kind, Group)}
             for name, (kind, each) in sorted(members.items(), key=lambda item: (len(item[0]), item[0]))
         ]
-        return Outcome({"members": listed, "by_position": self.counts_by_position, "removed": data.get("removed", [])})
+        return Outcome({"members": listed, "is_scaling": self.is_scaling_group, "removed": data.get("removed", [])})
 
     def attribute(self, values: Values, path: Sequence[Any]) -> Any:
         if not path or path[0] == "show":
@@ -83,7 +82,7 @@ class Group(ResourceType):
 
     def digest(self, step: Step, name: str) -> str:
         member = self.member(step.properties, name)
-        text = json.dumps([step.digest_of(member.type), member.properties, member.metadata], sort_keys=True)
+        text = json.dumps([step.template_digest, member.type, member.properties, member.metadata], sort_keys=True)
         return hashlib.sha256(text.encode()).hexdigest()[:16]
 
     async def apply(self, step: Step, changed: Collection[str], kept: Collection[str] = ()) -> Outcome:
@@ -139,7 +138,7 @@ async def _until_healthy(step: Step, names: Sequence[str], timeout_s: float) -> 
 
 def _attribute(values: Values, path: Sequence[Any]) -> Any:
     members, key, rest = values.get("members", []), str(path[0]), path[1:]
-    is_scaling = values.get("by_position")
+    is_scaling = values.get("is_scaling")
     if key.startswith("resource."):
         _, name, *inner = key.split(".", 2)
         found = follow(members, [name]) if is_scaling else next((m for m in members if m["name"] == name), None)
@@ -178,7 +177,9 @@ class ResourceGroup(Group):
     properties = {
         "count": Property("integer", "How many.", default=1, minimum=0, maximum=MEMBER_COUNT_MAX, on_change="update"),
         "resource_def": DEFINITION,
-        "index_var": Property("string", "In properties, the member's name replaces this text.", default="%index%"),
+        "index_var": Property(
+            "string", "In properties, the member's name replaces this text.", default="%index%", minimum=3
+        ),
         "removal_policies": Property(
             "list",
             "Members to delete. Their names are not used again.",
@@ -208,8 +209,8 @@ class ResourceGroup(Group):
         return True
 
     def validate(self, properties: Values) -> None:
-        if isinstance(properties["index_var"], str) and len(properties["index_var"]) < len("%i%"):
-            raise BadProperty("index_var needs at least 3 characters, such as %i%", "index_var")
+        if isinstance(properties["count"], int):
+            check_copies(properties["resource_def"], properties["count"])
 
     def member(self, properties: Values, name: str) -> Member:
         plain = super().member(properties, name)

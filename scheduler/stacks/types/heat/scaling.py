@@ -10,7 +10,9 @@ A group's data:
     scaled_s, cooldown_s   the last scaling, and how long it blocks the next
     zones, unhealthy       what decides who goes first. A plan reads them too, so it names the same members
     reported               the ids of the balancer members that an alarm has found down
-    replace                a member that `engine.healing` has given up on
+    replace, replacement   the member that `heal` has last given up on, and its successor
+    healed_s, pause_s      when that was, and how long to wait if the successor fails too
+    with_data              the unhealthy members that stay because they hold data
 
 Invariant: scaling and healing only add and delete members. They never change one, and leave no failed one behind.
 """
@@ -19,15 +21,19 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from typing import Any, Final
 
 from scheduler.errors import RequestError
+from scheduler.stacks.hot.limits import check_copies
 from scheduler.stacks.hot.schema import BadProperty, Member, Property, Values, first_unknown, follow
-from scheduler.stacks.resource_type import Outcome, ResourceFailed, ResourceType, Signalled, Step
+from scheduler.stacks.resource_type import MemberState, Outcome, ResourceFailed, ResourceType, Signalled, Step
 from scheduler.stacks.types.heat.group_rules import adjusted_size, cooldown_left_s, survivors
 from scheduler.stacks.types.heat.groups import DEFINITION, MEMBER_COUNT_MAX, ROLLING, Group
 
+HEAL_PAUSE_S: Final = 60.0
+HEAL_PAUSE_S_MAX: Final = 3600.0
+_SPARE: Final = "spare-"
 _SIZES: Final = ("min_size", "max_size", "desired_capacity")
 _PERCENT: Final = "percent_change_in_capacity"
 _COOLDOWN: Final = Property(
@@ -61,7 +67,6 @@ class AutoScalingGroup(Group):
 
     name = "OS::Heat::AutoScalingGroup"
     member_property = "resource"
-    counts_by_position = True
     is_scaling_group = True
     properties = {
         "resource": DEFINITION,
@@ -87,6 +92,7 @@ class AutoScalingGroup(Group):
         least, most, desired = sizes = [properties[key] for key in _SIZES]
         if first_unknown(sizes):
             return
+        check_copies(properties["resource"], most)
         if least > most:
             raise BadProperty(f"min_size is {least}: make it at most max_size, which is {most}", "min_size")
         if desired is not None and not least <= desired <= most:
@@ -105,7 +111,7 @@ class AutoScalingGroup(Group):
     async def _converge(self, step: Step) -> Outcome:
         await step.save(**_resized(step.properties, step.data))
         if self.must_roll(step, names := step.data["names"]):
-            spares = (f"spare-{number}" for number in itertools.count(1))
+            spares = (f"{_SPARE}{number}" for number in itertools.count(1))
             grace_s = step.properties["health_check"]["grace_period"]
             await self.roll(step, names, spares, step.properties["rolling_updates"], grace_s)
         return await self.apply(step, names)
@@ -113,15 +119,18 @@ class AutoScalingGroup(Group):
     async def _scale(self, step: Step) -> Outcome:
         complete = await _note_members(step)
         await step.save(**_resized(step.properties, step.data))
-        names = step.data["names"]
+        # After a failed rolling update, its spares may be all that serves.
+        names, spares = step.data["names"], {name for name in complete if name.startswith(_SPARE)}
         try:
-            outcome = await self.apply(step, [name for name in names if name not in complete], complete & set(names))
+            outcome = await self.apply(
+                step, [name for name in names if name not in complete], (complete & set(names)) | spares
+            )
         except ResourceFailed:
             complete = await _note_members(step)
             names = [name for name in names if name in complete]
             size = max(len(names), min(step.data["size"], step.data.get("reached", 0)))
             await step.save(names=names, size=size, reached=size, scaled_s=step.now_s())
-            await self.apply(step, (), names)
+            await self.apply(step, (), {*names, *spares})
             raise
         await step.save(scaled_s=step.now_s())
         return outcome
@@ -155,6 +164,33 @@ def _resized(properties: Values, data: Values) -> dict[str, Any]:
     names = survivors(names, size, set(data.get("unhealthy", ())), data.get("zones", {}))
     new = [f"member-{serial + 1 + index}" for index in range(size - len(names))]
     return {"names": names + new, "serial": serial + len(new), "size": size, "desired": desired}
+
+
+def heal(group: Signalled, states: Mapping[str, MemberState], down_s: Mapping[str, float], with_data: Set[str]) -> str:
+    """Replace at most one member, and return the event's text. `down_s` says how long each has been unhealthy.
+
+    The newest goes first. So if the cause lies outside the members, only the replacement is replaced again.
+    """
+    data, settings, reported = group.data, group.properties["health_check"], set(group.data.get("reported", ()))
+    grace_s = settings["grace_period"] if settings["replace"] else math.inf
+    due = {name for name, each in down_s.items() if each >= grace_s or states[name].ids & reported}
+    group.save(unhealthy=sorted(down_s), reported=[], with_data=sorted(due & with_data))
+    if new := (due & with_data) - set(data.get("with_data", ())):
+        return f"Not replaced: {min(new)} is unhealthy, but holds data. Repair it, or mark it unhealthy and update"
+    last = data.get("replacement", "")
+    is_unproven = last in states and last not in with_data and (states[last].fault or states[last].doubt)
+    candidates = (due - with_data) & {last} if is_unproven else due - with_data
+    is_short = len(states) < data["size"]
+    name = "" if is_short else next((each for each in reversed(data["names"]) if each in candidates), None)
+    healed_s = data.get("healed_s", -math.inf)
+    is_again = (is_short or name == last) and cooldown_left_s(group.now_s, healed_s, grace_s + 2 * HEAL_PAUSE_S_MAX)
+    pause_s = data["pause_s"] if is_again else HEAL_PAUSE_S
+    if name is None or cooldown_left_s(group.now_s, healed_s, pause_s):
+        return ""
+    group.save(replace=name, replacement=f"member-{data['serial'] + 1}", cooldown_s=group.properties["cooldown"] or 0)
+    group.save(healed_s=group.now_s, pause_s=min(2 * pause_s, HEAL_PAUSE_S_MAX))
+    group.request_update()
+    return f"Replacing {name}: {states[name].fault}" if name else "Adding the members that could not be created"
 
 
 class ScalingPolicy(ResourceType):

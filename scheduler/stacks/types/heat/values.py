@@ -9,15 +9,16 @@ from typing import Final
 
 import trio
 
+from scheduler.stacks.hot.properties import check_fields
 from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
 from scheduler.stacks.resource_type import Outcome, ResourceFailed, ResourceType, Step
 
 _VALUE_TYPES: Final = {
-    "string": str,
-    "number": int | float,
-    "comma_delimited_list": list,
-    "json": dict | list,
-    "boolean": bool,
+    "string": Property("string"),
+    "number": Property("number"),
+    "comma_delimited_list": Property("list"),
+    "json": Property("map"),
+    "boolean": Property("boolean"),
 }
 _CLASSES: Final = {
     "lettersdigits": string.ascii_letters + string.digits,
@@ -49,7 +50,7 @@ class Value(ResourceType):
 
     name = "OS::Heat::Value"
     properties = {
-        "value": Property("any", "The value.", required=True, on_change="update"),
+        "value": Property("any", "The value.", on_change="update"),
         "type": Property("string", "The type that it must have.", allowed=tuple(_VALUE_TYPES), on_change="update"),
     }
     attributes = {"value": "The value."}
@@ -62,7 +63,10 @@ class Value(ResourceType):
     def predict(self, properties: Values) -> Outcome | None:
         if first_unknown(dict(properties)):
             return None
-        return Outcome({"value": properties["value"]})
+        value, kind = properties["value"], properties["type"]
+        if kind is None or (kind == "json" and isinstance(value, list)):
+            return Outcome({"value": value})
+        return Outcome(check_fields({"value": _VALUE_TYPES[kind]}, {"value": value}, ()))
 
 
 class RandomString(ResourceType):

@@ -10,17 +10,21 @@ from __future__ import annotations
 
 import json
 import shlex
+from itertools import chain
 from typing import Final
 
 import trio
 
 from scheduler.errors import RequestError
 from scheduler.stacks.hot.schema import Property, Values
-from scheduler.stacks.resource_type import DELIVERY, Outcome, ResourceFailed, ResourceType, Signalled, Step
+from scheduler.stacks.resource_type import Outcome, ResourceFailed, ResourceType, Signalled, Step
 
 SIGNAL_COUNT_MAX: Final = 1000
 SIGNALS_BYTES_MAX: Final = 1 << 20
+DEPTH_MAX: Final = 32
 REASON_CHARS_MAX: Final = 255
+DELIVERY: Final = "delivery"
+"""The key in a guest's signal by which a second delivery is recognized."""
 _KEYS: Final = ("status", "reason", "data", "id")
 
 
@@ -74,12 +78,23 @@ class WaitConditionHandle(ResourceType):
 
 
 async def _url(step: Step) -> str:
-    return step.signal_url()
+    transport, url = step.properties["signal_transport"], step.signal_url()
+    address = await step.metadata_address(of_all_guests=transport != "METADATA_SIGNAL")
+    if transport == "METADATA_SIGNAL" and not address:
+        raise ResourceFailed("this cloud has no metadata service; set signal_transport to HEAT_SIGNAL")
+    is_local = address and transport in ("METADATA_SIGNAL", "TOKEN_SIGNAL")
+    return f"http://{address}{url[url.rindex('/signal/') :]}" if is_local else url
 
 
 def _checked(body: Values, number: int) -> Values:
     if unknown := body.keys() - {*_KEYS, DELIVERY}:
         raise RequestError(f"a signal has no key {min(unknown)[:40]!r}; use {', '.join(_KEYS)}")
+    level = list(body.values())
+    for _ in range(DEPTH_MAX):
+        inner = (each.values() if isinstance(each, dict) else each for each in level if isinstance(each, dict | list))
+        level = list(chain.from_iterable(inner))
+    if level:
+        raise RequestError(f"a signal can be nested at most {DEPTH_MAX} deep; send its data as a string")
     signal = {"status": "SUCCESS", "reason": f"Signal {number} received", "data": None, **body}
     if signal["status"] not in ("SUCCESS", "FAILURE"):
         raise RequestError("a signal's status must be SUCCESS or FAILURE")

@@ -1,0 +1,103 @@
+"""Watches the members of scaling groups, and has a group replace those that stay unhealthy.
+
+Idea: this job only reads the cloud. Its decision reaches the group like a signal, so the engine does the work.
+
+Invariants:
+- A grace period runs on this process's monotonic clock. A restart, an operation or a gap in the data starts it again.
+- The pause between replacements is in the group's data, so it holds across controllers.
+- A member that holds data is never replaced here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Set
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import trio
+from sqlalchemy import Connection
+
+from scheduler.errors import ServiceError
+from scheduler.records import store
+from scheduler.records.secrets import PoolSecrets
+from scheduler.records.stacks import CHECK, COMPLETE, FAILED, SUSPEND, StackRecord, StackResourceRecord
+from scheduler.stacks.engine.members import read_members
+from scheduler.stacks.engine.signals import SignalledResource
+from scheduler.stacks.resource_type import MemberState
+from scheduler.stacks.state import Ask, Node, RecordedResource, Tree
+from scheduler.stacks.types.heat.scaling import AutoScalingGroup, heal
+from scheduler.tasks.tools import Tools
+from scheduler.transactions.operations import TransactionContext
+
+EVERY_S: Final = 15.0
+EVERY_S_MAX: Final = 300.0
+BUSY_SHARE_MAX: Final = 0.02
+"""A cloud with many members is checked less often."""
+
+
+class Healer:
+    def __init__(
+        self, tools: Tools, secrets: PoolSecrets, log_in: Callable[[StackRecord, None], Awaitable[Ask]]
+    ) -> None:
+        self._tools, self._secrets, self._log_in = tools, secrets, log_in
+        self._since_s: dict[tuple[str, int], Mapping[str, float]] = {}
+        """By group and the stack's operation: since when each member is unhealthy."""
+
+    async def run(self) -> None:
+        await self._tools.jobs.repeat("scaling groups", self._check_all, EVERY_S)
+
+    async def _check_all(self) -> float:
+        began_s, database = trio.current_time(), self._tools.database
+        earlier, self._since_s = self._since_s, {}
+        groups = await database.look_up(
+            lambda each: store.all_of(each, StackResourceRecord, kind=AutoScalingGroup.name)
+        )
+        for root_id in sorted({each.root_id for each in groups}):
+            # The stack may be gone by now, or its user may have lost the rights.
+            with suppress(store.NoSuchRecord, ServiceError):
+                tree = await database.transact(partial(self._read, root_id))
+                for group in tree.nodes.values():
+                    if group.record.kind == AutoScalingGroup.name and group.is_usable and not group.state.external_id:
+                        key = group.id, tree.stack.operation
+                        self._since_s[key] = await self._check(tree, group, earlier.get(key, {}))
+        return min(max(EVERY_S, (trio.current_time() - began_s) / BUSY_SHARE_MAX), EVERY_S_MAX)
+
+    def _read(self, root_id: str, connection: Connection) -> Tree:
+        """Without resources if they must be left alone. After a failed operation, the records may not fit the cloud."""
+        stack = store.get(connection, StackRecord, root_id)
+        is_settled = stack.status == COMPLETE or (stack.action, stack.status) == (CHECK, FAILED)
+        if not is_settled or stack.action == SUSPEND or stack.halt_cause:
+            return Tree(stack, self._secrets)
+        return Tree.read(connection, self._secrets, stack)
+
+    async def _check(self, tree: Tree, group: Node, earlier: Mapping[str, float]) -> Mapping[str, float]:
+        ask, data = await self._log_in(tree.stack, None), group.data
+        states, now_s = await read_members(tree, group.id, ask, data["names"]), trio.current_time()
+        since_s = {name: earlier.get(name, now_s) for name, each in states.items() if each.fault}
+        if group.record.update_requests:
+            return {name: each for name, each in since_s.items() if states[name].is_created}
+        if since_s or data.get("unhealthy") or data.get("reported") or len(states) < data["size"]:
+            with_data = {name for name in since_s if await _holds_data(tree, group, name, ask)}
+            down_s = {name: now_s - each for name, each in since_s.items()}
+            await self._tools.database.transact(partial(self._decide, tree.stack, group, states, down_s, with_data))
+        return since_s
+
+    def _decide(
+        self,
+        stack: StackRecord,
+        seen: Node,
+        states: Mapping[str, MemberState],
+        down_s: Mapping[str, float],
+        with_data: Set[str],
+        connection: Connection,
+    ) -> None:
+        transaction = TransactionContext(connection, self._tools.now_s(), self._tools.new_id, secrets=self._secrets)
+        group = SignalledResource(transaction, stack.project, seen.id)
+        if not group.is_busy and (group.tree.stack.operation, group.data) == (stack.operation, seen.data):
+            group.commit(heal(group, states, down_s, with_data))
+
+
+async def _holds_data(tree: Tree, group: Node, name: str, ask: Ask) -> bool:
+    nodes = [each for member in tree.creations(group.id, name) for each in tree.deleted_with(member)]
+    return any([await each.type.data_at_risk(RecordedResource(tree, each, ask)) for each in nodes])

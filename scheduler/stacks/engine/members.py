@@ -1,0 +1,91 @@
+"""What a group needs to know of its members: their health and zones, and whether their templates have changed.
+
+Invariant: only a positive finding is a fault. What can't be read is a doubt.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from typing import Any, Final
+
+from scheduler.errors import ServiceError
+from scheduler.stacks.engine.scopes import Bound
+from scheduler.stacks.hot.schema import BadProperty
+from scheduler.stacks.redaction import without_secrets
+from scheduler.stacks.resource_type import MemberState
+from scheduler.stacks.state import Ask, Node, RecordedResource, Tree
+
+_ZONE: Final = "OS-EXT-AZ:availability_zone"
+_POOL_MEMBER: Final = "OS::Octavia::PoolMember"
+
+
+async def read_members(
+    tree: Tree, group_id: str, ask: Ask, names: Collection[str] | None = None
+) -> dict[str, MemberState]:
+    nodes = tree.children(group_id) if names is None else [tree.current(group_id, name) for name in names]
+    return {each.name: await _read(tree, each, ask) for each in nodes if each and each.record.is_current}
+
+
+async def _read(tree: Tree, member: Node, ask: Ask) -> MemberState:
+    parts, fault, doubt, zone = list(_parts(tree, member)), "", "", ""
+    for node in parts:
+        found = await _read_part(tree, node, ask)
+        prefix = "" if node is member else f"{node.name}: "
+        fault = fault or (found.fault and prefix + without_secrets(found.fault, node.properties, node.state.secret))
+        doubt = doubt or (found.doubt and prefix + found.doubt)
+        zone = zone or node.state.attributes.get(_ZONE, "")
+    return MemberState(member.state.phase == "created", fault, doubt, zone, {each.id for each in parts})
+
+
+def _parts(tree: Tree, node: Node) -> Iterator[Node]:
+    """An inner scaling group heals itself, and a new member would not repair an external resource."""
+    if node.record.is_current and not node.state.external_id:
+        yield node
+        for child in () if node.type.is_scaling_group else sorted(tree.children(node.id), key=lambda each: each.name):
+            yield from _parts(tree, child)
+
+
+async def _read_part(tree: Tree, node: Node, ask: Ask) -> MemberState:
+    if node.state.phase != "created" or node.state.is_marked:
+        return MemberState(fault=node.state.fault or "it is incomplete")
+    try:
+        seen = await node.type.observe(RecordedResource(tree, node, ask), node.outcome)
+    except ServiceError:
+        return MemberState(doubt="it can't be read")
+    if seen is None:
+        return MemberState(fault="it no longer exists")
+    is_checked = node.record.kind == _POOL_MEMBER and node.properties["admin_state_up"]
+    if is_checked and seen.attributes["operating_status"] == "OFFLINE":
+        return MemberState(doubt="its load balancer has not checked it")
+    return MemberState(fault=seen.fault)
+
+
+def template_digest(scope: Bound, name: str) -> str:
+    """Of all that decides what a group's members are, apart from the group's properties."""
+    return hashlib.sha256(json.dumps(list(_inputs(scope, name)), sort_keys=True, default=repr).encode()).hexdigest()
+
+
+def _inputs(outer: Bound, name: str) -> Iterator[object]:
+    if (sample := outer.sample(name)) is None:
+        return
+    scope, library = sample[0], outer.library
+    if outer.resources[name].type is None:
+        yield scope.template.resources, scope.template.conditions
+        yield {key: each for key, each in scope.parameters.items() if scope.given.get(key) is None}
+        for reference in sorted(_files_read(scope.template.resources)):
+            with suppress(BadProperty):  # a false condition hides it
+                yield library.files[library.file_key(reference, scope.template.document.name)]
+    for key, each in sorted(scope.resources.items()):
+        yield each.type and each.type.name
+        yield from _inputs(scope, key)
+
+
+def _files_read(value: Any) -> Iterator[str]:
+    if isinstance(value, dict) and isinstance(value.get("get_file"), str):
+        yield value["get_file"]
+    elif isinstance(value, dict | list):
+        for each in value.values() if isinstance(value, dict) else value:
+            yield from _files_read(each)
