@@ -58,7 +58,9 @@ alarm_options = combined(
 def settings_from(session: Session, project: str, options: Fields, old: Fields) -> Fields:
     """The settings that the options change. `old` is empty for a new alarm. Raises UsageError."""
     options = {name: value for name, value in given(**options).items() if value != ()}
-    settings = {key: options[key] for key in ("repeat_actions", "severity", "description", "enabled") if key in options}
+    settings: Fields = {
+        key: options[key] for key in ("repeat_actions", "severity", "description", "enabled") if key in options
+    }
     settings |= _actions(options, old)
     if old and not options.keys() & {*_OF_METRICS, "server", "group", "event", "where", "load_balancer"}:
         return settings
@@ -146,6 +148,6 @@ def _actions(options: Fields, old: Fields) -> Fields:
     if "on" in options and not (mails or urls):
         raise UsageError("--on needs --mail or --url")
     for key in (_LISTS[state] for state in options.get("on", ("alarm",)) if mails or urls):
-        kept = [url for url in lists.get(key, old.get(key, ())) if not (mails if url.startswith("mailto:") else urls)]
+        kept = [url for url in (old | lists).get(key, ()) if not (mails if url.startswith("mailto:") else urls)]
         lists[key] = [*kept, *mails, *urls]
     return lists
