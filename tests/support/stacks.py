@@ -9,6 +9,7 @@ async with served_cloud(tmp_path) as cloud, running_stacks(cloud.service) as sta
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -41,6 +42,12 @@ def source_of(template: str | dict, parameters=None, files=None, environment=Non
     texts = {name: text_of(each) for name, each in (files or {}).items()}
     environments = (json.dumps(environment),) if environment else ()
     return StackSource(text_of(template), files=texts, environments=environments, parameters=parameters or {})
+
+
+def files_of(page: str) -> dict[str, str]:
+    """The YAML blocks of a page of the manual that begin with a file's name."""
+    text = (Path(__file__).parents[2] / page).read_text()
+    return dict(re.findall(r"```yaml\n# (\S+)\n(.*?)```", text, re.DOTALL))
 
 
 @dataclass

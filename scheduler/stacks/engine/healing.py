@@ -26,7 +26,7 @@ from scheduler.stacks.engine.members import read_members
 from scheduler.stacks.engine.signals import SignalledResource
 from scheduler.stacks.resource_type import MemberState
 from scheduler.stacks.state import Ask, Node, RecordedResource, Tree
-from scheduler.stacks.types.heat.scaling import AutoScalingGroup, heal
+from scheduler.stacks.types.heat.scaling import AutoScalingGroup, heal, is_unfinished
 from scheduler.tasks.tools import Tools
 from scheduler.transactions.operations import TransactionContext
 
@@ -73,11 +73,11 @@ class Healer:
 
     async def _check(self, tree: Tree, group: Node, earlier: Mapping[str, float]) -> Mapping[str, float]:
         ask, data = await self._log_in(tree.stack, None), group.data
-        states, now_s = await read_members(tree, group.id, ask, data["names"]), trio.current_time()
+        states, now_s = await read_members(tree, group.id, ask), trio.current_time()
         since_s = {name: earlier.get(name, now_s) for name, each in states.items() if each.fault}
         if group.record.update_requests:
             return {name: each for name, each in since_s.items() if states[name].is_created}
-        if since_s or data.get("unhealthy") or data.get("reported") or len(states) < data["size"]:
+        if since_s or data.get("unhealthy") or data.get("reported") or is_unfinished(data, states):
             with_data = {name for name in since_s if await _holds_data(tree, group, name, ask)}
             down_s = {name: now_s - each for name, each in since_s.items()}
             await self._tools.database.transact(partial(self._decide, tree.stack, group, states, down_s, with_data))

@@ -166,6 +166,12 @@ def _resized(properties: Values, data: Values) -> dict[str, Any]:
     return {"names": names + new, "serial": serial + len(new), "size": size, "desired": desired}
 
 
+def is_unfinished(data: Values, states: Mapping[str, MemberState]) -> bool:
+    """Whether a failure has left too few members, too many, or incomplete ones."""
+    members = [each for name, each in states.items() if not name.startswith(_SPARE)]
+    return len(members) != data["size"] or not all(each.is_created for each in members)
+
+
 def heal(group: Signalled, states: Mapping[str, MemberState], down_s: Mapping[str, float], with_data: Set[str]) -> str:
     """Replace at most one member, and return the event's text. `down_s` says how long each has been unhealthy.
 
@@ -180,17 +186,17 @@ def heal(group: Signalled, states: Mapping[str, MemberState], down_s: Mapping[st
     last = data.get("replacement", "")
     is_unproven = last in states and last not in with_data and (states[last].fault or states[last].doubt)
     candidates = (due - with_data) & {last} if is_unproven else due - with_data
-    is_short = len(states) < data["size"]
-    name = "" if is_short else next((each for each in reversed(data["names"]) if each in candidates), None)
+    is_retry = is_unfinished(data, states)
+    name = "" if is_retry else next((each for each in reversed(data["names"]) if each in candidates), None)
     healed_s = data.get("healed_s", -math.inf)
-    is_again = (is_short or name == last) and cooldown_left_s(group.now_s, healed_s, grace_s + 2 * HEAL_PAUSE_S_MAX)
+    is_again = (is_retry or name == last) and cooldown_left_s(group.now_s, healed_s, grace_s + 2 * HEAL_PAUSE_S_MAX)
     pause_s = data["pause_s"] if is_again else HEAL_PAUSE_S
     if name is None or cooldown_left_s(group.now_s, healed_s, pause_s):
         return ""
     group.save(replace=name, replacement=f"member-{data['serial'] + 1}", cooldown_s=group.properties["cooldown"] or 0)
     group.save(healed_s=group.now_s, pause_s=min(2 * pause_s, HEAL_PAUSE_S_MAX))
     group.request_update()
-    return f"Replacing {name}: {states[name].fault}" if name else "Adding the members that could not be created"
+    return f"Replacing {name}: {states[name].fault}" if name else f"Trying again to reach the size {data['size']}"
 
 
 class ScalingPolicy(ResourceType):
