@@ -5,10 +5,10 @@ Nested stacks can be read, and their resources take signals and marks. A deleted
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import TYPE_CHECKING, Any, Final
 
-from scheduler.requests.base import A, InProject, Request
+from scheduler.requests.base import InProject, Request
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -88,45 +88,51 @@ class ListStacks(Request["tuple[StackSummary, ...]"], action="stack.list"):
     with_deleted: bool = False
 
 
-@dataclass(frozen=True)
-class StackQuery(Request[A]):
-    """A request that reads one stack, and may leave its project out."""
+class FindStack(Request["StackSummary"], action="stack.show"):
+    """The cheap way to poll a stack: it loads no template."""
 
     name: str
     project: str = ""
 
 
-class FindStack(StackQuery["StackSummary"], action="stack.show"):
-    """The cheap way to poll a stack: it loads no template."""
-
-
-class ShowStack(StackQuery["StackDetails"], action="stack.show"):
+class ShowStack(Request["StackDetails"], action="stack.show"):
     """Without `resolve_outputs`, outputs have only their keys and descriptions."""
 
+    name: str
+    project: str = ""
     resolve_outputs: bool = True
 
 
-class ShowStackDocuments(StackQuery["StackDocuments"], action="stack.template-show"):
+class ShowStackDocuments(Request["StackDocuments"], action="stack.template-show"):
     """The stack's template, environment and files."""
 
+    name: str
+    project: str = ""
 
-class ListStackResources(StackQuery["tuple[StackResource, ...]"], action="stack.resource-list"):
+
+class ListStackResources(Request["tuple[StackResource, ...]"], action="stack.resource-list"):
     """`with_attributes` reads each resource from the cloud."""
 
+    name: str
+    project: str = ""
     nested_depth: int = 0
     with_attributes: bool = False
 
 
-class ShowStackResource(StackQuery["StackResource"], action="stack.resource-show"):
+class ShowStackResource(Request["StackResource"], action="stack.resource-show"):
     """A resource, by its name or path, with its metadata and present attributes. `with_attributes` names further ones."""
 
+    name: str
+    project: str = ""
     resource_name: str = ""
     with_attributes: tuple[str, ...] = ()
 
 
-class ListStackEvents(StackQuery["tuple[StackEventRecord, ...]"], action="stack.event-list"):
+class ListStackEvents(Request["tuple[StackEventRecord, ...]"], action="stack.event-list"):
     """The events that follow the one whose id is `marker`, in the chosen order. `limit` 0 gives all."""
 
+    name: str
+    project: str = ""
     resource_name: str = ""
     nested_depth: int = 0
     marker: str = ""

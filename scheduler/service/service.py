@@ -22,7 +22,7 @@ import pkgutil
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cache, cached_property, partial
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast
 
 from sqlalchemy import Connection
 
@@ -97,7 +97,8 @@ class Context:
     action: str
     check_ids: Callable[[Connection], None] = lambda _: None
     """Locks and checks the ids that the request has chosen; see `scheduler.service.repeats`."""
-    service: CloudService = field(kw_only=True)
+    service: CloudService = field(default=cast("CloudService", None), kw_only=True)
+    """Absent only in a context that code for an earlier release has made."""
     guard: Guard | None = field(default=None, kw_only=True)
     """Raises once the sender has lost the lease under which it asks."""
 

@@ -96,11 +96,11 @@ class Stacks:
 
     async def settled(self, name: str, expect: str = "") -> StackSummary:
         """Once it has no operation, and no signal's update is left."""
-        stack_id, pause_s = (await self.do(stacks.FindStack, name)).id, 0.005
+        stack_id, pause_s = (await self.do(stacks.FindStack, name)).id, 0.01
         while await self.service.tools.database.look_up(
             lambda c: store.count_of(c, StackRecord, id=stack_id, is_due=True)
         ):
-            await trio.sleep(pause_s := min(pause_s * 1.1, 5))
+            await trio.sleep(pause_s := min(pause_s * 1.25, 5))
         stack = await self.do(stacks.FindStack, stack_id)
         assert expect in ("", stack.state), f"{stack.state}: {stack.reason}"
         return stack

@@ -123,11 +123,21 @@ async def cancel_stack(request: CancelStack, context: Context) -> StackSummary:
 
 
 @handles(CheckStack)
-@handles(SuspendStack)
-@handles(ResumeStack)
-async def act_on_stack(request: CheckStack | SuspendStack | ResumeStack, context: Context) -> StackSummary:
-    action = {CheckStack: CHECK, SuspendStack: SUSPEND, ResumeStack: RESUME}[type(request)]
+async def check_stack(request: CheckStack, context: Context) -> StackSummary:
+    return await _act(request, context, CHECK)
 
+
+@handles(SuspendStack)
+async def suspend_stack(request: SuspendStack, context: Context) -> StackSummary:
+    return await _act(request, context, SUSPEND)
+
+
+@handles(ResumeStack)
+async def resume_stack(request: ResumeStack, context: Context) -> StackSummary:
+    return await _act(request, context, RESUME)
+
+
+async def _act(request: InProject[Any], context: Context, action: str) -> StackSummary:
     def begin(_: TransactionContext, operations: Operations) -> None:
         stack = operations.stack
         require_idle(stack)

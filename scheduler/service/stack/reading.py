@@ -18,7 +18,7 @@ from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.records import store
 from scheduler.records.stacks import DeletedStackRecord, StackEventRecord, StackRecord, StackResourceRecord
 from scheduler.requests.answers.stacks import StackDetails, StackDocuments, StackOutput, StackResource, StackSummary
-from scheduler.requests.base import Resource
+from scheduler.requests.base import Request, Resource
 from scheduler.requests.stacks import (
     FindStack,
     ListStackEvents,
@@ -27,7 +27,6 @@ from scheduler.requests.stacks import (
     ShowStack,
     ShowStackDocuments,
     ShowStackResource,
-    StackQuery,
     UpdateStack,
 )
 from scheduler.service.service import Context, handles
@@ -149,9 +148,9 @@ async def list_events(request: ListStackEvents, context: Context) -> tuple[Stack
     return await context.read(read)
 
 
-async def _find(request: StackQuery[Any], context: Context) -> finding.Found:
-    project = context.searched(request.project)
-    found = await context.tools.database.look_up(lambda connection: finding.find(connection, request.name, project))
+async def _find(request: Request[Any], context: Context) -> finding.Found:
+    name, project = request.resource.name, context.searched(request.resource.project)
+    found = await context.tools.database.look_up(lambda connection: finding.find(connection, name, project))
     context.require("stack", found.summary.name, found.summary.project)
     return found
 

@@ -32,6 +32,7 @@ class _Batch:
     columns: dict[str, dict[str, Any]] = field(default_factory=dict)
     states: dict[str, State] = field(default_factory=dict)
     further: list[Callable[[Connection], object]] = field(default_factory=list)
+    removed: list[str] = field(default_factory=list)
     events: list[StackEventRecord] = field(default_factory=list)
     is_wanted: trio.Event = field(default_factory=trio.Event)
     is_committed: trio.Event = field(default_factory=trio.Event)
@@ -51,7 +52,8 @@ class Journal:
         for child in self._tree.children(node.id):
             self.remove(child)
         self._tree.remove(node)
-        self.write(partial(store.remove, kind=StackResourceRecord, record_id=node.id))
+        self._open().removed.append(node.id)
+        self._batch.columns.pop(node.id, None)
 
     def set_columns(self, node: Node, **changes: Any) -> None:
         node.record = replace(node.record, **changes)
@@ -106,5 +108,8 @@ class Journal:
                 store.change(connection, StackResourceRecord, node_id, **columns)
         for work in batch.further:
             work(connection)
+        if batch.removed:
+            table = store.TABLES[StackResourceRecord]
+            connection.execute(table.delete().where(table.c.id.in_(batch.removed)))
         events.add(connection, self._tree.stack.id, batch.events)
         return True
