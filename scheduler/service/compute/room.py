@@ -91,6 +91,8 @@ async def _new_server(context: Context, project: str, need: Need) -> ServerReque
     hosts, _ = await offering_hosts(context, await checked_server(context, wanted))
 
     def read(transaction: TransactionContext) -> ServerRequest:
+        for name in need.security_groups:
+            references.find_security_group(transaction.connection, name, project)
         volumes = [(device, _volume(transaction, project, device)) for device in need.block_devices]
         boot = next((volume for device, volume in volumes if device.boot), None)
         if need.planned_root:

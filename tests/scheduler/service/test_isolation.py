@@ -117,6 +117,8 @@ FILLED: dict[str, dict[str, Any]] = {
     "AddRule": {"wanted.protocol": "any"},
     "AddRules": {"wanted.protocol": "any"},
     "AddRulesToGroups": {"wanted.wanted.protocol": "any"},
+    "CheckNeed": {"need.flavor": "small", "need.image": "debian"},
+    "CheckRoom": {"needs.flavor": "small", "needs.image": "debian"},
     "CreateBackup.id": {"server": "bob-server"},
     "CreateBalancer": {"vip.subnet": "bob-subnet"},
     "CreateFloatingIp": {"name": "", "network": "public"},

@@ -42,7 +42,9 @@ class Volume(ResourceType):
     properties = {
         "name": _setting("string", "Its name."),
         "description": _setting("string", "Its description."),
-        "size": _setting("integer", "In GiB. It can only grow; on XCP-ng it is detached meanwhile.", minimum=1),
+        "size": _setting(
+            "integer", "In GiB. It can only grow. It is detached meanwhile if its pool needs that.", minimum=1
+        ),
         "availability_zone": Property("string", "Its zone. Without one, it can follow its server."),
         "volume_type": _setting("string", "Its type. It is detached during a change."),
         "metadata": _setting("map", "Keys and values.", default={}),

@@ -12,6 +12,7 @@ from scheduler.requests.projects import SetNetworkQuota, SetQuota
 from scheduler.requests.stack_plans import PlanStack
 from tests.scheduler.served import ServedCloud
 from tests.scheduler.stacks.types.compute.conftest import ref, resource, server, template, volume
+from tests.support.sizes import full_size_only
 from tests.support.stacks import Stacks, source_of
 
 pytestmark = pytest.mark.slow
@@ -37,6 +38,7 @@ def copies(count: int, each: dict, **more: Any) -> dict:
     return template(**{f"r{number}": each for number in range(count)}, **more)
 
 
+@full_size_only
 async def test_room_at_the_boundary(cloud: ServedCloud, stacks: Stacks) -> None:
     """A zone has two hosts. Each takes one large server, or one member of a group that is only planned."""
     await cloud.ask(CreateFlavor("half", cloud.controller.chooser.hosts()[0].memory_limit_mib // 2, 1, 8 << 20))

@@ -9,16 +9,19 @@ import trio.testing
 
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.servers.labels import Labels
+from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records.types import ServerState
 from scheduler.requests.guests import ListKeyPairs, ShowUserData
-from scheduler.requests.networks import RemoveCard
+from scheduler.requests.networks import CreateNetwork, RemoveCard, ShowNetwork
 from scheduler.requests.ports import ListPorts
+from scheduler.requests.routers import CreateFloatingIp, CreateRouter
 from scheduler.requests.servers import DeleteServer, ListServers, SetServer
 from scheduler.requests.stacks import ResumeStack, SuspendStack
 from scheduler.requests.tasks import ListTasks
 from scheduler.requests.volumes import CreateVolume, ListVolumes
 from tests.scheduler.served import ServedCloud
 from tests.scheduler.stacks.types.compute.conftest import delete_all, ref, resource, roll_back, server, template, volume
+from tests.support.sizes import full_size_only
 from tests.support.stacks import Stacks
 
 pytestmark = pytest.mark.slow
@@ -61,6 +64,7 @@ async def test_a_server_changes_in_place(cloud: ServedCloud, lost_answers: None,
     await delete_all(stacks, cloud)
 
 
+@full_size_only
 async def test_ports_stay_while_they_suit_and_drift_is_repaired(cloud: ServedCloud, stacks: Stacks) -> None:
     """Another way to name a NIC changes nothing. What was changed outside comes back."""
 
@@ -129,6 +133,7 @@ async def test_a_rolled_back_server_spares_a_volume_that_it_found(cloud: ServedC
     assert [each.record.name for each in await cloud.ask(ListVolumes())] == ["mine"]
 
 
+@full_size_only
 async def test_a_deletion_during_a_build_leaves_nothing(cloud: ServedCloud, stacks: Stacks) -> None:
     """Its port and its new volume go, too."""
     disks = [{"volume_size": 1, "delete_on_termination": True}]
@@ -152,11 +157,12 @@ async def test_members_of_a_scaling_group_are_spread(cloud: ServedCloud, stacks:
     assert await cloud.differences() == []
 
 
+@full_size_only
 async def test_named_key_pairs_and_groups_can_be_replaced(stacks: Stacks) -> None:
     """A rollback brings the old key back under its name."""
 
     def version(saves: bool, policy: str) -> dict:
-        key = resource("Nova::KeyPair", name="k", save_private_key=saves)
+        key = resource("Nova::KeyPair", name="k", save_private_key=saves, type="ssh" if saves else "x509")
         return template(k=key, g=resource("Nova::ServerGroup", name="g", policies=[policy]))
 
     await stacks.create("s", version(True, "affinity"))
@@ -168,3 +174,19 @@ async def test_named_key_pairs_and_groups_can_be_replaced(stacks: Stacks) -> Non
     await stacks.check("s")
     await stacks.delete("s")
     assert not await stacks.ask(ListKeyPairs("demo"))
+
+
+@full_size_only
+async def test_a_floating_ip_follows_the_server(cloud: ServedCloud, stacks: Stacks) -> None:
+    """It leads to the replacement, and to nothing once the template no longer names it."""
+    await cloud.do(CreateNetwork("public", "admin", NewNetwork(vlan=9, external=True), NewSubnet("192.0.2.0/24")))
+    (subnet,) = (await cloud.ask(ShowNetwork("private"))).subnets
+    await cloud.do(CreateRouter("r", "demo", "public", "small", "debian", (subnet.record.id,), zone="z1"))
+    floating = await stacks.ask(CreateFloatingIp("", "demo", "public"))
+    for change, text, key in (
+        (stacks.create, "a", floating.id),
+        (stacks.update, "b", floating.id),
+        (stacks.update, "b", None),
+    ):
+        await change("s", template(x=server(user_data=text, networks=[{"network": "private", "floating_ip": key}])))
+        assert (await stacks.attributes("s", "x"))["networks"]["private"][1:] == [floating.name] * bool(key)

@@ -10,10 +10,12 @@ import pytest
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
 from scheduler.records.types import ServerState
 from scheduler.requests.backups import ListBackups, ListSchedules, ListVolumeBackups, SetSchedule
+from scheduler.requests.storage import SetVolumeType
 from scheduler.requests.volumes import CreateVolume
 from tests.scheduler.served import ServedCloud
 from tests.scheduler.site import running_site
 from tests.scheduler.stacks.types.compute.conftest import delete_all, ref, resource, roll_back, server, template, volume
+from tests.support.sizes import full_size_only
 from tests.support.stacks import Stacks, running_stacks
 
 pytestmark = pytest.mark.slow
@@ -28,8 +30,9 @@ async def test_an_attached_volume_grows_and_never_shrinks(cloud: ServedCloud, st
             x=server(name="x", availability_zone="z1"), v=volume(size=size, availability_zone="z1", **more), a=link
         )
 
+    await cloud.ask(SetVolumeType("gold", everywhere=True))
     await stacks.create("s", version(1))
-    await stacks.update("s", version(2, name="data", metadata={"a": "b"}))
+    await stacks.update("s", version(2, name="data", volume_type="gold", metadata={"a": "b"}))
     await stacks.check("s")
     await roll_back(stacks, version(3))
     (found,) = (await cloud.server("x")).volumes
@@ -38,6 +41,7 @@ async def test_an_attached_volume_grows_and_never_shrinks(cloud: ServedCloud, st
     await delete_all(stacks, cloud)
 
 
+@full_size_only
 async def test_volumes_without_a_zone_come_to_their_server(cloud: ServedCloud, stacks: Stacks) -> None:
     """Here they start beside the project's oldest volume, in the other zone. Mount points order the attachments."""
     await cloud.do(CreateVolume("oldest", "demo", 8 << 20, zone="z2"))
