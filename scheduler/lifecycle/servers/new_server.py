@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -32,7 +33,7 @@ class BlockDevice:
 
 def is_root_device(name: str) -> bool:
     """Whether a device of the older `block_device_mapping` is the boot disk."""
-    return name.removeprefix("/dev/") in ("vda", "xvda", "sda", "hda")
+    return re.fullmatch(r"(/dev/)?[a-z]{1,2}da", name) is not None  # the first disk of any bus
 
 
 class DefaultNetwork(StrEnum):
