@@ -7,17 +7,12 @@ mark changes or deletes it.
 from __future__ import annotations
 
 from dataclasses import field
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
-from scheduler.requests.base import A, InProject, Request
+from scheduler.requests.base import InProject
 
 if TYPE_CHECKING:
     from scheduler.requests.answers.buckets import BucketDetails, BucketKeyDetails
-
-
-class BucketService(Protocol):
-    async def __call__(self, request: Request[A], user: str, is_admin: bool) -> A:
-        """Carry out a request of this module, for a user who has that right in its project. Raises ServiceError."""
 
 
 class ShowBucket(InProject["BucketDetails"], action="bucket.show"):

@@ -12,7 +12,8 @@ from scheduler.service.service import Context, handles
 async def _ask_store(request: Request[A], context: Context) -> A:
     if context.tools.buckets is None:
         raise RequestError("this controller has no object store")
-    return await context.tools.buckets(request, context.caller.user, context.caller.admin)
+    answer: A = await context.tools.buckets(request, context.caller.user, context.caller.admin)
+    return answer
 
 
 @handles(buckets.ShowBucket)

@@ -8,9 +8,9 @@ in the controller and, on a pool in memory with a clock that a test turns, in a 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
@@ -49,7 +49,6 @@ if TYPE_CHECKING:  # commands import this module, and must not load numpy
     from scheduler.backups.repository import BackupStore
     from scheduler.claims.booking import Booked
     from scheduler.placement.moves import Move, MovePlan
-    from scheduler.requests.buckets import BucketService
 
 LACKS: Final = "lacks"
 """The key of `TaskData.lacks`, which is CAPACITY or QUOTA. A released name."""
@@ -151,7 +150,8 @@ class Tools:
     has_format_4: Callable[[], bool] = field(default=lambda: True)
     """Whether no node can go back to release 0.3, which must not see the ring."""
     jobs: PeriodicJobs = field(default_factory=PeriodicJobs)
-    buckets: BucketService | None = None
+    buckets: Callable[[Any, str, bool], Awaitable[Any]] | None = None
+    """Carries out a request about a bucket, given its user and whether that is an administrator."""
     metrics: MetricStore | None = None
 
 

@@ -1,4 +1,4 @@
-"""The controller's `BucketService`. It loads the store's APIs with the first request."""
+"""The controller's `Tools.buckets`. It loads the store's APIs with the first request."""
 
 from __future__ import annotations
 
