@@ -46,7 +46,12 @@ class Operations:
     def begin(self, action: str, **changes: Any) -> None:
         """Start an operation in place of any other."""
         self._abort_steps()
-        fresh = {"operation": self.stack.operation + 1, "consent": (), "converges": False, "started_s": self._now_s}
+        fresh: dict[str, Any] = {
+            "operation": self.stack.operation + 1,
+            "consent": (),
+            "converges": False,
+            "started_s": self._now_s,
+        }
         self._report(action, IN_PROGRESS, is_due=True, **fresh | changes)
 
     def succeed(self, **changes: Any) -> None:

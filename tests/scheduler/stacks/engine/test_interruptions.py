@@ -35,6 +35,7 @@ def random_template(draw: random.Random, fails: float) -> dict:
     return template(**resources)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 async def test_no_interruption_leaves_a_duplicate_or_an_orphan(autojump_clock, stacks, things, seed):
     """After crashes, failures, cancellations and overlapping updates, the cloud has what the last template says."""

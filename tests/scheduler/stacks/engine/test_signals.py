@@ -55,6 +55,7 @@ async def test_urls_and_references_stay_in_their_project(autojump_clock, stacks)
     await replace(stacks, caller=Caller("eve", "other")).create("s", template(p=policy), expect="CREATE_FAILED")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("after_s", [0, 0.7])
 @pytest.mark.parametrize("interruption", ["crash", "update", "suspension"])
 async def test_a_requested_update_is_not_lost(autojump_clock, stacks, things, interruption, after_s):
