@@ -26,5 +26,5 @@ class PlanStack(InProject["StackPlan"], action="stack.plan", reads=True):
     with_properties: bool = False
 
 
-class PlanStackDeletion(InProject["StackPlan"], action="stack.plan", reads=True):
+class PlanStackDeletion(InProject["StackPlan"], action="stack.plan-deletion", reads=True):
     """What `DeleteStack` would do."""

@@ -88,7 +88,7 @@ class ListStacks(Request["tuple[StackSummary, ...]"], action="stack.list"):
     with_deleted: bool = False
 
 
-class FindStack(Request["StackSummary"], action="stack.show"):
+class FindStack(Request["StackSummary"], action="stack.state-show"):
     """The cheap way to poll a stack: it loads no template."""
 
     name: str
@@ -155,7 +155,7 @@ class SignalStackResource(InProject[None], action="stack.signal"):
     body: Mapping[str, Any] = field(default_factory=dict, repr=False)
 
 
-class SignalWithSecret(Request[None], action="stack.signal"):
+class SignalWithSecret(Request[None], action="stack.signal-by-url"):
     """A signal to `API_URL/signal/RESOURCE_ID/SECRET`. A wrong secret is NOT_FOUND.
 
     The secret is the only credential, so the front end asks as an administrator.

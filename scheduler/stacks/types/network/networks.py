@@ -123,7 +123,7 @@ class Net(NetworkType):
         asked = {"vxlan": draft.vni, "mtu": draft.mtu, "admin_state_up": not settings["admin_state_up"]}
         for feature, is_asked in asked.items():
             if is_asked and not (offer.has_libvirt if draft.vni or _is_provided(settings) else offer.is_libvirt_only):
-                raise BadProperty(f"XCP-ng pools can't have a network with {feature}; leave it out")
+                raise BadProperty(f"only libvirt hosts can have a network with {feature}; leave it out")
 
     async def read(self, resource: Resource) -> Values | None:
         found = await first(resource, requests.ListNetworks(resource.project, resource.id))
