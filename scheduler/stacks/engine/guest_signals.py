@@ -31,10 +31,9 @@ _HANDLE: Final = WaitConditionHandle.name
 
 async def run(tools: Tools, secrets: PoolSecrets) -> None:
     async def fetch() -> None:
-        fabric = cluster_fabric(tools.pools)
-        if fabric and await tools.database.look_up(
-            lambda each: store.count_of(each, StackResourceRecord, kind=_HANDLE)
-        ):
+        if (fabric := cluster_fabric(tools.pools)) is None:
+            return
+        if await tools.database.look_up(lambda each: store.count_of(each, StackResourceRecord, kind=_HANDLE)):
             await fabric.fetch_signals(partial(_deliver, tools, secrets), FETCH_S)
 
     await tools.jobs.repeat("guest signals", fetch, EVERY_S)
