@@ -56,7 +56,7 @@ def test_web_servers_follow_their_load_without_a_failed_request(ringstead: Opera
 
     def fetch(path: str, count: int, *options: str) -> list[str]:
         """The names of the servers that have answered."""
-        usual = ("--silent", "--show-error", "--fail", "--noproxy", "*", "--max-time", "45")
+        usual = ("--no-progress-meter", "--fail", "--noproxy", "*", "--max-time", "45")
         curl = ringstead.cluster.host_command(0, "curl", *usual, *options, f"http://{address}/{path}?[1-{count}]")
         return subprocess.run(curl, stdout=subprocess.PIPE, text=True, check=False).stdout.split()
 
