@@ -49,6 +49,8 @@ SLOTS_MAX: Final = 300_000
 """The samples that one project's alarms read in a round: a day of 1,000 servers. Beyond that its alarms take turns."""
 SLOTS_PER_SERVER: Final = 10
 """Looking a server up costs about as much as reading so many samples."""
+SLOTS_PER_TIME_CONSTRAINT: Final = 100
+SLOTS_PER_ACTION: Final = 600
 SLOTS_PER_PAUSE: Final = 2000
 """After so many samples other tasks get their turn."""
 BATCH_MAX: Final = 20
@@ -143,8 +145,11 @@ class Evaluator:
                     decision = await observer.decide(alarm)
                     server_count = decision.data.get("servers", 1)
                     if self._acts(alarm, decision, now_s) or _has_new_reason(alarm, decision):
+                        urls = self._firing.urls(alarm, decision.state or alarm.state)
+                        spent[alarm.project] += SLOTS_PER_ACTION * len(urls)
                         decided.append((alarm, decision))
             cost = server_count * (SLOTS_PER_SERVER + window_s // slot_s(window_s))
+            cost += SLOTS_PER_TIME_CONSTRAINT * len(alarm.time_constraints)
             spent[alarm.project] += cost
             if (since_pause := since_pause + cost) >= SLOTS_PER_PAUSE or alarm.rule.query:
                 since_pause = 0

@@ -5,9 +5,10 @@ Invariants: a filter that compiles raises nothing when it is applied. Its size a
 
 from __future__ import annotations
 
+import fnmatch
 import operator
+import re
 from collections.abc import Callable, Mapping
-from fnmatch import fnmatchcase
 from typing import Any, Final
 
 import orjson
@@ -20,6 +21,8 @@ Filter = Callable[[Mapping[str, Any]], bool]
 CHARACTERS_MAX: Final = 8192
 TERMS_MAX: Final = 64
 """Bounds the depth too. One term with `in` takes a list of any length."""
+LIKE_CHARACTERS_MAX: Final = 512
+"""In all patterns together. Matching takes a pattern's length times the text's."""
 COMPARISONS: Final = {"gt": ">", "lt": "<", "ge": ">=", "le": "<=", "eq": "=", "ne": "!="}
 _NAMES: Final = {sign: name for name, sign in COMPARISONS.items()} | {"==": "eq"}
 _LIKE_AS_GLOB: Final = str.maketrans({"%": "*", "_": "?", "*": "[*]", "?": "[?]", "[": "[[]"})
@@ -48,10 +51,10 @@ def parse_filter(
         tree = orjson.loads(text or "{}")
     except orjson.JSONDecodeError:
         raise RequestError(f"the query is not JSON; {_FORM}") from None
-    term_count = 0
+    term_count = like_length = 0
 
     def term(node: object) -> Filter:
-        nonlocal term_count
+        nonlocal term_count, like_length
         if (term_count := term_count + 1) > TERMS_MAX:
             raise RequestError(f"a query has at most {TERMS_MAX} terms; use `in` for a list of values")
         word, operand = _only_item(node)
@@ -66,6 +69,8 @@ def parse_filter(
         if field not in fields and f"{field.partition('.')[0]}.*" not in fields:
             raise RequestError(f"a query can't use the field {short(field)!r}; there are {', '.join(fields)}")
         value = [convert(field, each) for each in value] if isinstance(value, list) else convert(field, value)
+        if word == "like" and (like_length := like_length + len(str(value))) > LIKE_CHARACTERS_MAX:
+            raise RequestError(f"a query's patterns have at most {LIKE_CHARACTERS_MAX} characters; shorten them")
         return _condition(_NAMES.get(word, word), field, value)
 
     return (lambda _: True) if tree == {} else term(tree)
@@ -81,8 +86,9 @@ def _condition(word: str, field: str, value: Any) -> Filter:
     if word == "in" and isinstance(value, list):
         return lambda item: item.get(field) in value
     if word == "like" and isinstance(value, str):
-        pattern = value.translate(_LIKE_AS_GLOB)
-        return lambda item: isinstance(item.get(field), str) and fnmatchcase(item[field], pattern)
+        # Not fnmatchcase, which would keep 32,768 of the clients' patterns.
+        pattern = re.compile(fnmatch.translate(value.translate(_LIKE_AS_GLOB)))
+        return lambda item: isinstance(item.get(field), str) and bool(pattern.match(item[field]))
     if word not in COMPARISONS or isinstance(value, list | dict):
         raise RequestError(
             f"the query can't apply {short(word)!r} here; use {', '.join(COMPARISONS.values())} or like with one "

@@ -140,6 +140,17 @@ async def test_expensive_alarms_take_turns_within_their_time(rig, mock_clock, mo
     assert sorted(each["alarm_name"] for each in rig.signals) == ["x", "y", "z"]
 
 
+async def test_actions_count_towards_a_projects_turn(rig, mock_clock, monkeypatch):
+    """So one project's actions can't make a round long."""
+    await rig.run(60, a=100, b=100)
+    monkeypatch.setattr(evaluator, "SLOTS_MAX", evaluator.SLOTS_PER_ACTION)
+    for name in "xy":
+        await rig.create(name=name)
+    for count in (1, 2):
+        await rig.run(15, a=100, b=100)
+        assert len(rig.signals) == count
+
+
 def stop(rig, number, server="a", state=TaskState.DONE):
     subject, now_s = rig.servers[server], rig.now_s()
     task = TaskRecord(number, "power", "do", subject.id, subject.project, state, {"action": "CUT"}, now_s)

@@ -8,7 +8,7 @@ from itertools import product
 import pytest
 
 from scheduler.alarms.decisions import Reading, decide_threshold, reading
-from scheduler.alarms.event_alarms import decide_events
+from scheduler.alarms.event_alarms import MISSED, decide_events
 from scheduler.alarms.event_types import OPERATIONS, Event
 from scheduler.alarms.filters import parse_filter
 from scheduler.alarms.settings import RULES, SETTINGS, BadSetting, checked_settings
@@ -68,6 +68,7 @@ def test_a_new_member_leaves_the_state_alone():
         ({"period": 60}, "period: this key is not supported"),
         ({"query": '{"=": {"host": "a"}}'}, "can't use the field 'host'"),
         ({"query": '{"not":' * 100 + "{}" + "}" * 100}, "at most 64 terms"),
+        ({"query": json.dumps({"or": [{"like": {"id": "%a" * 150}}] * 2})}, "at most 512 characters"),
     ],
 )
 def test_a_rule_that_cannot_fire_is_refused(changes, words):
@@ -115,7 +116,7 @@ def test_time_constraints(start, hours, time, is_open):
 
 
 def test_a_flood_of_events_starves_no_alarm():
-    """The alarms that match share the firings, and the last one says that there were more."""
+    """The alarms that match share the firings, and those that are too expensive to check say so."""
 
     def alarm(name, *query):
         checked = AlarmRule.of(checked_settings({"type": "event", "rule": {"query": query}})["rule"])
@@ -124,6 +125,10 @@ def test_a_flood_of_events_starves_no_alarm():
     events = [Event("volume.create.end", "demo", 1, {"name": str(number)}) for number in range(500)]
     decided = decide_events([alarm("all"), alarm("last", {"field": "traits.name", "value": "499"})], events)
     assert [each[-1].reason.partition(" of ")[2] for each in decided.values()] == ["99 (and more events)", "499"]
+
+    broad = [alarm(str(n), *({"field": "traits.state", "op": "ne", "value": v} for v in range(16))) for n in range(26)]
+    decided = decide_events([*broad, alarm("all")], events)
+    assert (list(decided), decided["25"]) == (["all", "25"], [MISSED])
 
 
 def test_every_event_has_a_source():
