@@ -6,12 +6,12 @@ Invariants:
 - A grace period runs on this process's monotonic clock. A restart, an operation or a gap in the data starts it again.
 - The pause between replacements is in the group's data, so it holds across controllers.
 - A member that holds data is never replaced here.
+- A stack that can't be checked holds up no other.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Set
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -53,14 +53,21 @@ class Healer:
         groups = await database.look_up(
             lambda each: store.all_of(each, StackResourceRecord, kind=AutoScalingGroup.name)
         )
+        failure = None
         for root_id in sorted({each.root_id for each in groups}):
-            # The stack may be gone by now, or its user may have lost the rights.
-            with suppress(store.NoSuchRecord, ServiceError):
+            try:
                 tree = await database.transact(partial(self._read, root_id))
                 for group in tree.nodes.values():
                     if group.record.kind == AutoScalingGroup.name and group.is_usable and not group.state.external_id:
                         key = group.id, tree.stack.operation
                         self._since_s[key] = await self._check(tree, group, earlier.get(key, {}))
+            except (store.NoSuchRecord, ServiceError):
+                continue  # the stack is gone by now, or its user has lost the rights
+            except Exception as error:
+                error.add_note(f"stack {root_id}")
+                failure = error
+        if failure is not None:
+            raise failure
         return min(max(EVERY_S, (trio.current_time() - began_s) / BUSY_SHARE_MAX), EVERY_S_MAX)
 
     def _read(self, root_id: str, connection: Connection) -> Tree:

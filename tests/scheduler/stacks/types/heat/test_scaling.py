@@ -8,6 +8,8 @@ import yaml
 
 from scheduler.drivers.fabric import BalancerStatus
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
+from scheduler.records import store
+from scheduler.records.stacks import StackResourceRecord
 from scheduler.requests.networks import CreateNetwork
 from scheduler.requests.stacks import MarkStackResource
 from scheduler.service.service import Caller
@@ -166,6 +168,18 @@ async def test_an_alarm_or_a_mark_replaces_a_member(stacks, monitor, autojump_cl
     await stacks.do(MarkStackResource, ids["g"], "member-2")
     await apply(stacks.update, **group)
     assert (await stacks.ids("s"))["g/member-2/port"] != ids["g/member-2/port"]
+
+
+async def test_a_damaged_stack_does_not_stop_the_healing_of_others(stacks, monitor, autojump_clock):
+    """Its id comes first, and the job reports it."""
+    empty, tools = heat("AutoScalingGroup", min_size=0, max_size=1, resource=heat("None")), stacks.service.tools
+    first = await stacks.create("bad", template(g=empty), id="00000000-0000-4000-8000-000000000000")
+    group = (await stacks.resources("bad"))["g"].nested_id
+    await tools.database.transact(lambda each: store.change(each, StackResourceRecord, group, sealed=bytes(64)))
+    await apply(stacks.create)
+    monitor.found[(await stacks.ids("s"))["g/member-1/entry"]] = False
+    assert await members(stacks, after_s=70) == [2]
+    assert any(first.id in each.error for each in tools.jobs.statuses())
 
 
 async def test_the_example_of_the_manual(stacks, hosts, autojump_clock):
