@@ -15,7 +15,7 @@ import itertools
 import json
 import math
 import re
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, TypeVar
 from urllib.parse import quote, urlencode, urlunsplit
@@ -84,10 +84,13 @@ def _text(value: object) -> str:
     return "" if value is None else str(value)
 
 
-def _hashable(value: Any) -> Hashable:
+def _hashable(value: Any) -> str:
+    """The same for equal values. It is text, because a template could choose numbers whose hashes all collide."""
     if isinstance(value, dict):
-        return frozenset((key, _hashable(each)) for key, each in value.items())
-    return tuple(map(_hashable, value)) if isinstance(value, list) else value
+        return "{" + ",".join(sorted(f"{key!r}:{_hashable(each)}" for key, each in value.items())) + "}"
+    if isinstance(value, list):
+        return "[" + ",".join(map(_hashable, value)) + "]"
+    return repr(int(value) if isinstance(value, int | float) and value % 1 == 0 else value)
 
 
 def _list_join(arguments: Any, meter: Meter) -> str:
@@ -215,7 +218,7 @@ def _list_concat(arguments: Any, _: Meter) -> list[Any]:
 
 
 def _list_concat_unique(arguments: Any, meter: Meter) -> list[Any]:
-    found: dict[Hashable, Any] = {}
+    found: dict[str, Any] = {}
     for item in known(_list_concat(arguments, meter)):
         found.setdefault(_hashable(item), item)
     return list(found.values())

@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from scheduler.stacks.hot.errors import TemplateError
+from scheduler.stacks.hot.functions import _hashable
 from scheduler.stacks.hot.schema import Unknown
 from scheduler.stacks.hot.versions import CONDITION_FUNCTIONS, FUNCTIONS
 from tests.scheduler.stacks.hot.support import HEAD, bound
@@ -34,6 +35,7 @@ CASES = {
     "map_merge: [{a: 1, b: 1}, null, {b: 2}]": {"a": 1, "b": 2},
     "map_replace: [{a: x, b: [x]}, {keys: {a: c}, values: {x: z}}]": {"c": "z", "b": ["x"]},
     "list_concat_unique: [[1, {a: 1}], null, [{a: 1}, 2, 1]]": [1, {"a": 1}, 2],
+    "list_concat_unique: [[1, 1.0, '1', [1], '[1]', 1.5]]": [1, "1", [1], "[1]", 1.5],
     "filter: [[null, ''], [a, '', null]]": ["a"],
     "contains: [x, {get_param: list}]": True,
     "make_url: {scheme: http, username: a@b, host: '::1', port: 80, path: a b, query: {q: /&}}": (
@@ -96,3 +98,8 @@ def test_any_arguments_give_a_value_or_a_message(head, name, arguments):
     """No other exception escapes."""
     with suppress(TemplateError):
         value_of(json.dumps({name: arguments}), head)
+
+
+def test_numbers_cannot_make_a_set_slow():
+    """Python gives each of these pairs one hash."""
+    assert len({hash(_hashable([each])) for each in (-1, -2, 1.0, 2.0**61)}) == 4
