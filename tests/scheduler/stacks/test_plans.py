@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import astuple
+from dataclasses import astuple, replace
 
 import pytest
 
+from scheduler.errors import ServiceError
 from scheduler.requests.stack_plans import PlanStack
+from scheduler.service.service import Caller
 from scheduler.stacks.planning.changes import Decision
 from scheduler.stacks.planning.differences import describe
 from tests.support.stacks import source_of, stack_cloud
@@ -75,6 +77,27 @@ async def test_a_plan_shows_no_secret(tmp_path, autojump_clock):
             plan = await stacks.do(PlanStack, "s", source, with_properties=True)
             assert plan.resources[0].action == "update"
             assert "hunter" not in str(astuple(plan))
+
+
+async def test_another_projects_stack_is_planned_as_a_missing_one(tmp_path, autojump_clock):
+    """Its names and ids, also those of a nested stack, give the same answers as after its deletion."""
+
+    async def answer(name, project):
+        try:
+            return await stranger.ask(PlanStack(name, project, source_of({}), patch=True, with_properties=True))
+        except ServiceError as error:
+            return error.kind, str(error)
+
+    async with stack_cloud(tmp_path) as stacks:
+        stranger = replace(stacks, caller=Caller("other:bob", "other"))
+        root = await stacks.create("s", {"resources": {"inner": of("inner.yaml")}}, files={"inner.yaml": {}})
+        nested = await stacks.settled((await stacks.resources("s"))["inner"].nested_id)
+        names = (root.name, root.id, root.id[:8], nested.name, nested.id)
+        cases = [(name, project) for name in names for project in ("other", "demo", "")]
+        before = [await answer(*each) for each in cases]
+        assert (before[0].stack_id, before[0].resources) == ("", ())
+        await stacks.delete("s")
+        assert [await answer(*each) for each in cases] == before
 
 
 async def test_what_the_engine_would_refuse_is_a_problem(tmp_path, autojump_clock):
