@@ -40,6 +40,7 @@ _KINDS: Final = {
     403: ErrorKind.FORBIDDEN,
     404: ErrorKind.NOT_FOUND,
     409: ErrorKind.CONFLICT,
+    500: ErrorKind.UNAVAILABLE,
     503: ErrorKind.UNAVAILABLE,
 }
 
