@@ -34,7 +34,7 @@ from scheduler.networks import ports
 from scheduler.networks.errors import Unenforceable
 from scheduler.pools.links import Pools
 from scheduler.records.secrets import PoolSecrets
-from scheduler.records.stacks import IN_PROGRESS, StackRecord
+from scheduler.records.stacks import IN_PROGRESS, ROLLBACK, StackRecord
 from scheduler.records.store import NoSuchName
 from scheduler.records.types import PoolRecord
 from scheduler.references import other_owners
@@ -252,7 +252,9 @@ class CloudService:
         caller = Caller(actor.user, stack.project, actor.is_admin, created_us=actor.created_us)
         caller = await self.present_rights(caller) if self.present_rights else caller
         # Any member can cause a signal, so the work between operations never has an administrator's rights.
-        return partial(self.ask, caller if stack.status == IN_PROGRESS else replace(caller, admin=False), guard=guard)
+        # Nor has the rollback of a member's update that an administrator has cancelled: it applies a member's template.
+        is_own_work = stack.status == IN_PROGRESS and (stack.action != ROLLBACK or stack.author.is_admin)
+        return partial(self.ask, caller if is_own_work else replace(caller, admin=False), guard=guard)
 
     async def ask(self, caller: Caller, request: Request[A], *, guard: Guard | None = None) -> A:
         """Carry out a request, if its caller may. ServiceError."""

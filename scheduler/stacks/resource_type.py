@@ -112,6 +112,9 @@ class Resource(Cloud, Protocol):
     def part_id(self, key: str) -> str:
         """A UUID that follows from `id` and the key."""
 
+    def is_protected(self, other_id: str) -> bool:
+        """Whether the stack has that resource as an external one, or under another deletion policy than `Delete`."""
+
     def signal_url(self) -> str:
         """A URL with a secret that works for this resource alone."""
 
@@ -129,6 +132,8 @@ class Step(Resource, Protocol):
     """During a creation: the id of the resource that it replaces, or empty."""
     predecessor_data: Values
     """What that resource has saved."""
+    operation: int
+    """The number of the stack's last operation. A restart and a rollback keep it."""
     is_rollback: bool
 
     is_unattended: bool

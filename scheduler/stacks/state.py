@@ -36,7 +36,7 @@ class State:
     drifted         the properties that the last check has found changed
     is_marked       a user has set the fault, so no check clears it
     output_errors   of a nested template, by output
-    created_by      the number of the operation that created it; 0 for a signal, and -1 if that is not known
+    created_by      the number of the operation that created it; 0 for a signal, and -1 if no rollback may take it
     requires        the names that it depends on
     needs           the ids that it uses, which are deleted after it
     needed          the ids that it used before an update; leftovers may still use them through it
@@ -219,6 +219,12 @@ class RecordedResource:
 
     def part_id(self, key: str) -> str:
         return str(uuid.uuid5(uuid.NAMESPACE_OID, f"{self.id} {key}"))
+
+    def is_protected(self, other_id: str) -> bool:
+        if lineage := self.tree.lineage(other_id):
+            own = self.tree.lineage(self.node.id)
+            return any(each.state.deletion_policy != "Delete" for each in lineage if each not in own)
+        return any(each.state.external_id == other_id for each in self.tree.nodes.values())
 
     def signal_url(self) -> str:
         return f"{self.tree.stack.api_url}/signal/{self.node.id}/{signal_secret(self.tree.secrets, self.node.id)}"

@@ -85,7 +85,10 @@ async def show_stack(request: ShowStack, context: Context) -> StackDetails:
         return StackDetails(summary)
     values, errors = await observer.outputs(scope, summary.id) if request.resolve_outputs else ({}, {})
     if not _may_change(context, summary):
-        values = {key: MASK if scope.is_secret_output(key) else each for key, each in values.items()}
+        # The template can't tell where the secrets of an earlier one are, which an unfinished update has left.
+        sources = {each.record.source_id for each in observer.tree.nodes.values() if each.state.secret}
+        has_older = bool(sources - {found.root.source_id})
+        values = {key: MASK if has_older or scope.is_secret_output(key) else each for key, each in values.items()}
     outputs = tuple(StackOutput(key, text, values.get(key), errors.get(key, "")) for key, text in scope.outputs.items())
     return StackDetails(replace(summary, description=scope.template.description), scope.shown_parameters(), outputs)
 

@@ -98,7 +98,7 @@ class Change:
         if decision.action == "replace":
             return await self._replace()
         await self._go_on_with(node)
-        return await (self._create() if node.state.phase == "creating" else self._update(decision.changed))
+        return await (self._create() if node.state.phase != "created" else self._update(decision.changed))
 
     def _permitted(self, node: Node, decision: Decision) -> Decision:
         if not (decision.changed or decision.reason) and (self.run.has_created(node) or self.run.is_rollback):

@@ -6,10 +6,12 @@ Invariant: a row goes only after its resource is gone, or is retained or externa
 from __future__ import annotations
 
 from collections.abc import Set
+from contextlib import suppress
 from functools import partial
 
 import trio
 
+from scheduler.errors import SchedulerError, ServiceError
 from scheduler.records.stacks import COMPLETE, DELETE, IN_PROGRESS, UPDATE
 from scheduler.stacks.engine.graph import backwards, combined, walk
 from scheduler.stacks.engine.run import Run
@@ -58,9 +60,29 @@ async def remove(run: Run, node: Node) -> None:
         if node.is_nested:
             run.wanted.pop(node.id, None)
             await clean_up(run, node.id)
-        await run.attempt(node, partial(node.type.delete, RunningStep(run, node)))
+        await _delete(run, node)
         await run.pause_at(node, "post-delete")
         journal.report(node, DELETE, COMPLETE)
     elif node.state.phase != "new":
         journal.report(node, DELETE, COMPLETE, "It has left the stack, and was not deleted")
     journal.remove(node)
+
+
+async def _delete(run: Run, node: Node) -> None:
+    """What the cloud refuses to delete is usable again, so that an update can keep or retain it."""
+    try:
+        await run.attempt(node, partial(node.type.delete, RunningStep(run, node)))
+    except (SchedulerError, ServiceError):
+        if node.state.physical_id and not node.is_nested:  # its creation has succeeded
+            with suppress(SchedulerError, ServiceError):
+                seen = await run.attempt(node, partial(node.type.observe, run.resource(node), node.outcome))
+                if seen and not seen.fault:
+                    run.journal.set_state(node, phase="created")
+        raise
+
+
+async def protect_new_data(run: Run) -> None:
+    """Before an update destroys data: what it has created may hold the only copy, so its rollback must not take that."""
+    for node in filter(run.has_created, run.tree.nodes.values()) if run.tree.stack.consent else ():
+        if await run.attempt(node, partial(node.type.data_at_risk, run.resource(node))):
+            run.journal.set_state(node, created_by=-1)

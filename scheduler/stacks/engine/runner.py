@@ -26,7 +26,7 @@ from scheduler.stacks.engine.converge import converge
 from scheduler.stacks.engine.healing import Healer
 from scheduler.stacks.engine.journal import Journal
 from scheduler.stacks.engine.operations import Operations, forget_expired
-from scheduler.stacks.engine.removal import clean_up
+from scheduler.stacks.engine.removal import clean_up, protect_new_data
 from scheduler.stacks.engine.run import DATABASE_ERRORS, Run, cause_of, describe, log
 from scheduler.stacks.engine.scopes import Level, Scopes
 from scheduler.stacks.engine.unattended import serve_requests
@@ -182,6 +182,7 @@ async def _operate(run: Run, work: _Work) -> str:
                 scope = await run.scopes.root(run.tree, stack.source_id)
                 work.changes["description"] = description_of(scope.template.description)
                 await converge(run, Level(run.tree, scope, stack.id), stack.source_id)
+                await protect_new_data(run)
                 await clean_up(run, stack.id)
             else:
                 await act(run, stack.id, stack.action)

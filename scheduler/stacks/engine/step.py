@@ -30,6 +30,7 @@ class RunningStep(RecordedResource):
         super().__init__(run.tree, node, partial(run.access.ask, node.id), wanted.properties if wanted else None)
         self.run, self.is_unattended, self.may_destroy_data = run, run.is_unattended, run.may_destroy(node)
         self.update_policy, self.deletion_policy = (wanted or node.state).update_policy, node.state.deletion_policy
+        self.operation = run.tree.stack.operation
         groups = [each.id for each in run.tree.lineage(self.stack_id) if each.type.is_scaling_group]
         self.group_id, self.is_rollback = groups[-1] if groups else "", run.is_rollback
         self.predecessor_id = next(

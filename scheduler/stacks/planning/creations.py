@@ -43,11 +43,12 @@ def choose(
 def _decide(kind: ResourceType, node: Node, wanted: Values, external_id: str) -> Decision:
     state = node.state
     if external_id and not state.external_id and state.phase == "created":
-        raise BadProperty("the stack has created this resource, so it can't take an external_id; give it another name")
+        raise BadProperty("the stack has created this resource, so it takes no external_id; retain and remove it first")
     if external_id or state.external_id:
         is_same = (external_id, kind.name) == (state.external_id, node.record.kind) and not state.fault
         return Decision("keep") if is_same else Decision("replace", reason=state.fault or "its external_id changes")
-    fault = "its deletion has begun" if state.phase == "deleting" else state.fault
+    # A nested stack keeps what is left in it, and gets the rest again.
+    fault = "its deletion has begun" if state.phase == "deleting" and not node.is_nested else state.fault
     existing = Existing(node.record.kind, state.properties, fault, {*state.stale, *state.drifted})
     if state.phase == "creating" and not node.is_nested and not fault:
         if (node.record.kind, state.properties) == (kind.name, wanted):

@@ -34,7 +34,7 @@ from scheduler.requests.storage import ListVolumeTypes
 from scheduler.requests.tasks import WaitForTask
 from scheduler.requests.volumes import ListVolumes, ShowVolume
 from scheduler.stacks.hot.schema import Values
-from scheduler.stacks.resource_type import Cloud, ResourceFailed
+from scheduler.stacks.resource_type import Cloud, ResourceFailed, Step
 
 T = TypeVar("T")
 
@@ -166,3 +166,9 @@ def differences(wanted: Values, actual: Values) -> dict[str, str]:
 
 def _text(value: object) -> str:
     return json.dumps(value, sort_keys=True, ensure_ascii=False, default=sorted)
+
+
+def check_not_retained(step: Step) -> None:
+    """Before a resource makes way for its replacement. Raises ResourceFailed."""
+    if step.deletion_policy == "Retain":
+        raise ResourceFailed("it is retained, and its replacement can't exist beside it; remove Retain first")

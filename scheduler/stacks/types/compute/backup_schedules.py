@@ -13,7 +13,7 @@ from scheduler.records.backups import ScheduleRecord
 from scheduler.requests.backups import CreateSchedule, DeleteSchedule, ListSchedules, SetSchedule
 from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
 from scheduler.stacks.resource_type import Outcome, Resource, ResourceType, Step
-from scheduler.stacks.types.lookups import differences, or_none, resolve
+from scheduler.stacks.types.lookups import check_not_retained, differences, or_none, resolve
 
 _setting = partial(Property, on_change="update")
 _count = partial(_setting, "integer", default=0, minimum=0, maximum=KEEP_MAX)
@@ -76,6 +76,7 @@ class BackupSchedule(ResourceType):
 
     async def release(self, step: Step, successor: Values) -> None:
         if step.properties["name"] and successor.get("name") == step.properties["name"]:
+            check_not_retained(step)
             await self.delete(step)
 
     async def reclaim(self, step: Step) -> None:

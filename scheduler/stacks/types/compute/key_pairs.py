@@ -13,7 +13,7 @@ from scheduler.requests.guests import CreateKeyPair, DeleteKeyPair, ShowKeyPair
 from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.resource_type import Outcome, Resource, ResourceType, Step
 from scheduler.stacks.types.compute.steps import known
-from scheduler.stacks.types.lookups import or_none
+from scheduler.stacks.types.lookups import check_not_retained, or_none
 
 
 class KeyPair(ResourceType):
@@ -61,6 +61,7 @@ class KeyPair(ResourceType):
 
     async def release(self, step: Step, successor: Values) -> None:
         if successor.get("name") == step.properties["name"]:
+            check_not_retained(step)
             await self.delete(step)
 
     async def reclaim(self, step: Step) -> None:

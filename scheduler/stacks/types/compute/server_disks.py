@@ -164,6 +164,11 @@ async def release(step: Step, successor: Values) -> None:
         await steps.detach(step, each.volume, step.id)
 
 
+def protected(resource: Resource) -> tuple[str, ...]:
+    """The volumes whose own deletion policy outranks `delete_on_termination`."""
+    return tuple(filter(resource.is_protected, resource.data.get("borrowed", ())))
+
+
 async def doomed(resource: Resource) -> list[VolumeRecord]:
     """The volumes that go with the server: attached ones, and released ones that no other server has got."""
     server = await or_none(steps.show_server(resource, resource.id))
@@ -173,7 +178,7 @@ async def doomed(resource: Resource) -> list[VolumeRecord]:
         if each.delete_with_server and each.volume not in resource.data["handed_over"]:
             volume = await or_none(resource.ask(ShowVolume(each.volume, resource.project)))
             found += [volume.record] if volume and not volume.server and not volume.snapshots else []
-    spared = () if resource.data.get("is_built") else resource.data.get("borrowed", ())
+    spared = protected(resource) if resource.data.get("is_built") else resource.data.get("borrowed", ())
     return [each for each in found if each.id not in spared]
 
 
@@ -181,7 +186,7 @@ async def delete(step: Step) -> None:
     """Delete the server, and wait for the volumes that go with it."""
     has_predecessor = step.predecessor_id and step.predecessor_id == step.data.get("predecessor")
     is_undone = step.is_rollback or has_predecessor or not step.data.get("is_built")
-    kept, volumes = tuple(step.data.get("borrowed", ()) if is_undone else ()), await doomed(step)
+    kept, volumes = tuple(step.data.get("borrowed", ()) if is_undone else protected(step)), await doomed(step)
     await or_none(run(step, DeleteServer(step.id, step.project, keep_volumes=kept)))
     for volume in (each for each in volumes if each.id not in kept):
         if not volume.server_id:

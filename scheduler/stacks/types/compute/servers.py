@@ -152,7 +152,7 @@ class Server(ResourceType):
         # Nothing can be unplugged from a lost server.
         if server and server.record.state is ServerState.ERROR and step.deletion_policy != "Retain":
             kept = tuple(each.volume for each in await server_disks.block_devices(step, successor))
-            await run(step, DeleteServer(step.id, step.project, keep_volumes=kept))
+            await run(step, DeleteServer(step.id, step.project, keep_volumes=kept + server_disks.protected(step)))
         await server_disks.release(step, successor)
         if not server_nics.is_automatic(successor):
             await server_nics.release(step, successor)

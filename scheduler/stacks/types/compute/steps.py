@@ -111,9 +111,9 @@ async def detach(cloud: Cloud, volume_id: str, server_id: str) -> None:
 
 
 async def back_up(step: Step, *, server: str = "", volume: str = "") -> None:
-    """For the deletion policy Snapshot. Return only once a verified backup exists."""
+    """For the deletion policy Snapshot. Return only once this operation has a verified backup: an older one lacks data."""
     attempt = step.data.get("backup_number", 0)
-    backup_id, reason = step.part_id(f"backup {attempt}"), "it is not available"
+    backup_id, reason = step.part_id(f"backup {step.operation} {attempt}"), "it is not available"
     try:
         await run(step, CreateBackup("", step.project, server, volume, id=backup_id))
     except ResourceFailed as error:

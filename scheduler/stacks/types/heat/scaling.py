@@ -7,6 +7,7 @@ A group's data:
     names, serial          the wanted members, oldest first, and the number of the newest
     size, desired          the wanted size, and the `desired_capacity` that it was last set from
     reached                the size before the present scaling, to which a failure falls back
+    operation, before      the last update, and `size` and `desired` before it, to which its rollback returns
     scaled_s, cooldown_s   the last scaling, and how long it blocks the next
     zones, unhealthy       what decides who goes first. A plan reads them too, so it names the same members
     reported               the ids of the balancer members that an alarm has found down
@@ -109,7 +110,7 @@ class AutoScalingGroup(Group):
         return outcome
 
     async def _converge(self, step: Step) -> Outcome:
-        await step.save(**_resized(step.properties, step.data))
+        await step.save(**_updated(step))
         if self.must_roll(step, names := step.data["names"]):
             spares = (f"{_SPARE}{number}" for number in itertools.count(1))
             grace_s = step.properties["health_check"]["grace_period"]
@@ -164,6 +165,17 @@ def _resized(properties: Values, data: Values) -> dict[str, Any]:
     names = survivors(names, size, set(data.get("unhealthy", ())), data.get("zones", {}))
     new = [f"member-{serial + 1 + index}" for index in range(size - len(names))]
     return {"names": names + new, "serial": serial + len(new), "size": size, "desired": desired}
+
+
+def _updated(step: Step) -> dict[str, Any]:
+    """`_resized` for an operation. A rollback takes the newest members away, which the update has added."""
+    data = dict(step.data)
+    if data.get("operation") != step.operation:
+        data["before"] = {key: data[key] for key in ("size", "desired") if key in data}
+    if step.is_rollback:
+        data |= data["before"]
+        data["names"] = data.get("names", [])[: _resized(step.properties, data)["size"]]
+    return _resized(step.properties, data) | {"operation": step.operation, "before": data["before"]}
 
 
 def is_unfinished(data: Values, states: Mapping[str, MemberState]) -> bool:

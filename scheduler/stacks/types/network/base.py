@@ -23,7 +23,7 @@ from scheduler.requests.base import Request
 from scheduler.requests.networks import ShowNetworkOffer
 from scheduler.stacks.hot.schema import BadProperty, Property, Unknown, Values, first_unknown
 from scheduler.stacks.resource_type import Cloud, Demand, Outcome, Preview, Resource, ResourceFailed, ResourceType, Step
-from scheduler.stacks.types.lookups import UUID, differences, ignoring, resolve
+from scheduler.stacks.types.lookups import UUID, check_not_retained, differences, ignoring, resolve
 
 T = TypeVar("T")
 
@@ -245,8 +245,7 @@ class NetworkType(ResourceType):
     async def release(self, step: Step, successor: Values) -> None:
         found, successor = await self.read(step), await self.settings(step, successor)
         if found is not None and self.clashes(found, successor):
-            if step.deletion_policy == "Retain":
-                raise ResourceFailed("it is retained, and its replacement can't exist beside it; remove Retain first")
+            check_not_retained(step)
             await step.save(released=step.data.get("released") or found)
             await self.give_way(step, found, successor)
 

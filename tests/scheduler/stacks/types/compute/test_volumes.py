@@ -11,7 +11,7 @@ from scheduler.lifecycle.backups.schedules import ScheduleSettings
 from scheduler.records.types import ServerState
 from scheduler.requests.backups import ListBackups, ListSchedules, ListVolumeBackups, SetSchedule
 from scheduler.requests.storage import SetVolumeType
-from scheduler.requests.volumes import CreateVolume
+from scheduler.requests.volumes import CreateVolume, ListVolumes
 from tests.scheduler.served import ServedCloud
 from tests.scheduler.site import running_site
 from tests.scheduler.stacks.types.compute.conftest import delete_all, ref, resource, roll_back, server, template, volume
@@ -82,3 +82,28 @@ async def test_backups_by_schedule_and_before_deletion(tmp_path: Path) -> None:
         assert (len(await site.ask(ListBackups())), await site.ask(ListSchedules())) == (2, ())
         (backup,) = await site.ask(ListVolumeBackups())
         await stacks.create("s", template(v=volume(size=None, backup_id=backup.record.id)))
+
+
+async def test_retained_and_external_volumes_outlive_their_server(cloud: ServedCloud, stacks: Stacks) -> None:
+    """That holds despite delete_on_termination."""
+    await cloud.do(CreateVolume("mine", "demo", 8 << 20))
+    (mine,) = await cloud.ask(ListVolumes())
+    volumes = {"v": volume() | {"deletion_policy": "Retain"}, "w": volume() | {"external_id": mine.record.id}}
+    disks = [{"volume_id": ref(name), "delete_on_termination": True} for name in volumes]
+    await stacks.create("s", template(x=server(block_device_mapping_v2=disks), **volumes))
+    await stacks.delete("s")
+    assert len(await cloud.ask(ListVolumes())) == 2
+
+
+@full_size_only
+async def test_a_later_deletion_makes_a_new_backup(tmp_path: Path) -> None:
+    """The volume was in use after the deletion that was refused."""
+    async with running_site(tmp_path) as site, running_stacks(site.service) as stacks:
+        await stacks.create(
+            "s", template(v=volume(name="v", size=None, image="debian") | {"deletion_policy": "Snapshot"})
+        )
+        await stacks.create("user", template(x=server(block_device_mapping_v2=[{"volume_id": "v"}])))
+        await stacks.delete("s", "DELETE_FAILED")
+        await stacks.delete("user")
+        await stacks.delete("s")
+        assert len(await site.ask(ListVolumeBackups())) == 2
