@@ -169,7 +169,7 @@ class Planner:
     ) -> None:
         record = StackResourceRecord(external_id, self.tree.stack.id, level.stack_id, name, kind.name, kind.name, 0.0)
         node = Node(record, State(properties=properties, external_id=external_id))
-        del self.preview.creations[level.scope.path + name]
+        self.preview.creations.pop(level.scope.path + name, None)
         found = await kind.observe(self._resource(node), Outcome(physical_id=external_id))
         if found is None:
             raise level.scope.error(BadProperty("the project has no such resource", "resources", name, "external_id"))

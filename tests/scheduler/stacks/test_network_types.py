@@ -138,20 +138,21 @@ async def test_every_type_is_created_changed_in_place_and_deleted(stacks):
 async def test_replacements_take_over_what_only_one_can_have(stacks):
     """A rollback gives it back to the same resources."""
     await stacks.create("web", template())
-    for changes in (
+    changes = {}
+    for more in (
         {"port": {"mac_address": "02:00:00:00:00:07"}, "rule": {"description": "ssh"}, "second": {"ha": True}},
         {"listener": {"protocol": "TCP"}, "vip": {"floating_ip_address": "198.51.100.77"}},
         {"pool": {"protocol": "PROXY"}},
         {"monitor": {"type": "TCP"}, "member": {"subnet": "$subnet"}, "router": {"ha": True}},
         {"net": {"value_specs": {"provider:network_type": "vxlan"}}},
     ):
+        changes |= more
         ids = await stacks.ids("web")
         await stacks.update("web", template(fails=True, **changes), rolls_back=True, expect="ROLLBACK_COMPLETE")
         await stacks.check("web")
         assert await stacks.ids("web") == ids
-        for wanted in (template(**changes), template()):
-            await stacks.update("web", wanted, rolls_back=False)
-            await stacks.check("web")
+        await stacks.update("web", template(**changes), rolls_back=False)
+        await stacks.check("web")
 
 
 @pytest.mark.slow

@@ -16,6 +16,7 @@ from scheduler.networks import xcp_limits
 from scheduler.networks.addresses import host_address, mac_of_port, parse_address, parse_mac
 from scheduler.networks.flows import check_enforceable
 from scheduler.networks.operations import port_security
+from scheduler.networks.operations.errors import NoRouter
 from scheduler.networks.operations.port_security import WantedPair
 from scheduler.networks.ports import ADDRESSES_MAX, NewNic, WantedAddress
 from scheduler.records.networks import PortRecord, Protection
@@ -33,6 +34,7 @@ from scheduler.stacks.types.network.base import (
     TAGS,
     NetworkType,
     as_tuple,
+    ask_patiently,
     blaming,
     first,
     notes_of,
@@ -150,7 +152,7 @@ async def _return_to_users(step: Step) -> None:
                 step, (await step.ask(AddCard(users["server"], step.project, NewNic("", port=step.id)))).task_id
             )
     for each in users["floating"]:
-        await or_none(step.ask(UpdateFloatingIp(each, step.project, step.id)))
+        await or_none(ask_patiently(step, UpdateFloatingIp(each, step.project, step.id), NoRouter))
     await step.save(users=None)
 
 

@@ -88,9 +88,11 @@ CANARIES = (
     _canary("a stack keeps its rights", 1, (CloudService, "_log_in", _as_operator), (REVOCATION,), server="one"),
     _canary(
         "a restored stack goes on",
-        1,
+        3,
         (runner.Engine, "_take", _take_anyway),
         (RESTORE,),
+        volume="empty",
+        attached=True,
         server="one",
     ),
     _canary(

@@ -134,6 +134,8 @@ class Cloud:
                 answers.append(await process.service.ask(caller, request))
             except ServiceError as error:
                 answers.append(error)
+            except Exception as error:
+                self.world.fail(error)
             finally:
                 ended.set()
 
