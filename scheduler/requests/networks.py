@@ -71,7 +71,7 @@ class ShowNetwork(Request["NetworkDetails"], action="network.show"):
     project: str = ""
 
 
-class ShowNetworkOffer(Request["NetworkOffer"], action="network.offer-show"):
+class ShowNetworkOffer(Request["NetworkOffer"], action="network.offer-list"):
     """What this cloud's networking can do for the caller."""
 
     project: str

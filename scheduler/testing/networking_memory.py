@@ -51,7 +51,7 @@ class MemoryNetworking:
     async def create_vlan(self, network_id: str, name: str, device: str, tag: int) -> None:
         await self._step("create_vlan", "begin", network_id)
         self._pool.networks[network_id] = NetworkFacts(
-            network_id, name, f"xapi{tag}", frozenset(self._pool.hosts), network_id
+            network_id, name, f"br{tag}", frozenset(self._pool.hosts), network_id
         )
         await self._step("create_vlan", "answer", network_id)
 
