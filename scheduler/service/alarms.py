@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import trio
@@ -13,6 +14,7 @@ from ring.messages import short
 from scheduler import references
 from scheduler.alarms import actions, events, history, resources
 from scheduler.alarms.evaluator import LOCK, Evaluator
+from scheduler.alarms.event_alarms import FIRINGS_MAX
 from scheduler.alarms.filters import parse_filter
 from scheduler.alarms.firing import Firing
 from scheduler.alarms.observer import Observer
@@ -76,7 +78,7 @@ async def create_alarm(request: CreateAlarm, context: Context) -> AlarmRecord:
     def create(transaction: TransactionContext) -> AlarmRecord:
         alarm_id, now_s = request.id or transaction.new_id(), transaction.now_s
         settings = _admitted(context, transaction.connection, request, {})
-        _begin_watching(transaction.connection, request.project, settings)
+        _begin_watching(transaction.connection, request.project, alarm_id, settings)
         alarm = AlarmRecord(
             id=alarm_id,
             name=request.name,
@@ -106,7 +108,7 @@ async def update_alarm(request: UpdateAlarm, context: Context) -> AlarmRecord:
         changed = {key: value for key, value in settings.items() if value != old[key]}
         columns = _columns(context, alarm.id, settings)
         if changed.keys() & {"rule", "enabled"}:
-            _begin_watching(connection, alarm.project, settings)
+            _begin_watching(connection, alarm.project, alarm.id, settings)
             columns["watching_s"] = now_s
         if request.new_name not in ("", displayed(alarm)):
             changed["name"] = request.new_name
@@ -141,10 +143,13 @@ def _admitted(context: Context, connection: Connection, request: CreateAlarm | U
     return settings
 
 
-def _begin_watching(connection: Connection, project: str, settings: Settings) -> None:
+def _begin_watching(connection: Connection, project: str, alarm_id: str, settings: Settings) -> None:
     if settings["type"] == EVENT and settings["enabled"]:
         store.lock_name(connection, LOCK)
-        if not store.count_of(connection, AlarmRecord, project=project, type=EVENT, enabled=True):
+        count = partial(store.count_of, connection, AlarmRecord, project=project, type=EVENT, enabled=True)
+        if count() - count(id=alarm_id) >= FIRINGS_MAX:  # they all fire in one transaction
+            raise RequestError(f"a project has at most {FIRINGS_MAX} enabled event alarms; let one watch many servers")
+        if not count():
             events.watch_project(connection, project)
 
 

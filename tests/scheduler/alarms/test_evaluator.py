@@ -177,6 +177,15 @@ async def test_each_event_fires_once(rig, mock_clock, monkeypatch):
     ]
 
 
+async def test_event_alarms_are_limited(rig, mock_clock, monkeypatch):
+    """Disabled ones don't count."""
+    monkeypatch.setattr("scheduler.service.alarms.FIRINGS_MAX", 1)
+    await rig.create(name="off", type="event", rule={}, enabled=False)
+    await rig.create(type="event", rule={})
+    with pytest.raises(ServiceError, match="at most 1 enabled event alarms"):
+        await rig.create(name="more", type="event", rule={})
+
+
 async def test_a_change_of_state_without_a_task_is_an_event(rig, mock_clock):
     """Without repeat_actions the alarm fires only for the first that matches."""
     await rig.create(type="event", rule={"query": [{"field": "traits.old_state", "value": "active"}]})
