@@ -24,7 +24,7 @@ from tests.support.waiting import until
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(2400), needs_hosts, full_size_only]
 
 PAGE = "docs/how-to/autoscaling.md"
-LIGHT = "--parameter flavor=demo --parameter busy_percent=5 --parameter idle_percent=4"
+LIGHT = "--parameter flavor=demo --parameter busy_percent=6 --parameter idle_percent=5"
 """Emulated guests share the test machine's few cores."""
 
 
@@ -43,7 +43,7 @@ def ringstead(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Opera
             (tmp_path / name).write_text(text)
         monkeypatch.chdir(tmp_path)
         yield operator
-        operator.attempt("stack events web")
+        operator.attempt("stack events web")  # shown if the test has failed
 
 
 def test_web_servers_follow_their_load_without_a_failed_request(ringstead: Operator) -> None:
@@ -67,7 +67,7 @@ def test_web_servers_follow_their_load_without_a_failed_request(ringstead: Opera
         return len(set(names))
 
     def is_at_rest() -> bool:
-        return serving("", "--rate", "2/s") == 1 and len(ringstead.domains()) == 1
+        return serving("", "--rate", "1/s") == 1 and len(ringstead.domains()) == 1
 
     until(lambda: fetch("", 1), "the router and the load balancer run")
     until(lambda: "stays 1" in ringstead("stack events web --limit 1"), "it is idle", poll_s=5, timeout_s=600)
