@@ -222,6 +222,10 @@ class ResourceType(Schema):
         """The data that deleting it would destroy, such as `volume db of 20 GiB`. Empty if there is none."""
         return ""
 
+    def refusal_to_destroy(self, properties: Values) -> str:
+        """Why it can't be deleted while it has data, even with consent. Empty if it can."""
+        return ""
+
     async def create(self, step: Step) -> Outcome:
         """Return once the resource is usable."""
         return self.predict(step.properties) or Outcome()

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from scheduler.records import store
-from scheduler.records.stacks import StackRecord
+from scheduler.records.stacks import SUSPEND, StackRecord
 from scheduler.requests.answers.stack_plans import StackPlan
 from scheduler.requests.stack_plans import PlanStack, PlanStackDeletion
 from scheduler.requests.stacks import has_consent
@@ -34,6 +34,8 @@ async def plan_stack(request: PlanStack, context: Context) -> StackPlan:
             # A new stack's name may be the beginning of another one's id.
             tree = found if request.name in (found.stack.name, found.stack.id) else tree
     stack, planner = tree.stack, _planner(context, tree, with_properties=request.with_properties)
+    if stack.action == SUSPEND:
+        planner.preview.refuse(f"stack {stack.name} is suspended; resume it first")
     if stack.id:
         wanted = await sources.for_update(
             context, stack, request.source, patch=request.patch, cleared=request.clear_parameters
@@ -59,7 +61,7 @@ async def plan_stack(request: PlanStack, context: Context) -> StackPlan:
 async def plan_stack_deletion(request: PlanStackDeletion, context: Context) -> StackPlan:
     planner = _planner(context, tree := await _read(context, request.name, request.project))
     await planner.remove(tree.children(tree.stack.id))
-    return StackPlan(tree.stack.id, tree.stack.version, tuple(planner.resources))
+    return StackPlan(tree.stack.id, tree.stack.version, tuple(planner.resources), await planner.preview.problems())
 
 
 async def require_consent(context: Context, stack: StackRecord, scope: Bound, consent: Sequence[str]) -> None:

@@ -145,7 +145,9 @@ class Planner:
             reason="; ".join(filter(None, (decision.reason, effect, doubt))),
             changes=differences.describe(old, properties, decision, {*definition.secret, *node.state.secret}),
             is_certain=entry.is_certain and (is_certain or bool(decision.reason)),
-            data_at_risk=await self._data_at_risk(node) if is_replaced or doubt else "",
+            data_at_risk=await self._data_at_risk(node, is_certain=is_certain and not doubt)
+            if is_replaced or doubt
+            else "",
             physical_id=shown_id(node),
         )
 
@@ -218,9 +220,11 @@ class Planner:
             self.preview.demands.pop(path, None)
         return f"its members are replaced {batch_size} at a time" if replaced else ""
 
-    async def _data_at_risk(self, node: Node) -> str:
+    async def _data_at_risk(self, node: Node, *, is_certain: bool = True) -> str:
         try:
             data = await node.type.data_at_risk(self._resource(node)) if node.is_own else ""
+            if data and is_certain and (refusal := node.type.refusal_to_destroy(node.properties)):
+                self.preview.refuse(f"{self.tree.path(node)}: {refusal}")
         except ServiceError as error:
             data = f"whatever data it holds, which can't be checked now ({error})"
         return data and without_secrets(data, node.state.properties, node.state.secret)

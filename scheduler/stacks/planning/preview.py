@@ -60,7 +60,7 @@ class CloudPreview:
                     scope.locate(name, error if isinstance(error, BadProperty) else BadProperty(str(error)), properties)
                 )
 
-    def refuse(self, error: TemplateError) -> None:
+    def refuse(self, error: TemplateError | str) -> None:
         """The members of a group share their mistakes, and each is named once."""
         self._problems[str(error)] = None
 

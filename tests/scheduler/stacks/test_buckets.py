@@ -18,7 +18,8 @@ from ringstead.services.controller.buckets.client import Apis
 from ringstead.services.controller.buckets.service import StoreBuckets
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.requests.buckets import DeleteBucket, PutBucket, PutBucketKey, ShowBucket
-from scheduler.requests.stack_plans import PlanStack
+from scheduler.requests.stack_plans import PlanStack, PlanStackDeletion
+from scheduler.requests.stacks import SuspendStack
 from scheduler.service.service import Caller
 from tests.proxy.store.records.site import C, site_of
 from tests.support.stacks import source_of, stack_cloud
@@ -140,6 +141,19 @@ async def test_data_needs_consent_and_a_purge(tmp_path):
         await stacks.update("s", bucket(name="other"), destroy_data=("b",))
         with pytest.raises(NoSuchContainer):
             await settings_of(store)
+
+
+async def test_a_plan_names_what_would_be_refused(tmp_path):
+    """A bucket with objects needs a purge, and a suspended stack takes no update."""
+    async with cloud(tmp_path) as (stacks, store, _):
+        await stacks.create("s", bucket())
+        await write(store)
+        (problem,) = (await stacks.do(PlanStack, "s", source_of(bucket(name="other")))).problems
+        assert "purge_on_delete" in problem
+        assert (await stacks.do(PlanStackDeletion, "s")).problems == (problem,)
+        await stacks.do(SuspendStack, "s")
+        (problem,) = (await stacks.do(PlanStack, "s", source_of(bucket()))).problems
+        assert "resume it first" in problem
 
 
 async def test_a_purge_stops_at_a_lock(tmp_path):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 import sys
 import uuid
@@ -13,7 +14,7 @@ from typing import Any
 import click
 
 from ringstead.commands.cloud.options import combined, project_option
-from ringstead.commands.cloud.printing import show_list, show_pairs
+from ringstead.commands.cloud.printing import short, show_list, show_pairs
 from ringstead.commands.cloud.resources import Fields, list_command
 from ringstead.commands.cloud.session import Session, owner_command, pass_session
 from ringstead.commands.cloud.stack.following import ALL_LEVELS, follow, reason_text, state_text
@@ -210,10 +211,16 @@ def show(session: Session, name: str, project: str | None) -> None:
     _print_outputs(details["outputs"])
     click.echo()
     resources.sort(key=lambda each: each["path"].split("/"))
-    columns: Fields = {"RESOURCE": "path", "TYPE": "type", "STATE": state_text, "ID": "physical_id"}
+    columns: Fields = {"RESOURCE": "path", "TYPE": "type", "STATE": state_text, "ID": _shown_id}
     show_list(resources, columns, as_json=False)
     for each in (each for each in resources if each["status"] == "FAILED" and not each["nested_id"]):
         click.echo(safe_text(f"{each['path']}: {reason_text(each)}", "red"))
+
+
+def _shown_id(resource: Fields) -> str:
+    """A UUID is cut as in other lists. A bucket's name stays whole."""
+    identifier: str = resource["physical_id"]
+    return short(identifier) if re.fullmatch(r"[0-9a-f]{8}-[0-9a-f-]{27}", identifier) else identifier
 
 
 def _print_outputs(outputs: list[Fields]) -> None:

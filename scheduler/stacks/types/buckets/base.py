@@ -96,6 +96,11 @@ class BucketType(ResourceType):
             return ""
         return f"bucket {_name(resource)} with {details.object_count:,} object{'s' * (details.object_count != 1)}"
 
+    def refusal_to_destroy(self, properties: Values) -> str:
+        if properties[self.purge_property]:
+            return ""
+        return f"a bucket with objects is not deleted; empty it, or first apply {self.purge_property}: true"
+
     async def delete(self, step: Step) -> None:
         purge = bool(step.properties[self.purge_property]) and step.may_destroy_data
         while "name" in step.data and not await _delete(step, purge=purge):
