@@ -6,9 +6,9 @@ from ringstead.api.compute.creation import new_nic
 from ringstead.api.core.call import Call
 from ringstead.api.core.errors import ApiError
 from scheduler.errors import ServiceError
+from scheduler.lifecycle.servers.server_networks import usual_networks
 from scheduler.networks.ports import NewNic
 from scheduler.requests.networks import ListNetworks
-from scheduler.service.compute.defaults import usual_networks
 
 
 async def usual_cards(call: Call) -> list[NewNic]:

@@ -37,6 +37,7 @@ class StackRecord:
     version          rises with everything that can change a plan; a request thereby stops the work in progress
     source_id        the wanted state
     good_source_id   what a rollback returns to; if it is empty, a rollback deletes all resources
+    good_by_admin    an administrator gave that source
     author           who last created or updated it; signals act in that name
     actor            who started the last operation
     consent          the paths of the resources whose data this operation may destroy
@@ -62,6 +63,7 @@ class StackRecord:
     version: int = 0
     source_id: str = ""
     good_source_id: str = ""
+    good_by_admin: bool = False
     author: Actor = field(default_factory=Actor)
     actor: Actor = field(default_factory=Actor)
     api_url: str = ""

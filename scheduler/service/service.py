@@ -252,8 +252,9 @@ class CloudService:
         caller = Caller(actor.user, stack.project, actor.is_admin, created_us=actor.created_us)
         caller = await self.present_rights(caller) if self.present_rights else caller
         # Any member can cause a signal, so the work between operations never has an administrator's rights.
-        # Nor has the rollback of a member's update that an administrator has cancelled: it applies a member's template.
-        is_own_work = stack.status == IN_PROGRESS and (stack.action != ROLLBACK or stack.author.is_admin)
+        # Nor has a rollback from or to a member's template.
+        is_by_admin = stack.author.is_admin and (stack.good_by_admin or not stack.good_source_id)
+        is_own_work = stack.status == IN_PROGRESS and (stack.action != ROLLBACK or is_by_admin)
         return partial(self.ask, caller if is_own_work else replace(caller, admin=False), guard=guard)
 
     async def ask(self, caller: Caller, request: Request[A], *, guard: Guard | None = None) -> A:

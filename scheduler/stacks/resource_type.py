@@ -191,6 +191,8 @@ class ResourceType(Schema):
 
     is_scaling_group = False
     """Its members come and go, so removing one needs no consent."""
+    is_link = False
+    """Two with equal properties are the same thing in the cloud, so renaming one in the template keeps it."""
     changes_attributes: Mapping[str, tuple[str, ...]] = {}
     """By property: the attributes that its update in place can change, besides the one of its own name.
 

@@ -107,5 +107,5 @@ async def show_type_template(call: Call) -> Json:
 
 
 def _parameter(schema: Json) -> Json:
-    kept = {key: schema[key] for key in ("description", "default") if key in schema}
+    kept: Json = {key: schema[key] for key in ("description", "default") if key in schema}
     return {"type": _PARAMETER_TYPES.get(schema["type"], schema["type"]), **kept}

@@ -90,6 +90,8 @@ class Change:
             if run.tree.stack.converges and not run.is_unattended:
                 await inspect(run, self.node)
         self.wanted = self.level.scope.evaluate(self.name, self.level)
+        if self._type.is_link and self.node.state.phase == "new" and not self._external_id:
+            self._take_over_renamed()
         undone = run.operation if run.is_rollback else None
         chosen = choose(self._type, self._creations(), self.wanted.properties, self._external_id, undone=undone)
         if chosen is None:
@@ -99,6 +101,17 @@ class Change:
             return await self._replace()
         await self._go_on_with(node)
         return await (self._create() if node.state.phase != "created" else self._update(decision.changed))
+
+    def _take_over_renamed(self) -> None:
+        """An equal link that has left the template is this one. Deleting it at the end would undo both."""
+        for old in self.level.dropped:
+            is_whole = old.state.phase == "created" and old.record.is_current and not old.state.external_id
+            if is_whole and old.record.kind == self._type.name and old.properties == self.wanted.properties:
+                self.level.dropped.remove(old)
+                self._journal.remove(self.node)
+                self._journal.rename(old, self.name)
+                self.node = old
+                return
 
     def _permitted(self, node: Node, decision: Decision) -> Decision:
         if not (decision.changed or decision.reason) and (self.run.has_created(node) or self.run.is_rollback):

@@ -55,6 +55,11 @@ class Journal:
         self._open().removed.append(node.id)
         self._batch.columns.pop(node.id, None)
 
+    def rename(self, node: Node, name: str) -> None:
+        self._tree.remove(node)
+        self.set_columns(node, name=name)
+        self._tree.add(node)
+
     def set_columns(self, node: Node, **changes: Any) -> None:
         node.record = replace(node.record, **changes)
         self._open().columns.setdefault(node.id, {}).update(changes)

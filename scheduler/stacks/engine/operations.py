@@ -57,7 +57,7 @@ class Operations:
     def succeed(self, **changes: Any) -> None:
         stack = self.stack
         if stack.action in (CREATE, UPDATE):
-            changes["good_source_id"] = stack.source_id
+            changes |= {"good_source_id": stack.source_id, "good_by_admin": stack.author.is_admin}
         self._report(stack.action, COMPLETE, is_due=self._has_requests(), **changes)
         if stack.action == DELETE:
             self._bury()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, Final, TypeVar
 
 import trio
@@ -89,6 +90,12 @@ class Level:
     tree: Tree
     scope: Bound
     stack_id: str
+
+    @cached_property
+    def dropped(self) -> list[Node]:
+        """The resources that its template no longer has. A group has no template."""
+        nodes = self.tree.children(self.stack_id) if self.scope.template.version else []
+        return [each for each in nodes if each.name not in self.scope.resources]
 
     def reference(self, name: str, /) -> Any:
         node = self.tree.current(self.stack_id, name)

@@ -75,8 +75,10 @@ class Planner:
     async def remove(self, nodes: Iterable[Node], reason: str = "", *, needs_consent: bool = True) -> None:
         for node in sorted((each for each in nodes if each.state.phase != "new"), key=lambda each: each.name):
             action: PlannedAction = "delete" if node.is_own else "retain"
-            data = await self._data_at_risk(node) if needs_consent else ""
+            data = await self._data_at_risk(node)
             entry = PlannedResource(self.tree.path(node), node.record.type, action, reason, data_at_risk=data)
+            if data and not needs_consent:
+                entry = replace(entry, reason=f"the group shrinks, which destroys {data}", data_at_risk="")
             self.resources.append(replace(entry, physical_id=shown_id(node), is_nested=node.is_nested))
             if node.is_own:
                 await self.remove(self.tree.children(node.id), needs_consent=needs_consent)

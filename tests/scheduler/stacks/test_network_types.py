@@ -104,6 +104,21 @@ async def problems(stacks, wanted: dict) -> str:
         return str(error)
 
 
+@pytest.mark.slow
+async def test_renamed_links_stay_as_they_are(stacks):
+    """Also through a rollback."""
+    await stacks.create("web", template())
+    before = await stacks.ids("web")
+    links = ["rule", "interface", "routes", "link", "gateway", "joint", "member", "monitor"]
+    renamed = {f"new-{name}" if name in links else name: each for name, each in template()["resources"].items()}
+    bad = template(fails=True)["resources"]["last"] | {"depends_on": [*renamed]}
+    await stacks.update("web", {"resources": renamed | {"bad": bad}}, rolls_back=True, expect="ROLLBACK_COMPLETE")
+    assert await stacks.ids("web") == before
+    await stacks.update("web", {"resources": renamed})
+    assert {name.removeprefix("new-"): each for name, each in (await stacks.ids("web")).items()} == before
+    await stacks.check("web")
+
+
 async def test_every_type_is_created_changed_in_place_and_deleted(stacks):
     """After each step the cloud matches the template, and in the end only the operator's network is left."""
     assert not await problems(stacks, template())

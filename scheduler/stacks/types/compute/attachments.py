@@ -20,6 +20,7 @@ class VolumeAttachment(ResourceType):
     """Attaches a volume to a server. A volume without a zone of its own is moved if the server can't reach it."""
 
     name = "OS::Cinder::VolumeAttachment"
+    is_link = True
     properties = {
         "instance_uuid": _text("The server.", required=True, refers_to="nova.server"),
         "volume_id": _text("The volume.", required=True, refers_to="cinder.volume"),

@@ -134,6 +134,7 @@ class Association(_Routed):
     """Points a floating IP at a port. Deleting it leaves alone an address that leads elsewhere by then."""
 
     name = "OS::Neutron::FloatingIPAssociation"
+    is_link = True
     properties = {"floatingip_id": _FLOATING, "port_id": replace(_PORT, required=True), "fixed_ip_address": _FIXED}
     floating_key, target_key = "floatingip_id", "port_id"
 

@@ -45,6 +45,7 @@ class PoolMember(OctaviaType):
     """An address and port in a pool. When it is deleted, it gets no new connections, and open ones have 10 s to end."""
 
     name = "OS::Octavia::PoolMember"
+    is_link = True
     properties = {
         "pool": _POOL,
         "address": Property("string", "Its IP address.", required=True),
@@ -101,6 +102,7 @@ class HealthMonitor(OctaviaType):
     """Checks a pool's members. Those that fail get no connections."""
 
     name = "OS::Octavia::HealthMonitor"
+    is_link = True
     properties = {
         "pool": _POOL,
         "type": choice("The kind of check.", network_plan.CheckKind),

@@ -41,6 +41,7 @@ class RouterGateway(NetworkType):
     """Puts a router on an external network. Newer templates use the router's `external_gateway_info`."""
 
     name = "OS::Neutron::RouterGateway"
+    is_link = True
     properties = {"router": _ROUTER, "network": NETWORK}
     quotas = ("ports",)
 
@@ -79,6 +80,7 @@ class RouterInterface(NetworkType):
     """Connects a router to a subnet, as its gateway or through a port. The port outlives the interface."""
 
     name = "OS::Neutron::RouterInterface"
+    is_link = True
     properties = {
         "router": _ROUTER,
         "subnet": SUBNET,
@@ -191,6 +193,7 @@ class ExtraRouteSet(NetworkType):
     """Static routes of a router on the libvirt hosts. The router's other routes stay."""
 
     name = "OS::Neutron::ExtraRouteSet"
+    is_link = True
     properties = {"router": _ROUTER, "routes": updatable("list", "The routes.", default=[], items=ROUTE)}
 
     def waits_for(self, properties: Values) -> Iterable[Hashable]:

@@ -206,6 +206,7 @@ class SecurityGroupRule(NetworkType):
     """One rule of a security group. With it, two groups can refer to each other."""
 
     name = "OS::Neutron::SecurityGroupRule"
+    is_link = True
     properties = {
         "security_group": replace(GROUP, required=True),
         **_TRAFFIC,

@@ -65,6 +65,9 @@ async def test_an_administrator_who_cancels_lends_no_rights(autojump_clock, stac
     await stacks.update("s", template(w=waiting), expect=None)
     again = await replace(stacks, caller=Caller("root", "demo", True)).do(CancelStack, "s", expect="ROLLBACK_FAILED")
     assert "internal error" not in failed.reason + again.reason
+    root, bad = replace(stacks, caller=Caller("root", "demo", True)), waiting | {"properties": {"fail": True}}
+    own = await root.update("s", template(w=bad), rolls_back=True, expect="ROLLBACK_FAILED")
+    assert "may not" in own.reason
 
 
 async def test_a_retained_key_pair_makes_no_way(autojump_clock, stacks):
