@@ -24,7 +24,10 @@ def application(resource_count: int) -> dict[str, Any]:
         resources |= _server(index)
     return {
         "heat_template_version": "2021-04-16",
-        "parameters": {"release": {"type": "string", "default": "1"}, "dns": {"type": "string", "default": "192.0.2.53"}},
+        "parameters": {
+            "release": {"type": "string", "default": "1"},
+            "dns": {"type": "string", "default": "192.0.2.53"},
+        },
         "resources": resources,
     }
 

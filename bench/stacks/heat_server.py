@@ -18,7 +18,10 @@ def main(settings: str, port: str) -> None:
     """Serve until killed. The order of imports matters: Heat's modules read the backend and settings as they load."""
     backend = import_module("oslo_service.backend")
     backend.init_backend(backend.BackendType.THREADING)
-    options, log, config = import_module("oslo_config.cfg").CONF, *map(import_module, ("oslo_log.log", "heat.common.config"))
+    options, log, config = (
+        import_module("oslo_config.cfg").CONF,
+        *map(import_module, ("oslo_log.log", "heat.common.config")),
+    )
     log.register_options(options)
     options(["--config-file", settings], project="heat", prog="heat-api")
     log.setup(options, "heat")

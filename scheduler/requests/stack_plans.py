@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class PlanStack(InProject["StackPlan"], action="stack.plan", reads=True):
-    """What `UpdateStack` with these fields would do. If there is no such stack, or with `is_new`, what `CreateStack` would."""
+    """What `UpdateStack` would do. If there is no such stack, or with `is_new`, what `CreateStack` would."""
 
     source: StackSource = field(repr=False)
     patch: bool = False
