@@ -213,7 +213,9 @@ def show(session: Session, name: str, project: str | None) -> None:
     resources.sort(key=lambda each: each["path"].split("/"))
     columns: Fields = {"RESOURCE": "path", "TYPE": "type", "STATE": state_text, "ID": _shown_id}
     show_list(resources, columns, as_json=False)
-    for each in (each for each in resources if each["status"] == "FAILED" and not each["nested_id"]):
+    failed = [each for each in resources if each["status"] == "FAILED"]
+    parents = {each["path"].rpartition("/")[0] for each in failed}
+    for each in (each for each in failed if each["path"] not in parents):
         click.echo(safe_text(f"{each['path']}: {reason_text(each)}", "red"))
 
 
