@@ -20,7 +20,7 @@ class Thing(Schema):
     """A type with one property of each kind."""
 
     name = "Thing"
-    properties = {  # noqa: RUF012
+    properties = {
         "any": Property("any"),
         "size": Property("integer", default=1, minimum=1),
         "flavor": Property(refers_to="nova.flavor", old_names=("flavor_id",)),
@@ -28,7 +28,7 @@ class Thing(Schema):
         "gives": Property(),
         "needs": Property(),
     }
-    attributes = {"address": "", "password": ""}  # noqa: RUF012
+    attributes = {"address": "", "password": ""}
     secret_attributes = ("password",)
 
     def provides(self, properties):
