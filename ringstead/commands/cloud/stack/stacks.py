@@ -29,6 +29,7 @@ from scheduler.requests.stack_plans import PlanStack, PlanStackDeletion
 
 _name = click.argument("name")
 _yes = click.option("--yes", "-y", is_flag=True, help="Don't ask.")
+_force = click.option("--force", is_flag=True, help="Go on although the plan has found problems.")
 _wait = click.option("--wait/--no-wait", default=True, help="Follow it to its end.  [default: wait]")
 _source_options = combined(
     _name,
@@ -94,8 +95,7 @@ def plan(session: Session, **options: Any) -> None:
 )
 @click.option("--rollback/--no-rollback", default=True, help="Undo it if it fails.  [default: rollback]")
 @click.option("--timeout", type=click.IntRange(1), metavar="MINUTES", help="Fail after so long.  [default: 60]")
-@click.option("--force", is_flag=True, help="Apply it although the plan has found problems.")
-@combined(_yes, _wait, owner_command)
+@combined(_force, _yes, _wait, owner_command)
 def apply(
     session: Session,
     destroy_data: tuple[str, ...],
@@ -107,10 +107,7 @@ def apply(
 ) -> None:
     """Create or update a stack from the template FILE. It shows the plan, and asks first."""
     asked = _plan_request(**options)
-    found = session.send(asked)["answer"]
-    print_plan(found, err=session.as_json)
-    if found["problems"] and not force:
-        raise RingsteadError("nothing was changed; solve the problems, or try anyway with --force")
+    found = _shown_plan(session, asked, force)
     at_risk = [each["path"] for each in found["resources"] if each["data_at_risk"]]
     if lacking := [path for path in at_risk if not stacks.has_consent(path, destroy_data)]:
         flags = safe_text(" ".join(f"--destroy-data {shlex.quote(path)}" for path in lacking))
@@ -128,13 +125,25 @@ def apply(
 
 
 @stack.command()
-@combined(_name, _yes, _wait, owner_command)
-def delete(session: Session, name: str, project: str, yes: bool) -> None:
+@combined(_name, _force, _yes, _wait, owner_command)
+def delete(session: Session, name: str, project: str, force: bool, yes: bool) -> None:
     """Delete a stack with all that it has created, also its volumes. It shows the plan, and asks first."""
-    found = session.send(PlanStackDeletion(name, project))["answer"]
-    print_plan(found, err=session.as_json)
+    found = _shown_plan(session, PlanStackDeletion(name, project), force)
     _confirm(f"Delete stack {name}?", yes)
+    if (
+        not yes
+        and session.send(stacks.FindStack(found["stack_id"], project))["answer"]["revision"] != found["revision"]
+    ):
+        raise RingsteadError(f"nothing was deleted, because stack {name} has changed since this plan; try again")
     _run(session, stacks.DeleteStack(found["stack_id"], project))
+
+
+def _shown_plan(session: Session, request: Request[Any], force: bool) -> Fields:
+    found: Fields = session.send(request)["answer"]
+    print_plan(found, err=session.as_json)
+    if found["problems"] and not force:
+        raise RingsteadError("nothing was changed; solve the problems, or try anyway with --force")
+    return found
 
 
 def _confirm(question: str, yes: bool) -> None:

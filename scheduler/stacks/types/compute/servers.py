@@ -63,6 +63,8 @@ class Server(ResourceType):
         _encoded(known(properties["user_data"]) or "")
 
     def waits_for(self, properties: Values) -> Iterable[Hashable]:
+        if server_nics.is_automatic(properties):  # the cloud may choose the stack's own network
+            yield "subnet"
         for _, each in entries(properties, "networks"):
             yield ("subnet on", each["network"])
             if isinstance(each["port"], str):  # given by its id, so it may be on any of the stack's subnets
