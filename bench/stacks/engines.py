@@ -101,7 +101,8 @@ def real_heat(cloud: Cloud, ours: Engine, folder: Path) -> Iterator[Engine]:
     command, own = ["pg_virtualenv", "-t", *map(str, server)], {"PATH": os.environ["PATH"], "PGPORT": str(free_port())}
     with (folder / "heat.log").open("w") as log, subprocess.Popen(command, env=own, stdout=log, stderr=log) as process:
         try:
-            await_lines(folder / "heat.log", "Heat is ready", 1)
+            for stage in ("Applying migration", r"Migration\(s\) applied", "Heat is ready"):  # each has its own timeout
+                await_lines(folder / "heat.log", stage, 1)
             yield Engine("Heat", f"http://127.0.0.1:{port}{path}", ours.client, (cloud.pid, process.pid))
         finally:
             for pid in tree_of([process.pid])[1:]:  # pg_virtualenv then removes its database
