@@ -16,6 +16,7 @@ from bench.systems.ringstead import Ringstead
 from tests.support.sizes import full_size_only
 
 pytestmark = [
+    pytest.mark.cluster,
     pytest.mark.timeout(1200),
     full_size_only,
     pytest.mark.skipif(not (HEAT / "installed").exists(), reason="run `make build/orchestration/installed`"),

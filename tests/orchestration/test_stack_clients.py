@@ -15,7 +15,7 @@ from tests.support.guest import built
 from tests.support.sizes import full_size_only
 
 OPENSTACK, TERRAFORM = built("orchestration/bin/openstack"), built("terraform")
-pytestmark = [pytest.mark.timeout(900), full_size_only]
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900), full_size_only]
 TEMPLATE = """\
 heat_template_version: 2021-04-16
 parameters:

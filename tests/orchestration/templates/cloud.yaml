@@ -46,7 +46,9 @@ resources:
       scheduler_hints: {group: {get_resource: spread}}
       user_data_format: RAW
       user_data: {get_resource: config}
-  volume: {type: OS::Cinder::Volume, properties: {name: data, size: {get_param: size}, description: {get_param: note}}}
+  volume: {type: OS::Cinder::Volume, properties: {name: data, size: 1, description: {get_param: note}}}
+  # On XCP-ng, Heat cannot grow an attached volume.
+  spare_volume: {type: OS::Cinder::Volume, properties: {name: spare, size: {get_param: size}}}
   attachment: {type: OS::Cinder::VolumeAttachment, properties: {instance_uuid: {get_resource: server}, volume_id: {get_resource: volume}}}
   address:
     type: OS::Neutron::FloatingIP
@@ -61,5 +63,5 @@ outputs:
   fixed: {value: {get_attr: [spare_port, fixed_ips, 0, ip_address]}}
   cidr: {value: {get_attr: [port, subnets, 0, cidr]}}
   pools: {value: {get_attr: [subnet, allocation_pools]}}
-  size: {value: {get_attr: [volume, size]}}
+  size: {value: {get_attr: [spare_volume, size]}}
   names: {value: [{get_resource: key}, {get_resource: bucket}, {get_attr: [server, name]}, {get_attr: [net, show, name]}]}
