@@ -108,7 +108,10 @@ def show(found: Fields) -> Pairs:
 @project_option
 @pass_session
 def history(session: Session, name: str, project: str | None) -> None:
-    """Show an alarm's changes, the values behind each decision, and what came of each action."""
+    """Show an alarm's changes.
+
+    They include the values behind each decision, and the result of each action.
+    """
     entries = session.send(ListAlarmHistory(name, project or ""))["answer"][::-1]
     if session.as_json:
         click.echo(json.dumps(entries))

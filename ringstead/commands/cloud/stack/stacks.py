@@ -72,7 +72,7 @@ def _plan_request(
 @_source_options
 @owner_command
 def plan(session: Session, **options: Any) -> None:
-    """Show what applying the template FILE would create, change, replace and delete, and why.
+    """Show what applying the template FILE would do, and why.
 
     It also checks quotas, room and what the pools can enforce, and exits with 1 if it finds a problem.
     """
@@ -127,7 +127,7 @@ def apply(
 @stack.command()
 @combined(_name, _force, _yes, _wait, owner_command)
 def delete(session: Session, name: str, project: str, force: bool, yes: bool) -> None:
-    """Delete a stack with all that it has created, also its volumes. It shows the plan, and asks first."""
+    """Delete a stack with its resources, also its volumes. It shows the plan, and asks first."""
     found = _shown_plan(session, PlanStackDeletion(name, project), force)
     _confirm(f"Delete stack {name}?", yes)
     if (
@@ -256,7 +256,7 @@ def _print_values(heading: str, values: Fields) -> None:
 )
 @combined(_name, project_option, pass_session)
 def events(session: Session, name: str, project: str | None, limit: int) -> None:
-    """List what has happened to a stack and its resources, oldest first."""
+    """List what has happened to a stack, oldest first."""
     request = stacks.ListStackEvents(name, project or "", nested_depth=ALL_LEVELS, limit=limit, newest_first=True)
     found = [each for each in reversed(session.send(request)["answer"]) if each["path"] or not each["ancestors"]]
     columns = {
