@@ -125,7 +125,7 @@ def volume_stats(session: Session, name: str | None, period: str | None, project
 @project_option
 @pass_session
 def balancer_stats(session: Session, name: str | None, period: str | None, project: str | None) -> None:
-    """Show the requests, connections and traffic of load balancers."""
+    """Show the traffic of load balancers."""
     where, columns = given(project=project), (_BALANCER_FIGURES, _balancer_cells)
     if period:
         _, series = session.send(ShowBalancerStats(**_history_of(name, period), **where), typed=True)
