@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -182,7 +183,7 @@ async def check_alarm_actions(request: CheckAlarmActions, context: Context) -> N
 
 
 def _details(context: Context, connection: Connection, alarms: Sequence[AlarmRecord]) -> tuple[AlarmDetails, ...]:
-    names = {project: _names(context, connection, project) for project in {each.project for each in alarms}}
+    names = _names(connection, alarms)
     changer = replace(context, action=UpdateAlarm.action)
 
     def shown_actions(alarm: AlarmRecord) -> dict[str, tuple[str, ...]]:
@@ -196,13 +197,18 @@ def _details(context: Context, connection: Connection, alarms: Sequence[AlarmRec
     )
 
 
-def _names(context: Context, connection: Connection, project: str) -> dict[str, str]:
-    servers = {each.record.id: displayed(each.record) for each in context.controller.servers.read(connection, project)}
-    return servers | {
-        pool.id: "/".join(filter(None, (displayed(balancer), pool.name)))
-        for balancer in store.all_of(connection, BalancerRecord, project=project)
-        for pool in store.all_of(connection, MemberPoolRecord, balancer_id=balancer.id)
-    }
+def _names(connection: Connection, alarms: Sequence[AlarmRecord]) -> dict[str, dict[str, str]]:
+    """The servers and pools that they watch, by project and id."""
+    names: dict[str, dict[str, str]] = defaultdict(dict)
+    values = {str(term["value"]) for each in alarms if each.type == EVENT for term in each.rule.query}
+    for server in store.find_all(
+        connection, ServerRecord, sorted(filter(str.isprintable, values | {each.rule.resource_id for each in alarms}))
+    ):
+        names[server.project][server.id] = displayed(server)
+    for pool in store.find_all(connection, MemberPoolRecord, sorted({each.rule.pool_id for each in alarms})):
+        if balancer := store.find(connection, BalancerRecord, pool.balancer_id):
+            names[balancer.project][pool.id] = "/".join(filter(None, (displayed(balancer), pool.name)))
+    return names
 
 
 def _find(context: Context, connection: Connection, request: ShowAlarm | ListAlarmHistory) -> AlarmRecord:

@@ -333,8 +333,14 @@ async def update_member(request: UpdateMember, context: Context) -> str:
         lambda editor: editor.change_member(editor.member(request.member, request.member_pool), request.settings),
     )
     if request.confirmed:
-        member = await context.read(lambda c: store.get(c, MemberRecord, member_id))
-        await keeper.apply_for(context.tools, [member.balancer_id])
+        balancer = await context.read(
+            lambda c: store.get(c, BalancerRecord, store.get(c, MemberRecord, member_id).balancer_id)
+        )
+        fabric = fabric_status(context.pools)
+        # A silent host is not listed as running it, but may still send traffic to the member.
+        if balancer.enabled and balancer.id not in fabric.active and (problems := fabric.problems.get("")):
+            raise Unreachable(problems[0])
+        await keeper.apply_for(context.tools, [balancer.id])
     return member_id
 
 

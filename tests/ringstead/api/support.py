@@ -21,7 +21,7 @@ from ringstead.settings.cluster_key import write_private
 from ringstead.settings.config import ApiConfig, ProxyConfig
 from tests.scheduler.served import ServedCloud, served_cloud
 from tests.support.small_cluster import small_cluster
-from tests.support.stacks import running_stacks
+from tests.support.stacks import Stacks, running_stacks
 
 KEY = bytes(range(32))
 PASSWORD = "correct horse battery"
@@ -36,6 +36,7 @@ class ServedApi:
     cloud: ServedCloud
     server: Server
     stack: AsyncExitStack
+    stacks: Stacks | None = None
 
     async def client(self, token: str = "") -> httpx.AsyncClient:
         """With that token, or anonymous."""
@@ -57,8 +58,7 @@ async def served_api(folder: Path, *, with_cloud: bool = True, make_cloud=served
         cloud = await stack.enter_async_context(make_cloud(folder, may)) if with_cloud else None
         if cloud is not None and cloud.controller.tools.backups is None:
             object.__setattr__(cloud.controller.tools, "backups", StoreBackups(small.store))
-        if cloud is not None:
-            await stack.enter_async_context(running_stacks(cloud.service))
+        stacks = cloud and await stack.enter_async_context(running_stacks(cloud.service))
         sockets = open_listeners("127.0.0.1", 0)
         port = sockets[0].getsockname()[1]
         folder.mkdir(parents=True, exist_ok=True)
@@ -76,5 +76,5 @@ async def served_api(folder: Path, *, with_cloud: bool = True, make_cloud=served
         async with trio.open_nursery() as nursery:
             nursery.start_soon(server.run, sockets)
             async with AsyncExitStack() as clients:
-                yield ServedApi(f"http://127.0.0.1:{port}", backend, cloud, server, clients)
+                yield ServedApi(f"http://127.0.0.1:{port}", backend, cloud, server, clients, stacks)
             nursery.cancel_scope.cancel()

@@ -65,6 +65,7 @@ async def test_one_resource_costs_the_same_among_many(tmp_path, monkeypatch):
         spec = await admin.post("/volume/v3/qos-specs", json={"qos_specs": {"name": "slow"}})
         ids["qos_spec"] = spec.json()["qos_specs"]["id"]
         controller._nursery.cancel_scope.cancel()  # its periodic jobs would be counted too
+        await api.stacks.crash()
         requests = {
             f"{method} {path}": partial(send, admin if "{qos_spec}" in path else member, method, path, ids)
             for method, path, _ in ROUTES

@@ -32,6 +32,7 @@ BOUNDS = {
     "sign-in": 64 * KIB,  # the credentials are in the body
     "EC2 with a known key": 1024 * KIB,  # the signature covers the body
     "JSON of a user with the route's role": 1024 * KIB,  # the cloud service checks owners, and the body names some
+    "a member's template": 16 * 1024 * KIB,
 }
 
 
@@ -58,7 +59,7 @@ class Sender:
         outcome = Outcome()
 
         async def spaces():
-            while outcome.read_bytes < 3 << 20:
+            while outcome.read_bytes < 17 << 20:
                 outcome.read_bytes += PIECE_BYTES
                 yield b" " * PIECE_BYTES
 
@@ -87,6 +88,8 @@ async def test_openstack(tmp_path):
             outcome = await send(method, PARAMETER.sub(lambda name: ids.get(name[1], name[1]), path), headers)
             if rule is Rule.PUBLIC:
                 is_right = outcome.is_within("sign-in")
+            elif has_role and path.endswith(("/stacks", "/stacks/preview", "/validate")):
+                is_right = outcome.is_within("a member's template")
             elif has_role and not is_data:
                 is_right = outcome.is_within("JSON of a user with the route's role")
             else:

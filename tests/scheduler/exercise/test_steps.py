@@ -39,6 +39,7 @@ PARTS = {
 NOT_ON_POOLS = {
     "ImageSource": "the caller implements it",
     "SerialVerbs": "the simulator's pools lack it; `tests.scheduler.libvirt.test_cloud` exercises it",
+    "MetricStore": "the caller implements it",
     "Notes": "the caller implements it",
     "PlanSource": "the caller implements it",
     "Fabric": "the simulator's pools lack it; `tests.networks` exercises it",

@@ -208,7 +208,8 @@ async def test_a_member_is_faulty_only_when_down_and_is_drained(stacks, hosts):
     assert "health check" in (await stacks.check("web", "CHECK_FAILED")).reason
     hosts[0].is_silent, members.DRAIN_S = True, 3.0
     await stacks.update("web", template(BALANCED), expect=None)
-    await trio.sleep(7)
+    await trio.sleep(20)
+    assert await stacks.ask(balancers.ListBalancers("demo", member))
     hosts[0].is_silent = False
     while member in repr(hosts[0].plan):
         await trio.sleep(0.5)
