@@ -49,7 +49,9 @@ class Story:
     async def quiet_round(self) -> None:
         before, source = self.checks.nodes(), designs.source_of(self.design, self._external_id)
         plan = await self.cloud.ask(PlanStack(*STACK, source, converge=self.good is None))
-        if isinstance(plan, ServiceError) or plan.problems or designs.SECRET in repr(plan):
+        # If the port stays, its MAC is known, and the plan foresees the mistake that the design has on purpose.
+        unexpected = [each for each in getattr(plan, "problems", ()) if "resources.broken." not in each]
+        if isinstance(plan, ServiceError) or unexpected or designs.SECRET in repr(plan):
             raise Violation(f"the plan is wrong: {getattr(plan, 'problems', None) or plan}")
         consent = tuple(each.path for each in plan.resources if each.data_at_risk)
         await self._apply(consent, rolls_back=self.design["broken"], converge=self.good is None)
