@@ -65,7 +65,7 @@ PROPERTIES: Final = {
 ATTRIBUTES: Final = {
     "name": "Its name.",
     "networks": "Lists of its addresses, by the name and by the id of each network. Floating IPs come last.",
-    "addresses": "Like `networks`, but each address is a map with `addr`, `version`, `port`, `subnets` and `network`.",
+    "addresses": "Like `networks`, but as maps with `addr`, `port`, `subnets` and more. Floating IPs come first.",
     "first_address": "The first address of its first NIC.",
     "instance_name": "Its name in `ringstead server list`.",
     "accessIPv4": "The IPv4 address that its owner has noted.",
@@ -78,11 +78,15 @@ _STATUSES: Final = {ServerState.BUILDING: "BUILD", ServerState.STOPPED: "SHUTOFF
 async def attributes_of(cloud: Cloud, server: ServerDetails, ports: Iterable[PortDetails]) -> Values:
     """`ATTRIBUTES`, and further keys for `show`."""
     record, addresses = server.record, await _addresses(cloud, server, ports)
+    networks = {
+        key: [each["addr"] for each in sorted(found, key=lambda each: each["OS-EXT-IPS:type"] != "fixed")]
+        for key, found in addresses.items()
+    }
     return {
         "name": shown_name(record),
-        "networks": {key: [each["addr"] for each in found] for key, found in addresses.items()},
+        "networks": networks,
         "addresses": addresses,
-        "first_address": next((each["addr"] for found in addresses.values() for each in found), ""),
+        "first_address": next((each for found in networks.values() for each in found), ""),
         "instance_name": record.name,
         "accessIPv4": record.access_ipv4,
         "accessIPv6": record.access_ipv6,
@@ -109,10 +113,10 @@ async def _addresses(cloud: Cloud, server: ServerDetails, ports: Iterable[PortDe
                 held = {each.subnet_id for each in port.addresses}
                 more["subnets"] = [subnet_view(each) for each in network.subnets if each.record.id in held]
                 more["network"] = network_view(network, admin=False)
-        own = [_address(each, nic.mac, "fixed") | more for each in fixed]
-        own += [_address(each, nic.mac, "floating") for each in nic.floating]
+        own = [_address(each, nic.mac, "floating") for each in nic.floating]
+        own += [_address(each, nic.mac, "fixed") | more for each in fixed]
         for key in keys:
-            found[key] = sorted([*found.get(key, ()), *own], key=lambda each: each["OS-EXT-IPS:type"] != "fixed")
+            found[key] = [*found.get(key, ()), *own]
     return found
 
 
