@@ -201,9 +201,8 @@ def _names(connection: Connection, alarms: Sequence[AlarmRecord]) -> dict[str, d
     """The servers and pools that they watch, by project and id."""
     names: dict[str, dict[str, str]] = defaultdict(dict)
     values = {str(term["value"]) for each in alarms if each.type == EVENT for term in each.rule.query}
-    for server in store.find_all(
-        connection, ServerRecord, sorted(filter(str.isprintable, values | {each.rule.resource_id for each in alarms}))
-    ):
+    values |= {each.rule.resource_id for each in alarms}
+    for server in store.find_all(connection, ServerRecord, [each for each in values if each.isprintable()]):
         names[server.project][server.id] = displayed(server)
     for pool in store.find_all(connection, MemberPoolRecord, sorted({each.rule.pool_id for each in alarms})):
         if balancer := store.find(connection, BalancerRecord, pool.balancer_id):
