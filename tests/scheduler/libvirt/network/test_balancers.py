@@ -90,7 +90,14 @@ class Scene:
         return self.host.status().balancers["lb"].reasons
 
     def answers(self, protocol, count, address=VIP):
-        return Counter(self.client.ask(protocol, address, 90).partition(" ")[0] for _ in range(count))
+        """UDP sockets stay open. A later one could get a closed one's port, and continue its flow to the same member."""
+
+        def ask():
+            if protocol == "udp":
+                return _answer(self.client.connect(protocol, address, 90))
+            return self.client.ask(protocol, address, 90)
+
+        return Counter(ask().partition(" ")[0] for _ in range(count))
 
     def get(self, context=None, name=None, **headers):
         connection = HTTPConnection(VIP)
