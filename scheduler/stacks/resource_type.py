@@ -194,10 +194,11 @@ class ResourceType(Schema):
     is_link = False
     """Two with equal properties are the same thing in the cloud, so renaming one in the template keeps it."""
     changes_attributes: Mapping[str, tuple[str, ...]] = {}
-    """By property: the attributes that its update in place can change, besides the one of its own name.
+    """By property: the attributes that its update in place can change, besides the one of its own name."""
 
-    A plan takes these as unknown, and all others as unchanged.
-    """
+    def affected_attributes(self, changed: Set[str]) -> set[str]:
+        """A plan takes these as unknown after an update in place. The engine keeps the values of all others."""
+        return {each for name in changed for each in (name, *self.changes_attributes.get(name, ()))}
 
     def replacing(self, old: Values, new: Values, changed: Set[str]) -> Set[str]:
         """The properties that force a replacement. Raises BadProperty for a change that can't be made."""

@@ -88,7 +88,8 @@ async def update_stack(request: UpdateStack, context: Context) -> StackSummary:
         context, seen, request.source, patch=request.patch, cleared=request.clear_parameters
     )
     await sources.check_lookups(sources.CallersCloud(context, seen.project), wanted)
-    await plans.require_consent(context, seen, wanted.scope, settings["consent"])
+    if request.revision is None:  # otherwise the caller has just made the plan
+        await plans.require_consent(context, seen, wanted.scope, settings["consent"])
     settings |= _new_source(context, wanted)
 
     def update(transaction: TransactionContext, operations: Operations) -> None:

@@ -214,7 +214,7 @@ class Change:
         """Those that a plan takes as unchanged. Newer values could change resources that it has not shown."""
         if self.node.is_nested or self._type.predict(self.wanted.properties):
             return {}
-        affected = {each for name in changed for each in (name, *self._type.changes_attributes.get(name, ()))}
+        affected = self._type.affected_attributes(changed)
         return {name: each for name, each in self.node.state.attributes.items() if name not in affected}
 
     async def _call_type(self, action: str, changed: Set[str]) -> Outcome:
@@ -236,7 +236,7 @@ class Change:
             partial(self.level.scope.child, self.name, self.wanted, run.tree.identity(node.id)), run.tree.stack.project
         )
         await converge(run, inner := Level(run.tree, scope, node.id), self.source_id)
-        attributes, errors = inner.attributes()
+        attributes, errors = scope.as_attributes(inner)
         self._journal.set_state(node, output_errors=errors)
         return Outcome(attributes, reference=attributes.get("OS::stack_id"))
 

@@ -49,13 +49,13 @@ class Observer:
         )
 
     async def outputs(self, scope: Bound, stack_id: str) -> tuple[dict[str, Any], dict[str, str]]:
-        """`Level.outputs`. Only the resources that they use are read."""
+        """`Scope.output_values` of all outputs. Only the resources that they use are read."""
         level = _Tracing(self.tree, scope, stack_id)
-        level.outputs()
+        scope.output_values(scope.outputs, level)
         for name in sorted(level.names):
             if node := self.tree.current(stack_id, name):
                 await self.refresh(node)
-        return level.outputs()
+        return scope.output_values(scope.outputs, level)
 
     async def refresh(self, node: Node) -> None:
         """What is gone or can't be read now keeps its recorded attributes."""
@@ -65,7 +65,7 @@ class Observer:
         with suppress(ServiceError, SchedulerError):
             if node.record.kind == STACK_TYPE:
                 await self.outputs(scope := await self.scope_of(node.id), node.id)
-                attributes, errors = Level(self.tree, scope, node.id).attributes()
+                attributes, errors = scope.as_attributes(Level(self.tree, scope, node.id))
                 node.state = replace(node.state, attributes=attributes, output_errors=errors)
             elif node.is_nested:
                 for member in self._members(node):

@@ -14,7 +14,6 @@ from scheduler.sql.database import Database
 from scheduler.stacks.catalog import resource_types
 from scheduler.stacks.engine.access import Turns
 from scheduler.stacks.hot.definition import Evaluated
-from scheduler.stacks.hot.errors import TemplateError
 from scheduler.stacks.hot.schema import BadProperty, Member
 from scheduler.stacks.hot.scope import Scope, bind
 from scheduler.stacks.resource_type import ResourceFailed, ResourceType
@@ -108,23 +107,3 @@ class Level:
         if path and (error := node.state.output_errors.get(str(path[0]))):
             raise BadProperty(f"Error in {name} output {path[0]}: {error}")
         return self.scope.resources[name].schema.attribute(node.state.attributes, path)
-
-    def outputs(self) -> tuple[dict[str, Any], dict[str, str]]:
-        """The values, and the errors of the other outputs."""
-        values, errors = {}, {}
-        for key in self.scope.outputs:
-            try:
-                values[key] = self.scope.output(key, self)
-            except TemplateError as error:
-                errors[key] = error.problem
-        return values, errors
-
-    def attributes(self) -> tuple[dict[str, Any], dict[str, str]]:
-        """`outputs`, with all else that `get_attr` can read of a nested template."""
-        values, errors = self.outputs()
-        for name, definition in self.scope.resources.items():
-            values[f"resource.{name}"] = self.reference(name)
-            if node := self.tree.current(self.stack_id, name):
-                own = definition.schema.attribute(node.state.attributes, []) or {}
-                values |= {f"resource.{name}.{key}": each for key, each in own.items()}
-        return values, errors

@@ -9,7 +9,7 @@ Invariant: public methods raise only TemplateError, which shows no hidden value.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Generic, NamedTuple
 
@@ -168,6 +168,26 @@ class Scope(Generic[S]):
         """None if its condition is false."""
         with self._evaluating(resolver, "outputs", name) as evaluation:
             return evaluation.output(name)
+
+    def output_values(self, names: Iterable[str], resolver: Resolver) -> tuple[dict[str, Any], dict[str, str]]:
+        """The values of these outputs, and the errors of those that have none."""
+        values, errors = {}, {}
+        for name in names:
+            try:
+                values[name] = self.output(name, resolver)
+            except TemplateError as error:
+                errors[name] = error.problem
+        return values, errors
+
+    def as_attributes(self, resolver: Resolver) -> tuple[dict[str, Any], dict[str, str]]:
+        """`output_values`, with all else that `get_attr` can read of a nested template."""
+        values, errors = self.output_values(self.outputs, resolver)
+        for name, definition in self.resources.items():
+            own = resolver.attribute(name, []) or {}
+            own = dict.fromkeys(definition.schema.attributes, own) if isinstance(own, Unknown) else own
+            values[f"resource.{name}"] = resolver.reference(name)
+            values |= {f"resource.{name}.{key}": each for key, each in own.items()}
+        return values, errors
 
     def output_reads(self, name: str) -> list[Read]:
         """What an output uses, up to its first mistake."""

@@ -7,7 +7,6 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any
 
-from scheduler.stacks.hot.errors import TemplateError
 from scheduler.stacks.hot.schema import BadProperty, Unknown
 from scheduler.stacks.hot.scope import Scope
 from scheduler.stacks.resource_type import Outcome, ResourceType
@@ -57,22 +56,13 @@ class Forecast:
         path, schema = self.scope.path + name, self.scope.resources[name].schema
         return Outcome(dict.fromkeys(schema.attributes, Unknown(path)), reference=Unknown(path, is_reference=True))
 
-    def updated(self, name: str, kind: ResourceType, last: Outcome, now: Outcome, changed: Set[str]) -> Outcome:
-        """The outcome of an update in place. That stores all attributes anew, also those that differ `now` already."""
-        moving = {*changed, *(each for key in changed for each in kind.changes_attributes.get(key, ()))}
-        moving |= {key for key, each in now.attributes.items() if last.attributes.get(key) != each}
-        unknown = dict.fromkeys(moving & kind.attributes.keys(), Unknown(self.scope.path + name))
-        return replace(last, attributes={**last.attributes, **unknown})
+    def updated(self, name: str, kind: ResourceType, last: Outcome, changed: Set[str]) -> Outcome:
+        """The outcome of an update in place."""
+        moving = kind.affected_attributes(changed) & kind.attributes.keys()
+        return replace(last, attributes={**last.attributes, **dict.fromkeys(moving, Unknown(self.scope.path + name))})
 
     def as_attributes(self) -> tuple[dict[str, Any], dict[str, str]]:
-        """All that `get_attr` can read of this nested template, and the errors of its other outputs."""
-        values, errors = {}, {}
-        for key in (key for key in self.scope.outputs if self.is_read or key == "OS::stack_id"):
-            try:
-                values[key] = self.scope.output(key, self)
-            except TemplateError as error:
-                errors[key] = error.problem
-        for name in self.outcomes if self.is_read else ():
-            own = self.unknown(name).attributes if name in self.opaque else self.attribute(name, []) or {}
-            values |= {f"resource.{name}": self.reference(name)} | {f"resource.{name}.{key}": own[key] for key in own}
-        return values, errors
+        """`Scope.as_attributes`. If nothing reads them, only the output that sets the reference is evaluated."""
+        if self.is_read:
+            return self.scope.as_attributes(self)
+        return self.scope.output_values(self.scope.outputs.keys() & {"OS::stack_id"}, self)

@@ -162,8 +162,7 @@ class Planner:
             self.preview.predecessor_id = node.id if node else ""
             await self.preview.check(level.scope, name, properties, old)
         if kept and old:
-            now = await kind.observe(old, kept.outcome) if level.matters(name) else None
-            level.outcomes[name] = level.updated(name, kind, kept.outcome, now or kept.outcome, decision.changed)
+            level.outcomes[name] = level.updated(name, kind, kept.outcome, decision.changed)
         if predicted := kind.predict(properties):
             reference = level.reference(name) if predicted.reference is None else predicted.reference
             level.outcomes[name] = replace(predicted, reference=reference)
