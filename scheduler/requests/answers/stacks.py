@@ -16,6 +16,7 @@ class StackSummary:
     revision         rises with everything that can change a plan
     operation        counts the operations that users have started; a rollback keeps the number
     event_marker     in the answer to a change: the `marker` that lists the events since that request
+    failed_resource  in a list: a resource that has failed since the last operation succeeded, as in a scaling
     """
 
     id: str
@@ -36,6 +37,7 @@ class StackSummary:
     revision: int = 0
     operation: int = 0
     event_marker: str = ""
+    failed_resource: str = ""
 
     @property
     def state(self) -> str:

@@ -12,11 +12,18 @@ from dataclasses import replace
 from itertools import islice
 from typing import Any
 
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection, func, select
 
 from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.records import store
-from scheduler.records.stacks import DeletedStackRecord, StackEventRecord, StackRecord, StackResourceRecord
+from scheduler.records.stacks import (
+    COMPLETE,
+    FAILED,
+    DeletedStackRecord,
+    StackEventRecord,
+    StackRecord,
+    StackResourceRecord,
+)
 from scheduler.requests.answers.stacks import StackDetails, StackDocuments, StackOutput, StackResource, StackSummary
 from scheduler.requests.base import Request, Resource
 from scheduler.requests.stacks import (
@@ -48,7 +55,9 @@ async def list_stacks(request: ListStacks, context: Context) -> tuple[StackSumma
 
     def read(connection: Connection) -> Iterator[StackSummary]:
         for root in store.filtered(connection, StackRecord, project=project):
-            yield finding.summary_of(root)
+            query = select(func.min(resources.c.name)).filter_by(root_id=root.id, status=FAILED)
+            failed = connection.scalar(query) if root.status == COMPLETE else None
+            yield replace(finding.summary_of(root), failed_resource=failed or "")
             if request.with_nested:
                 rows = connection.execute(
                     select(resources).where(resources.c.root_id == root.id, resources.c.nested_name != "")

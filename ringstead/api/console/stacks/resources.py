@@ -47,6 +47,8 @@ _NAMES_MAX: Final = 8
 def state_badge(thing: StackSummary | StackResource | stacks.StackEventRecord) -> Badge:
     if isinstance(thing, StackResource) and thing.hook:
         return Badge(f"held at {thing.hook}", "warn")
+    if isinstance(thing, StackSummary) and thing.failed_resource:
+        return Badge("a resource failed", "bad")
     if thing.status == stacks.FAILED:
         return Badge(f"{thing.action.lower()} failed", "bad")
     if thing.action not in _WORDS:

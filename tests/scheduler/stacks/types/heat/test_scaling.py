@@ -11,7 +11,7 @@ from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records import store
 from scheduler.records.stacks import StackResourceRecord
 from scheduler.requests.networks import CreateNetwork
-from scheduler.requests.stacks import MarkStackResource
+from scheduler.requests.stacks import ListStacks, MarkStackResource
 from scheduler.service.service import Caller
 from scheduler.stacks.catalog import resource_types
 from scheduler.stacks.hot.scope import bind
@@ -121,7 +121,9 @@ async def test_a_failed_scale_out_leaves_a_working_group(stacks, autojump_clock)
     await apply(stacks.create, cidr="10.0.0.0/29", min_size=2)
     assert len(grown := await members(stacks, "up")) == 3
     assert any(each.startswith("g UPDATE_FAILED") for each in await stacks.events("s"))
+    assert [each.failed_resource for each in await stacks.ask(ListStacks())] == ["g"]
     await apply(stacks.update, cidr="10.0.0.0/29", min_size=2)
+    assert [each.failed_resource for each in await stacks.ask(ListStacks())] == [""]
     assert await members(stacks, "down", after_s=10) == grown[1:]
 
 
