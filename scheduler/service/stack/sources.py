@@ -16,11 +16,11 @@ from scheduler.stacks.catalog import resource_types
 from scheduler.stacks.engine.scopes import Bound
 from scheduler.stacks.hot.definition import Identity
 from scheduler.stacks.hot.document import Document
-from scheduler.stacks.hot.errors import TemplateError
+from scheduler.stacks.hot.errors import TemplateError, unknown
 from scheduler.stacks.hot.scope import bind
 from scheduler.stacks.hot.validation import Lookup, validate
 from scheduler.stacks.state import Tree, read_source
-from scheduler.stacks.types.lookups import resolve
+from scheduler.stacks.types.lookups import KINDS, resolve
 
 
 @dataclass(frozen=True)
@@ -75,6 +75,8 @@ async def check_lookups(cloud: CallersCloud, wanted: Wanted) -> None:
     """Raises TemplateError for a name that the cloud lacks. One that the stack already uses may be gone, as an old image."""
     missing = {}
     for key, lookup in {(each.constraint, each.value): each for each in reversed(wanted.lookups)}.items():
+        if lookup.constraint not in KINDS:
+            raise lookup.locate(unknown("custom constraint", lookup.constraint, KINDS))
         try:
             await resolve(cloud, *key)
         except ServiceError as error:

@@ -120,3 +120,11 @@ def test_only_the_differing_parts_are_shown():
         ("a[1]", "(none)", "9", False),
         ("b", f'...{"x" * 20}old"', f'...{"x" * 20}new"', True),
     ]
+
+
+async def test_an_unknown_custom_constraint_is_refused_by_name(tmp_path, autojump_clock):
+    """Only the resource types know which kinds can be looked up."""
+    flavor = {"type": "string", "default": "small", "constraints": [{"custom_constraint": "nova.flavour"}]}
+    async with stack_cloud(tmp_path) as stacks:
+        with pytest.raises(ServiceError, match=r"parameters.f: .* nova.flavour; did you mean nova.flavor\?"):
+            await stacks.do(PlanStack, "s", source_of({"parameters": {"f": flavor}}))
