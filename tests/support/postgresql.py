@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
-from sqlalchemy import create_engine, text
+from sqlalchemy import create_engine, make_url, text
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.pool import NullPool
 
@@ -44,10 +44,17 @@ class PostgresServer:
     def new_url(self, settings: str = "") -> str:
         """The URL of a new, empty database. `settings` are clauses of CREATE DATABASE."""
         name = f"test{next(self.numbers)}"
+        self._execute(f"CREATE DATABASE {name} TEMPLATE template0 {settings}")
+        return self.url(name)
+
+    def drop(self, url: str) -> None:
+        """Do it soon. Once a database's hundreds of files have reached the disk, deleting them can take seconds."""
+        self._execute(f"DROP DATABASE {make_url(url).database} WITH (FORCE)")
+
+    def _execute(self, statement: str) -> None:
         engine = create_engine(self.url("postgres"), isolation_level="AUTOCOMMIT", poolclass=NullPool)
         with engine.connect() as connection:
-            connection.execute(text(f"CREATE DATABASE {name} TEMPLATE template0 {settings}"))
-        return self.url(name)
+            connection.execute(text(statement))
 
     def answers(self) -> bool:
         """Whether it takes connections."""

@@ -17,7 +17,9 @@ def engine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Engine]:
     if request.param == "sqlite":
         url = sqlite_url(tmp_path / "records" / "controller.db")
     else:
-        url = request.getfixturevalue("postgresql").new_url()
+        server = request.getfixturevalue("postgresql")
+        url = server.new_url()
+        request.addfinalizer(lambda: server.drop(url))
     made = open_database(url)
     yield made
     made.dispose()
