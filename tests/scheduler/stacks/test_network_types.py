@@ -23,6 +23,8 @@ from tests.scheduler.lifecycle.world import World
 from tests.support.model_hosts import model_cloud, model_hosts
 from tests.support.stacks import running_stacks, source_of
 
+pytestmark = pytest.mark.slow
+
 ALL = yaml.safe_load("""
 net: [Neutron::Net, {tags: [b, a], value_specs: {mtu: 1400}}]
 subnet: [Neutron::Subnet, {network_id: $net, cidr: 10.0.0.0/24}]
@@ -81,6 +83,7 @@ def hosts(monkeypatch):
 
 @pytest.fixture
 async def stacks(hosts, tmp_path, autojump_clock):
+    """A test must name `autojump_clock` too, or pytest-trio ignores it."""
     async with model_cloud(hosts, tmp_path, may) as cloud, running_stacks(cloud.service) as running:
         await cloud.ask(
             networks.CreateNetwork("public", "admin", NewNetwork(external=True), NewSubnet("198.51.100.0/24"))
@@ -104,8 +107,7 @@ async def problems(stacks, wanted: dict) -> str:
         return str(error)
 
 
-@pytest.mark.slow
-async def test_renamed_links_stay_as_they_are(stacks):
+async def test_renamed_links_stay_as_they_are(stacks, autojump_clock):
     """Also through a rollback."""
     await stacks.create("web", template())
     before = await stacks.ids("web")
@@ -119,7 +121,7 @@ async def test_renamed_links_stay_as_they_are(stacks):
     await stacks.check("web")
 
 
-async def test_every_type_is_created_changed_in_place_and_deleted(stacks):
+async def test_every_type_is_created_changed_in_place_and_deleted(stacks, autojump_clock):
     """After each step the cloud matches the template, and in the end only the operator's network is left."""
     assert not await problems(stacks, template())
     await stacks.create("web", template())
@@ -149,8 +151,7 @@ async def test_every_type_is_created_changed_in_place_and_deleted(stacks):
     assert not await stacks.ask(ports.ListPorts("demo")) + await stacks.ask(routers.ListFloatingIps("demo"))
 
 
-@pytest.mark.slow
-async def test_replacements_take_over_what_only_one_can_have(stacks):
+async def test_replacements_take_over_what_only_one_can_have(stacks, autojump_clock):
     """A rollback gives it back to the same resources."""
     await stacks.create("web", template())
     changes = {}
@@ -170,8 +171,7 @@ async def test_replacements_take_over_what_only_one_can_have(stacks):
         await stacks.check("web")
 
 
-@pytest.mark.slow
-async def test_a_subnet_drops_its_gateway_and_pools_and_makes_way(stacks):
+async def test_a_subnet_drops_its_gateway_and_pools_and_makes_way(stacks, autojump_clock):
     """Null is no gateway, and an unused subnet can be replaced by one that overlaps it."""
     given = {"gateway_ip": "10.0.0.5", "allocation_pools": [{"start": "10.0.0.10", "end": "10.0.0.20"}]}
     await stacks.create("web", template("net subnet", subnet=given))
@@ -181,8 +181,7 @@ async def test_a_subnet_drops_its_gateway_and_pools_and_makes_way(stacks):
         assert (found["gateway_ip"], len(found["allocation_pools"])) == (None, pool_count)
 
 
-@pytest.mark.slow
-async def test_what_others_have_added_is_reported_and_stays(stacks):
+async def test_what_others_have_added_is_reported_and_stays(stacks, autojump_clock):
     """An update repairs the stack's own settings, and removes neither a foreign rule nor a foreign subnet."""
     await stacks.create("web", template("net rules rule"))
     ids = await stacks.ids("web")
@@ -199,8 +198,7 @@ async def test_what_others_have_added_is_reported_and_stays(stacks):
     assert "still has subnet mine" in (await stacks.delete("web", "DELETE_FAILED")).reason
 
 
-@pytest.mark.slow
-async def test_a_member_is_faulty_only_when_down_and_is_drained(stacks, hosts):
+async def test_a_member_is_faulty_only_when_down_and_is_drained(stacks, hosts, autojump_clock):
     """Its deletion waits for a silent host, and then gives open requests their time."""
     await stacks.create("web", template(f"{BALANCED} member"))
     await stacks.check("web")
@@ -219,7 +217,7 @@ async def test_a_member_is_faulty_only_when_down_and_is_drained(stacks, hosts):
     assert not await stacks.ask(balancers.ListBalancers("demo", member))
 
 
-async def test_a_plan_names_what_the_cloud_would_refuse(stacks):
+async def test_a_plan_names_what_the_cloud_would_refuse(stacks, autojump_clock):
     """Each mistake is found before anything is created."""
     for name, properties, words in (
         ("subnet", {"cidr": "10.0.0/24"}, "not a CIDR"),
@@ -241,7 +239,7 @@ async def test_a_plan_names_what_the_cloud_would_refuse(stacks):
         assert words in await problems(stacks, template(**{name: properties}))
 
 
-async def test_rules_change_in_one_step_on_xcp_ng(xcp):
+async def test_rules_change_in_one_step_on_xcp_ng(xcp, autojump_clock):
     """The pool can't enforce the old and the new rule together. A plan says so, and what else the pool lacks."""
     old, new = tcp(22, "10.0.0.0/8"), tcp(80, "192.168.0.0/16")
     await xcp.create("web", template("rules", rules={"rules": [old]}))
