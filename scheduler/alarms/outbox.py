@@ -8,12 +8,12 @@ the attempts are bounded even if each ends in a crash. A message can arrive twic
 Invariants:
 - One receiver gets an alarm's messages in order.
 - The operator's lists are checked again at each attempt.
-- Projects send side by side, so one project's slow receivers delay another's message by one round at most.
+- A message waits for other receivers only while they occupy all senders, or all of its project's.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from itertools import chain
@@ -56,24 +56,42 @@ class Outbox:
         self._send = send
         self._woken = trio.Event()
         self._senders = trio.Semaphore(SENDERS_MAX)
+        self._queues: dict[str, Iterator[str]] = {}
+        self._sender_counts = Counter[str]()
+        self._failure: Exception | None = None
         self._mailed_s: defaultdict[str, deque[float]] = defaultdict(lambda: deque(maxlen=MAILS_PER_HOUR_MAX))
 
     def wake(self) -> None:
         self._woken.set()
 
     async def run(self) -> None:
-        await self._controller.tools.jobs.repeat("alarm-messages", self.run_once, ROUND_S, wake=self._until_woken)
+        async with trio.open_nursery() as nursery:
+            start = partial(self._start_senders, nursery)
+            await self._controller.tools.jobs.repeat("alarm-messages", start, ROUND_S, wake=self._until_woken)
 
     async def _until_woken(self) -> None:
         await self._woken.wait()
         self._woken = trio.Event()
 
-    async def run_once(self) -> float:
-        queues, until_s = await self._controller.read(self._due), trio.current_time() + ROUND_S
+    async def run_once(self) -> None:
+        """Send what is due, and wait for it."""
         async with trio.open_nursery() as nursery:
-            for project, queue in list(queues.items()) * SENDERS_PER_PROJECT:
-                nursery.start_soon(self._drain, project, queue, until_s)
-        return 0.0 if queues else ROUND_S
+            await self._start_senders(nursery)
+        self._raise_failure()
+
+    async def _start_senders(self, nursery: trio.Nursery) -> None:
+        """One round. It does not wait for the senders, so it raises the error of an earlier one."""
+        self._queues = await self._controller.read(self._due)
+        for project in list(self._queues) * SENDERS_PER_PROJECT:
+            if self._sender_counts[project] < SENDERS_PER_PROJECT:
+                self._sender_counts[project] += 1
+                nursery.start_soon(self._drain, project)
+        self._raise_failure()
+
+    def _raise_failure(self) -> None:
+        failure, self._failure = self._failure, None
+        if failure is not None:
+            raise failure
 
     def _due(self, connection: Connection) -> dict[str, Iterator[str]]:
         """By project: the ids of the messages whose turn it is, first attempts first."""
@@ -88,17 +106,26 @@ class Outbox:
         """A time beyond the longest pause is from a clock that was wrong."""
         return not 0 < due_s - self._now_s() <= 2 * PAUSES_S[-1]
 
-    async def _drain(self, project: str, queue: Iterator[str], until_s: float) -> None:
-        for message_id in queue:
-            async with self._senders:
-                if claimed := await self._controller.read(partial(self._claim, message_id)):
-                    url, message = claimed
-                    problem = f"the receiver did not answer within {SEND_S_MAX:.0f} seconds"
-                    with trio.move_on_after(SEND_S_MAX):
-                        problem = await self._send(project, url, message)
-                    await self._controller.read(partial(self._settle, message, problem))
-            if trio.current_time() > until_s:
-                return
+    async def _drain(self, project: str) -> None:
+        has_tried = False
+        try:
+            while project in self._queues and (message_id := next(self._queues[project], None)):
+                has_tried = True
+                async with self._senders:
+                    await self._attempt(project, message_id)
+        except Exception as error:
+            self._failure = error
+        self._sender_counts[project] -= 1
+        if has_tried:
+            self.wake()  # a receiver's next message may be due now
+
+    async def _attempt(self, project: str, message_id: str) -> None:
+        if claimed := await self._controller.read(partial(self._claim, message_id)):
+            url, message = claimed
+            problem = f"the receiver did not answer within {SEND_S_MAX:.0f} seconds"
+            with trio.move_on_after(SEND_S_MAX):
+                problem = await self._send(project, url, message)
+            await self._controller.read(partial(self._settle, message, problem))
 
     def _claim(self, message_id: str, connection: Connection) -> tuple[str, AlarmMessageRecord] | None:
         """The URL, and the message as it was before this attempt."""

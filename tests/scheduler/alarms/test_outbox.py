@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 import trio
+from trio.testing import wait_all_tasks_blocked
 
 from proxy.reports.senders import Endpoint
 from ringstead.alerts.settings import AlertSettings, AlertTarget
@@ -14,7 +15,7 @@ from scheduler.errors import ServiceError
 from scheduler.images.allow_list import AllowList
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.records.alarms import ALARM, OK, AlarmMessageRecord
-from tests.scheduler.alarms.conftest import HOOK
+from tests.scheduler.alarms.conftest import HOOK, SECRETS
 from tests.support.mail_server import mail_server
 from tests.support.webhook import webhook
 
@@ -55,6 +56,27 @@ async def test_attempts_end(rig, mock_clock, withdrawn, result):
         await rig.outbox.run_once()
     assert len(rig.sent) == (1 if withdrawn else 7)
     assert (await rig.history())[0].results[0][1].startswith(result)
+
+
+async def test_a_slow_or_broken_send_delays_no_other_alarm(rig, mock_clock, nursery):
+    """The clock stands still. The defect shows in the job's status."""
+
+    async def send(_project, _url, message):
+        rig.sent.append(name := message.body["alarm_name"])
+        if name == "broken":
+            raise KeyError(name)
+        return await trio.sleep_forever() if name == "slow" else ""
+
+    await rig.run(60, a=100, b=100)
+    running = outbox.Outbox(rig.controller, SECRETS, send)
+    nursery.start_soon(running.run)
+    for name in ("slow", "quick", "broken"):
+        await rig.create(name=name, alarm_actions=[HOOK])
+        await rig.evaluator.run_once()
+        running.wake()
+        await wait_all_tasks_blocked()
+    assert rig.sent == ["slow", "quick", "broken"]
+    assert [job.state for job in rig.controller.tools.jobs.statuses()] == ["failing"]
 
 
 async def test_receivers_and_the_number_of_mails_are_limited(rig, mock_clock, monkeypatch):
