@@ -14,16 +14,21 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from itertools import groupby
+from typing import Final
 
 import structlog
+import trio
 
 from scheduler.drivers.hypervisor import TryAgain
 from scheduler.drivers.metrics import MetricStore
 from scheduler.lifecycle.metrics import blocks, retention
 from scheduler.lifecycle.metrics.points import NO_POINTS, Points, downsampled, union
-from scheduler.lifecycle.metrics.retention import TIERS, BlockName, Window
+from scheduler.lifecycle.metrics.retention import DAY_S, TIERS, BlockName, Window
 
 log = structlog.get_logger("scheduler.metrics")
+
+REPORT_S: Final = DAY_S
+"""For an unreadable block. Nobody can repair one, and it stays for up to 13 months."""
 
 
 class Archive:
@@ -32,6 +37,7 @@ class Archive:
     def __init__(self, store: MetricStore, new_id: Callable[[], str]) -> None:
         self._store = store
         self._new_id = new_id
+        self._unreadable_since_s: dict[BlockName, float] = {}
 
     async def names(self) -> list[BlockName]:
         return retention.parse_names(await self._store.names())
@@ -49,7 +55,21 @@ class Archive:
                     found[name] = blocks.unpack(data)
             except blocks.UnreadableBlock as error:
                 log.warning("a block of metrics is skipped", block=str(name), reason=str(error))
+            if name not in found:
+                self._suspect(name)
         return found
+
+    def _suspect(self, name: BlockName) -> None:
+        self._unreadable_since_s.setdefault(name, trio.current_time())
+
+    async def check(self) -> None:
+        """Read the blocks again that have failed lately. Raises UnreadableBlock if one is listed and still fails."""
+        suspects = [name for name, at_s in self._unreadable_since_s.items() if trio.current_time() - at_s < REPORT_S]
+        stored = set(await self.names() if suspects else ())
+        for name in suspects:
+            if name in stored and not await self.read([name]):
+                raise blocks.UnreadableBlock(f"the block {name} is damaged or lost, so graphs may have a gap")
+            del self._unreadable_since_s[name]
 
     async def compact(self, now_s: float) -> None:
         """Expiry comes first, because it works in a full store. A window that fails holds up no other."""
@@ -91,6 +111,8 @@ class Archive:
             for name in names:
                 if name not in found and (points := await self._read_series(name, key)) is not None:
                     found[name] = points
+                if name not in found:
+                    self._suspect(name)
             if found.keys() >= set(names):
                 return True
         return False

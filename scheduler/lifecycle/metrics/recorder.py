@@ -27,6 +27,8 @@ from scheduler.tasks.tools import Tools
 
 WRITE_S: Final = TIERS[0].window_s
 COMPACT_S: Final = 600.0
+CHECK_S: Final = 45.0
+"""Under `periodic.FAILING_AFTER_S`, so one failed check does not show in `status`."""
 RETRY_S: Final = 15.0
 READ_S_MAX: Final = 10.0
 """A graph then shows what has been read."""
@@ -52,6 +54,7 @@ class Recorder:
                 partial(repeat, retry_s=WRITE_S), "metrics-load", partial(self._load, self._archive), RETRY_S
             )
             nursery.start_soon(repeat, "metrics-write", partial(self._write, self._archive), RETRY_S)
+            nursery.start_soon(repeat, "metrics-check", self._archive.check, CHECK_S)
             await repeat("metrics-merge", partial(self._compact, self._archive), COMPACT_S, retry_s=WRITE_S)
 
     def _begin(self) -> None:

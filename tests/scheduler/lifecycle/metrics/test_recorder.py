@@ -90,6 +90,31 @@ async def test_an_outage_of_hours_only_delays(fault: str, autojump_clock: MockCl
     assert (await (await Recording(store).run()).cpus(Period.DAY))[-10:] == [None] + [1] * 9
 
 
+@pytest.mark.parametrize(("age_s", "end"), [(0, "repair"), (0, "deletion"), (40 * DAY_S, "time")])
+async def test_a_damaged_block_is_reported(
+    age_s: int, end: str, autojump_clock: MockClock, nursery: trio.Nursery
+) -> None:
+    """Loading or a graph finds it. Recording goes on, and the report ends."""
+    await Recording(store := FaultyStore()).run(60, 1)
+    await trio.sleep(age_s)
+    only = await Recording(store).run()
+    intact = store.objects[name := max(store.objects)]
+    store.objects[name] = intact[:-1]
+    nursery.start_soon(only.recorder.run)
+    await only.cpus(Period.YEAR)
+    await only.measure(150, 2)
+    assert only.failing() == {f"the block {name} is damaged or lost, so graphs may have a gap"}
+    assert 2 in await (await Recording(store).run()).cpus(Period.HOUR)
+    if end == "repair":
+        store.objects[name] = intact
+    elif end == "deletion":
+        del store.objects[name]
+    else:
+        autojump_clock.jump(DAY_S)
+    await trio.sleep(60)
+    assert not only.failing()
+
+
 @pytest.mark.parametrize("days", [3650, -3650])
 async def test_history_returns_with_the_clock(days: int, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     """Even if the wrong time counted as agreed, as it does on one machine."""
