@@ -92,8 +92,9 @@ def decide_threshold(rule: AlarmRule, readings: Sequence[Reading], previous: str
         if state == _HIGH_STATE.get(rule.comparison_operator, ""):
             reason += f"; data is missing for {names}"
         else:
-            is_starting = previous != NO_DATA and all(each.is_new for each in unmeasured)
-            state, reason = None if is_starting else NO_DATA, f"Data is missing for {names}"
+            agrees = all(c == (previous == ALARM) for c, v in zip(crossed, values, strict=True) if v is not None)
+            can_wait = all(each.is_new or (agrees and each.values[-1] is not None) for each in unmeasured)
+            state, reason = None if can_wait and previous != NO_DATA else NO_DATA, f"Data is missing for {names}"
     elif state is None and previous == NO_DATA:
         state, reason = NO_DATA, "The limit is crossed, but not yet in every period"
     data = {

@@ -66,6 +66,19 @@ async def test_a_restart_neither_repeats_an_action_nor_reports_its_gap(rig, mock
     assert {each["previous"] for each in rig.signals} == {ALARM}
 
 
+@pytest.mark.parametrize(("percent", "state"), [(100, ALARM), (0, NO_DATA)])
+async def test_a_long_rule_keeps_its_state_over_the_gap_of_a_failover(rig, mock_clock, percent, state):
+    """The gap stays in its periods for minutes. Values that contradict the state end it."""
+    rule = {"metric": "cpu_util", "threshold": 50, "comparison_operator": "gt", "resource_id": "a"}
+    await rig.create(type=SERVER_THRESHOLD, rule=rule | {"granularity": 60, "evaluation_periods": 5})
+    await rig.run(330, a=100)
+    rig.clock.jump(90)
+    await rig.run(150, a=percent)
+    assert await rig.state() == state
+    await rig.run(180, a=percent)
+    assert len(rig.signals) == 1
+
+
 async def test_only_the_owner_of_the_lease_evaluates(rig, mock_clock):
     """A controller that measures otherwise has no say until the first has gone."""
     second = rig.another("two")
