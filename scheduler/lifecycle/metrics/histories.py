@@ -66,7 +66,7 @@ class Histories(Generic[L]):
 
     def fill(self, tier: int, points: Points) -> None:
         """Fill gaps with those of the stored points that are of this kind."""
-        self.ring(tier).fill(points[np.strings.endswith(points["key"], self._kind)])
+        self.ring(tier).fill(points[np.strings.endswith(points["key"], self._kind)], INTERVAL_S)
 
     def expire(self) -> None:
         """Forget what was not measured for a day."""

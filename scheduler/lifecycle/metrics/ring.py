@@ -76,14 +76,20 @@ class Ring:
         points["values"][:, : self._width] = values[series, times]
         return points
 
-    def fill(self, points: Points) -> None:
-        """Fill gaps with stored points of the same resolution."""
+    def fill(self, points: Points, sample_s: float) -> None:
+        """Fill gaps with stored points of the same resolution. The newest slot goes on from the more complete one."""
         ages = self._newest - points["start_s"] // self.step_s
         points = points[(ages >= 0) & (ages < self._count)]
         rows = np.array([self._row(key) for key in points["key"].tolist()], int)
         places = rows, points["start_s"] // self.step_s % self._count
         own = self._values[places]
         self._values[places] = np.where(np.isnan(own), points["values"][:, : self._width], own)
+        for point in points[points["start_s"] // self.step_s == self._newest]:
+            row, weight = self._rows[point["key"]], int(point["measured_s"] // sample_s)
+            weights = self._weights.setdefault(row, [0] * self._width)
+            for index, value in enumerate(point["values"][: self._width]):
+                if weight > weights[index] and not math.isnan(value):
+                    self._values[row, self._newest % self._count, index], weights[index] = value, weight
 
     def expire(self, in_use: Set[bytes]) -> None:
         """Free the rows of other series, if they have only gaps."""

@@ -73,6 +73,14 @@ async def test_a_failover_loses_less_than_a_minute(autojump_clock: MockClock) ->
             assert set(await third.cpus(period, other)) == {None}
 
 
+async def test_the_five_minutes_of_a_failover_keep_their_earlier_samples(autojump_clock: MockClock) -> None:
+    """The next controller goes on with their average."""
+    await Recording(store := FaultyStore()).run(120, 9)
+    second = await Recording(store).run()
+    second.servers.add(WEB, 15, Load(0))
+    assert (await second.cpus(Period.DAY))[-1] == 8
+
+
 @pytest.mark.parametrize("fault", ["full", "away"])
 async def test_an_outage_of_hours_only_delays(fault: str, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     """The jobs say why meanwhile, and graphs show what memory has."""
