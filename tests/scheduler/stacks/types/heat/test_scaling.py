@@ -10,8 +10,10 @@ from scheduler.drivers.fabric import BalancerStatus
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records import store
 from scheduler.records.stacks import StackResourceRecord
+from scheduler.requests.alarms import ListAlarms
 from scheduler.requests.networks import CreateNetwork
 from scheduler.requests.stacks import ListStacks, MarkStackResource
+from scheduler.service.alarms import run_alarms
 from scheduler.service.service import Caller
 from scheduler.stacks.catalog import resource_types
 from scheduler.stacks.hot.scope import bind
@@ -44,7 +46,7 @@ def policy(amount, **more):
     )
 
 
-async def apply(change, number=80, cidr="10.0.0.0/24", options=None, **group):
+async def apply(change, number=80, cidr="10.0.0.0/24", options=None, more=None, **group):
     member = {"type": "m.yaml", "properties": {"network": ref("net"), "pool": ref("pool"), "number": number}}
     usual = {"min_size": 1, "max_size": 9, "health_check": {"grace_period": 20}, "resource": member}
     wanted = template(
@@ -58,6 +60,7 @@ async def apply(change, number=80, cidr="10.0.0.0/24", options=None, **group):
         g=heat("AutoScalingGroup", **usual | group),
         up=policy(2, cooldown=10),
         down=policy(-1),
+        **more or {},
     )
     return await change("s", wanted, files={"m.yaml": MEMBER}, timeout_s=120, **options or {})
 
@@ -170,6 +173,19 @@ async def test_an_alarm_or_a_mark_replaces_a_member(stacks, monitor, autojump_cl
     await stacks.do(MarkStackResource, ids["g"], "member-2")
     await apply(stacks.update, **group)
     assert (await stacks.ids("s"))["g/member-2/port"] != ids["g/member-2/port"]
+
+
+async def test_a_member_health_alarm_has_the_failed_member_replaced(stacks, monitor, autojump_clock):
+    """The group would replace none by itself. The clock skips the alarm's grace for new members."""
+    service, actions = stacks.service, ["trust+heat://"]
+    controller, _, secrets, *_ = service._parts
+    alarm = of("Aodh::LBMemberHealthAlarm", pool=ref("pool"), autoscaling_group_id=ref("g"), alarm_actions=actions)
+    await apply(stacks.create, more={"alarm": alarm}, min_size=2, health_check={"replace": False})
+    monitor.found[(await stacks.ids("s"))["g/member-1/entry"]] = False
+    autojump_clock.jump(120)
+    stacks.nursery.start_soon(run_alarms, controller, service, secrets, None)
+    assert await members(stacks, after_s=70) == [2, 3]
+    assert [each.record.state for each in await stacks.ask(ListAlarms())] == ["ok"]
 
 
 async def test_a_damaged_stack_does_not_stop_the_healing_of_others(stacks, monitor, autojump_clock):
