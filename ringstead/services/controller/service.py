@@ -231,13 +231,15 @@ def _service_ports(config: ControllerConfig) -> tuple[int, ...]:
 
 
 def _api_url(config: ControllerConfig) -> str:
-    """Where clients reach this machine's APIs, or would by default."""
+    """Where clients reach the APIs, or would by default. The cluster address outlives this machine."""
     try:
         api = load(ApiConfig, config.api_file)
         has_tls = api.tls_certificate_file or load(ProxyConfig, api.proxy_file).tls_certificate_file
     except ConfigError:
         return f"http://{tcp_address(config.node, ApiConfig.port)}"
     host = config.node if api.listen in ("", "0.0.0.0", "::") else api.listen
+    if (shared := config.ring_file.with_name("cluster-address")).exists():
+        host = shared.read_text().strip() or host
     return api.public_url.rstrip("/") or f"{'https' if has_tls else 'http'}://{tcp_address(host, api.port)}"
 
 
@@ -263,7 +265,7 @@ async def _control(
             await controller.add_default_flavors()
         nursery.start_soon(controller.monitor.run, cloud.tools.jobs)
         cloud.present_rights = partial(present_rights, Identity(objects, key, clock=cloud.tools.now_s))
-        cloud.stacks.api_url = f"{_api_url(config)}/orchestration"
+        cloud.stacks.api_url = lambda: f"{_api_url(config)}/orchestration"
         nursery.start_soon(cloud.stacks.run)
         sender = AlarmSender(AlertRecords(objects).settings, key, controller.self_service.alarm_webhooks)
         nursery.start_soon(run_alarms, controller, cloud, PoolSecrets(key), sender.send)

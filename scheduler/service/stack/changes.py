@@ -62,7 +62,9 @@ async def create_stack(request: CreateStack, context: Context) -> StackSummary:
 
     def create(transaction: TransactionContext) -> StackSummary:
         connection = transaction.connection
-        stack = StackRecord(stack_id, request.name, project, transaction.now_s, api_url=context.service.stacks.api_url)
+        stack = StackRecord(
+            stack_id, request.name, project, transaction.now_s, api_url=context.service.stacks.api_url()
+        )
         store.add(connection, stack)
         quotas.check(connection, project, "stacks")
         add_source(connection, context.secrets, stack_id, settings["source_id"], wanted.source)

@@ -64,7 +64,7 @@ class Engine:
     def __init__(self, name: str, tools: Tools, secrets: PoolSecrets, log_in: LogIn) -> None:
         self._name, self.tools, self.secrets, self.log_in = name, tools, secrets, log_in
         self.random_bytes: Callable[[int], bytes] = os.urandom
-        self.api_url = ""
+        self.api_url: Callable[[], str] = lambda: ""
         """For the signal URLs of stacks that were not created through the API."""
         self.scopes = Scopes(tools.database)
         self._turns, self._woken = Turns(), trio.Event()

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ringstead.errors import ConfigError
-from ringstead.services.controller.service import controller_settings, placement_settings
+from ringstead.services.controller.service import _api_url, controller_settings, placement_settings
 from ringstead.settings.config import ControllerConfig
 from ringstead.settings.config_file import parse
 from scheduler.lifecycle.controller import ControllerSettings
@@ -29,6 +29,16 @@ def test_every_weigher_has_a_setting() -> None:
         for field in fields(PlacementSettings)
         if field.name not in {"alternate_count", "sr_spread", "keep_room_for"}
     }
+
+
+def test_signal_urls_name_the_cluster_address_while_there_is_one(tmp_path: Path) -> None:
+    """A node's own address would end with that node."""
+    config = ControllerConfig(ring_file=tmp_path / "cluster.ring", api_file=tmp_path / "api.toml")
+    config.api_file.write_text('proxy_file = "proxy.toml"')
+    (tmp_path / "proxy.toml").touch()
+    for shared, host in (("192.0.2.10", "192.0.2.10"), ("", "127.0.0.1")):
+        (tmp_path / "cluster-address").write_text(shared)
+        assert _api_url(config) == f"http://{host}:8081"
 
 
 def test_a_multiplier_that_is_none_stops_the_start() -> None:
