@@ -19,6 +19,8 @@ from scheduler.service.service import Caller
 from scheduler.sql.metadata import METADATA
 from tests.scheduler.alarms.conftest import HOOK, SIGNAL
 
+pytestmark = pytest.mark.slow
+
 
 async def test_a_group_fires_once_and_its_history_has_the_values(rig, mock_clock):
     """Another project's server in a group of the same name does not count."""

@@ -19,6 +19,8 @@ from tests.scheduler.alarms.conftest import HOOK, SECRETS
 from tests.support.mail_server import mail_server
 from tests.support.webhook import webhook
 
+pytestmark = pytest.mark.slow
+
 BODY = {
     "alarm_name": "a\nBcc: b",
     "alarm_id": "1",

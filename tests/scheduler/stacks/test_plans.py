@@ -13,6 +13,8 @@ from scheduler.stacks.planning.changes import Decision
 from scheduler.stacks.planning.differences import describe
 from tests.support.stacks import source_of, stack_cloud
 
+pytestmark = pytest.mark.slow
+
 
 def of(kind, **properties):
     """A resource."""

@@ -40,6 +40,7 @@ def test_dependencies():
     assert scope.evaluate("a", CLOUD).properties["any"] == "id of b"
 
 
+@pytest.mark.slow
 def test_a_long_chain_needs_no_recursion():
     """Nor does the secret that it passes on."""
     link = "  r%d: {type: OS::Heat::Value, properties: {value: {get_attr: [r%d, value]}}}\n"

@@ -1,8 +1,11 @@
 """Resource groups, through the engine."""
 
+import pytest
 import trio
 
 from tests.scheduler.stacks.types.heat.conftest import heat, template
+
+pytestmark = pytest.mark.slow
 
 MEMBER = heat("TestResource", value="v%index%")
 

@@ -7,6 +7,8 @@ import pytest
 from scheduler.errors import ServiceError
 from tests.scheduler.stacks.types.heat.conftest import heat, template
 
+pytestmark = pytest.mark.slow
+
 
 async def test_values_are_converted_and_random_strings_stay(stacks, autojump_clock):
     """A string has its minimum of each set of characters."""

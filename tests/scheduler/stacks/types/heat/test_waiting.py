@@ -7,6 +7,8 @@ import trio
 
 from tests.scheduler.stacks.types.heat.conftest import heat, template
 
+pytestmark = pytest.mark.slow
+
 
 async def start(stacks, hosts, **properties):
     """Returns a function that signals as a guest."""
