@@ -191,6 +191,12 @@ def _meaning(field: dataclasses.Field[Any]) -> str:
     return f"{text} At least {least:,.15g}." if least is not None and least > 1 else text
 
 
+def _examples(paragraph: re.Match[str]) -> str:
+    """The commands in a paragraph that click does not wrap, as code."""
+    lines = paragraph[1].replace("\\\n", "").splitlines()
+    return f"For example: {', '.join(f'`{line.strip()}`' for line in lines)}. "
+
+
 def _rows(command: click.Command, path: str, parent: click.Context) -> Iterator[tuple[str, str]]:
     """A row for the command, one for each option of its own, and the same of the commands in it."""
     context = click.Context(command, info_name=path.split()[-1], parent=parent)
@@ -205,7 +211,7 @@ def _rows(command: click.Command, path: str, parent: click.Context) -> Iterator[
         words = [
             word for word in command.collect_usage_pieces(context) if not word.endswith(("[OPTIONS]", "[ARGS]..."))
         ]
-        text = " ".join((command.help or "").split())
+        text = " ".join(re.sub(r"\x08\n((?:.*\S.*\n?)+)", _examples, command.help or "").split())
         same = f" Takes the options of `{model}`." if model else ""
         yield f"**`{' '.join([path, *words])}`**", text + same
         for option in options:
