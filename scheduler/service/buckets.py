@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from scheduler.errors import RequestError
 from scheduler.requests import buckets
 from scheduler.requests.answers.buckets import BucketDetails, BucketKeyDetails
@@ -12,7 +14,10 @@ from scheduler.service.service import Context, handles
 async def _ask_store(request: Request[A], context: Context) -> A:
     if context.tools.buckets is None:
         raise RequestError("this controller has no object store")
-    answer: A = await context.tools.buckets(request, context.caller.user, context.caller.admin)
+    check_lease = partial(context.read, lambda _: None)
+    if context.guard:
+        await check_lease()
+    answer: A = await context.tools.buckets(request, context.caller.user, context.caller.admin, check_lease)
     return answer
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import asynccontextmanager
 
 import pytest
@@ -21,7 +22,7 @@ from scheduler.requests.buckets import DeleteBucket, PutBucket, PutBucketKey, Sh
 from scheduler.requests.stack_plans import PlanStack, PlanStackDeletion
 from scheduler.requests.stacks import SuspendStack
 from scheduler.service.service import Caller
-from tests.proxy.store.records.site import C, site_of
+from tests.proxy.store.records.site import C, full, site_of
 from tests.support.stacks import source_of, stack_cloud
 
 pytestmark = pytest.mark.slow
@@ -244,3 +245,84 @@ async def test_a_minority_justifies_nothing():
             with pytest.raises(ServiceError) as caught:
                 await alone(request, "operator", True)
             assert caught.value.kind is ErrorKind.UNAVAILABLE
+
+
+def stall(owner, name: str, meanwhile) -> None:
+    """`meanwhile` runs before the next call of that method."""
+    method = getattr(owner, name)
+
+    async def late(*arguments, **options):
+        setattr(owner, name, method)
+        await meanwhile()
+        return await method(*arguments, **options)
+
+    setattr(owner, name, late)
+
+
+async def test_a_late_creation_does_not_mark_the_projects_data():
+    """The store merges both creations."""
+    async with site_of() as site:
+        store, other = await site.proxy(), await site.proxy()
+        service = service_of(store, [])
+
+        async def create() -> None:
+            await other.create_container(*DATA, {})
+            await write(other)
+
+        stall(store.containers.catalogs, "put_settings", create)
+        with pytest.raises(ServiceError, match="exists already"):
+            await service(PutBucket("data", "demo", "mark"), "operator", True)
+        assert await service(DeleteBucket("data", "demo", "mark", purge=True), "operator", True)
+        await other.head_object(*DATA, b"a")
+
+
+async def test_a_stalled_purge_spares_a_later_bucket():
+    """Its object has the same name and bytes."""
+    async with site_of() as site:
+        store, other = await site.proxy(), await site.proxy()
+        service = service_of(store, [])
+        await service(PutBucket("data", "demo", "mark"), "operator", True)
+        await write(other)
+
+        async def replace() -> None:
+            await other.delete_object(*DATA, b"a")
+            await other.delete_container(*DATA)
+            await other.create_container(*DATA, {})
+            await write(other)
+
+        stall(store, "delete_object", replace)
+        await service(DeleteBucket("data", "demo", "mark", purge=True), "operator", True)
+        await other.head_object(*DATA, b"a")
+
+
+async def test_a_lost_lease_or_a_policy_stops_a_purge():
+    """Without the lease, no bucket is created either."""
+
+    async def lost() -> None:
+        raise ServiceError(ErrorKind.UNAVAILABLE, "taken over")
+
+    async with site_of() as site:
+        service = service_of(store := await site.proxy(), [])
+        denial = {"Effect": "Deny", "Principal": "*", "Action": "s3:DeleteObject", "Resource": "arn:aws:s3:::data/*"}
+        put = PutBucket("data", "demo", "mark", json.dumps({"policy": {"Version": "2012-10-17", "Statement": denial}}))
+        with pytest.raises(ServiceError, match="taken over"):
+            await service(put, "demo:alice", False, lost)
+        with pytest.raises(NoSuchContainer):
+            await settings_of(store)
+        await service(put, "demo:alice", False)
+        await write(store)
+        for lease, reason in (((lost,), "taken over"), ((), "can't be emptied")):
+            with pytest.raises(ServiceError, match=reason):
+                await service(DeleteBucket("data", "demo", "mark", purge=True), "demo:alice", False, *lease)
+        await store.head_object(*DATA, b"a")
+
+
+async def test_full_devices_allow_a_purge():
+    """Its conditions need no room."""
+    async with site_of() as site:
+        service = service_of(store := await site.proxy(), [])
+        await service(PutBucket("data", "demo", "mark"), "operator", True)
+        await write(store)
+        with full(*site.small.nodes.values()):
+            request = DeleteBucket("data", "demo", "mark", purge=True)
+            assert [await service(request, "operator", True) for _ in range(2)] == [False, True]

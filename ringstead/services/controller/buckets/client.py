@@ -11,13 +11,14 @@ Invariant: each change of a bucket or of IAM is in the audit log, under the name
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext
 from typing import Any, Final
 
 from proxy.access.facts import RequestFacts
 from proxy.audit.log import AuditEntry
-from proxy.http.message import Request
+from proxy.http.message import Request, Response
 from proxy.iam.app import IamApp
 from proxy.iam.issuers import Issuers
 from proxy.iam.protocol import IamError
@@ -26,9 +27,11 @@ from proxy.identity.users import IdentityError, User
 from proxy.s3.app import S3App
 from proxy.s3.call import Call
 from proxy.s3.errors import S3Error, from_store_error
+from proxy.s3.objects.upload_store import UploadStore
 from proxy.s3.settings import S3Settings
 from proxy.store.bucket_names import BucketNames
 from proxy.store.model import StoreError
+from proxy.store.replicas.quorum import Confirm
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
 from proxy.swift.app import SwiftApp
@@ -59,12 +62,18 @@ class Apis:
         self.store, self.key, self.settings, self.endpoint, self.audit = store, key, settings, endpoint, audit
         identity = Identity(store, key, clock=self.now_s)
         self.names = BucketNames(store, store.now_us)
-        self.s3 = S3App(store, identity, settings, now_us=store.now_us)
+        self.uploads = UploadStore(store, settings, store.now_us, os.urandom)
+        deletions = {"DeleteBucket": _do_nothing, "DeleteObject": _do_nothing}  # see `Client.authorize_deletion`
+        self.s3 = S3App(store, identity, settings, now_us=store.now_us, operations=deletions)
         self.swift = SwiftApp(store, identity, clock=self.now_s)
         self.iam = IamApp(store, identity, Issuers(), clock=self.now_s)
 
     def now_s(self) -> float:
         return self.store.now_us() / 1e6
+
+
+async def _do_nothing(_: Call) -> Response:
+    return Response(204)
 
 
 def _refusal(error: Exception) -> tuple[int, str] | None:
@@ -94,11 +103,11 @@ def refusals(subject: str = "") -> Iterator[None]:
 class Client:
     """Policies see its requests as encrypted, and without a source address."""
 
-    def __init__(self, apis: Apis, project: str, user: str, is_admin: bool) -> None:
+    def __init__(self, apis: Apis, project: str, user: str, is_admin: bool, check_lease: Confirm) -> None:
         home, _, name = user.partition(":")
         self.apis, self.store, self._name = apis, apis.store, user
         self.user = User(project, name or user, admin=is_admin, home=home if name else "")
-        self.account = self.user.account
+        self.account, self.check_lease = self.user.account, check_lease
 
     @contextmanager
     def audited(self, action: str, target: str) -> Iterator[None]:
@@ -122,13 +131,24 @@ class Client:
                 )
             )
 
-    async def s3(self, operation: str, bucket: str, body: bytes = b"", key: bytes = b"", **parameters: str) -> None:
+    async def s3(self, operation: str, bucket: str, body: bytes = b"") -> None:
+        with self.audited(f"S3 {operation}", bucket):
+            await self._run(operation, bucket, b"", {}, body)
+
+    async def authorize_deletion(self, bucket: str, key: bytes = b"", version: str | None = None) -> None:
+        """The caller then deletes in the store, under conditions that S3 can't express."""
+        await self._run(
+            "DeleteObject" if key else "DeleteBucket", bucket, key, {"versionId": version} if version else {}
+        )
+
+    async def _run(
+        self, operation: str, bucket: str, key: bytes, parameters: dict[str, str], body: bytes = b""
+    ) -> None:
         # S3 would look for a missing bucket in other projects.
         headers = {b"x-amz-expected-bucket-owner": self.user.project.encode()}
         request = _request("PUT" if body else "DELETE", headers)
         call = Call(request, self.user, operation, bucket.encode(), key, parameters, BytesBody(body))
-        with nullcontext() if key else self.audited(f"S3 {operation}", bucket):
-            await self.apis.s3.run(call)
+        await self.apis.s3.run(call)
 
     async def swift_post(self, container: str, headers: Mapping[str, str]) -> None:
         """An empty name means the account."""

@@ -1,7 +1,12 @@
 """Creates, shows and deletes marked buckets.
 
+Problem: the store merges two creations of one name, and a request can stall while its bucket is deleted and created again.
+
+Idea: a creation writes only an intent. The mark follows if the bucket is still empty, and the lease still held.
+
 Invariants:
-- The mark is written with the bucket's creation, and ends with its deletion. No client can set or remove it.
+- The mark ends with the bucket's deletion. No client can set or remove it.
+- A purge deletes only what it listed before it last checked the mark and the lease.
 - Only a majority's answer says that a bucket is missing, empty or ours.
 - A purge deletes each version as its user would. It never bypasses a retention or a legal hold.
 """
@@ -9,7 +14,8 @@ Invariants:
 from __future__ import annotations
 
 import json
-from typing import Final
+from contextlib import suppress
+from typing import Final, NamedTuple
 
 import trio
 
@@ -20,10 +26,22 @@ from proxy.store.bucket_settings.grants import CREATOR
 from proxy.store.bucket_settings.settings import SOURCE, versioning_of
 from proxy.store.listings.catalogs import is_live
 from proxy.store.listings.version_listing import ListedVersion, list_versions
-from proxy.store.model import ContainerNotEmpty, ListedObject, ListQuery, Metadata, Unavailable
+from proxy.store.model import (
+    NO_CONDITIONS,
+    Conditions,
+    ContainerNotEmpty,
+    ListedObject,
+    ListQuery,
+    Metadata,
+    NoSuchObject,
+    PreconditionFailed,
+    StoreError,
+    Unavailable,
+)
 from proxy.store.names import CONTAINER, container_key
 from proxy.store.quotas.usage import bucket_usage
-from proxy.store.version_names import versions_container
+from proxy.store.replicas.quorum import write
+from proxy.store.version_names import NULL, versions_container
 from proxy.swift.metadata import add_catalog_headers
 from proxy.swift.paths import check_lengths
 from proxy.swift.settings import SwiftSettings
@@ -32,10 +50,22 @@ from ringstead.services.controller.buckets.client import Client, refusals
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.requests.answers.buckets import BucketDetails
 from scheduler.requests.buckets import CheckBucket, DeleteBucket, PutBucket, ShowBucket
+from storage_node.wire.operations import PutCatalog
 
 MARK: Final = "sys:stack-resource"
+INTENT: Final = "sys:stack-intent"
 PURGE_BATCH: Final = 256
 PURGE_WORKERS: Final = 8
+
+
+class _Listed(NamedTuple):
+    key: bytes
+    version: str | None
+    timestamp: int
+
+
+def _holder(metadata: Metadata) -> str | None:
+    return metadata.get(MARK) or metadata.get(INTENT)
 
 
 async def find(client: Client, name: str) -> Metadata | None:
@@ -81,10 +111,14 @@ async def _own(client: Client, request: CheckBucket | PutBucket) -> Metadata | N
             problem = "use 3 to 63 lower-case letters, digits, dots and hyphens, and nothing that AWS reserves"
             raise ServiceError(ErrorKind.INVALID, f"S3 does not allow this name: {problem}") from None
     metadata = await find(client, request.name)
-    if metadata is not None and metadata.get(MARK) != request.mark:
-        advice = "choose another name, or use it with external_id"
-        raise ServiceError(ErrorKind.CONFLICT, f"the bucket {request.name} exists already; {advice}")
+    if metadata is not None and _holder(metadata) != request.mark:
+        raise _taken(request.name)
     return metadata
+
+
+def _taken(name: str) -> ServiceError:
+    advice = "choose another name, or use it with external_id"
+    return ServiceError(ErrorKind.CONFLICT, f"the bucket {name} exists already; {advice}")
 
 
 def _check_owner(client: Client, name: str, owner: str | None) -> None:
@@ -117,68 +151,121 @@ async def put(client: Client, request: PutBucket) -> None:
         if request.for_s3:
             _check_owner(client, request.name, await client.apis.names.claim(bucket, client.account))
 
-    if (metadata := await _own(client, request)) is None:
+    if MARK not in (metadata := await _own(client, request) or {}):
         await client.store.ensure_account(client.account)
         await claim()
+        await client.check_lease()
         with client.audited("S3 CreateBucket" if request.for_s3 else "Swift PUT container", request.name):
-            initial = {MARK: request.mark, CREATOR: f"{user.id} {user.display_name}"}
+            initial = {INTENT: request.mark, CREATOR: f"{user.id} {user.display_name}"}
             await client.store.create_container(client.account, bucket, initial, only_if_new=True)
-        metadata = await _own(client, request)
-    else:  # an interrupted creation may not have listed it in the account
-        await client.store.create_container(client.account, bucket, {}, only_if_new=True)
+        await _mark(client, request)
+        if MARK not in (metadata := await _own(client, request) or {}):
+            raise Unavailable("the new bucket could not be marked; retry")
     await claim()  # a deletion may have released it meanwhile
-    await settings.change(client, request.name, wanted, metadata or {})
+    await settings.change(client, request.name, wanted, metadata)
+
+
+async def _mark(client: Client, request: PutBucket) -> None:
+    bucket, cluster = request.name.encode(), client.store.cluster
+    info = await client.store.containers.confirmed_container(client.account, bucket)
+    if MARK in info.metadata:
+        return
+    if info.metadata.get(INTENT) != request.mark or await _contents(client, bucket, info.metadata):
+        raise _taken(request.name)
+    await client.check_lease()
+    # It is as old as the items that were seen, so a later creation drops it.
+    placement, items = (
+        cluster.place(container_key(client.account, bucket)),
+        {MARK.encode(): (request.mark.encode(), info.meta_timestamp)},
+    )
+    await write(
+        cluster,
+        placement,
+        PutCatalog(CONTAINER, placement.hash, placement.key, info.timestamp, items, False),
+        use_handoffs=False,
+    )
 
 
 async def delete(client: Client, request: DeleteBucket) -> bool:
     name, bucket = request.name, request.name.encode()
-    metadata, contents = await find(client, name), []
-    if metadata and request.purge and metadata.get(MARK) == request.mark:
-        contents = await _contents(client, bucket, metadata)
-        metadata = await find(client, name)  # the listing counts only if the bucket is still ours after it
-    if metadata is None:
-        await client.apis.names.release_deleted(bucket, client.account)
-    if metadata is None or metadata.get(MARK) != request.mark:
-        return True
-    if SOURCE in metadata:
-        raise ServiceError(ErrorKind.CONFLICT, f"the bucket {name} still reads from another server; finish its import")
-    if contents:
-        await _purge(client, name, contents)
-        return False
-    try:
-        await client.s3("DeleteBucket", name)
-    except ContainerNotEmpty:
-        if request.purge:
-            raise Unavailable("the bucket is not empty yet") from None
-        return False
+    if (metadata := await find(client, name)) is not None:
+        if _holder(metadata) != request.mark:
+            return True
+        if SOURCE in metadata:
+            raise ServiceError(
+                ErrorKind.CONFLICT, f"the bucket {name} still reads from another server; finish its import"
+            )
+        try:
+            if request.purge and MARK in metadata and await _purge(client, request, metadata):
+                return False
+            with client.audited("S3 DeleteBucket", name):
+                await client.authorize_deletion(name)
+                await client.store.delete_container(client.account, bucket, lambda: _confirm(client, request))
+        except ContainerNotEmpty:
+            if request.purge and MARK in metadata:
+                raise Unavailable("the bucket is not empty yet") from None
+            return MARK not in metadata  # it got objects before its mark, so it is the project's
+        with suppress(StoreError):  # the aborter does the rest
+            await client.apis.uploads.drop_all(client.account, bucket)
+    await client.apis.names.release_deleted(bucket, client.account)
     return True
 
 
-async def _contents(client: Client, bucket: bytes, metadata: Metadata) -> list[tuple[bytes, dict[str, str]]]:
-    """The first objects or versions, each with the parameters that delete it."""
+async def _confirm(client: Client, request: DeleteBucket) -> None:
+    await client.check_lease()
+    if _holder(await find(client, request.name) or {}) != request.mark:
+        raise Unavailable("somebody else has just deleted the bucket; retry")
+
+
+async def _contents(client: Client, bucket: bytes, metadata: Metadata) -> list[_Listed]:
+    """The first objects or versions."""
     containers, query = client.store.containers, ListQuery(limit=PURGE_BATCH)
     if versioning_of(metadata):
         await client.store.certain_catalog(CONTAINER, container_key(client.account, versions_container(bucket)))
         versions = await list_versions(containers, client.account, bucket, query, "")
         info = versions.container
-        found = [(each.name, {"versionId": each.version}) for each in versions.items if isinstance(each, ListedVersion)]
+        found = [
+            _Listed(each.name, each.version, each.row.timestamp)
+            for each in versions.items
+            if isinstance(each, ListedVersion)
+        ]
     else:
         objects = await containers.list_objects(client.account, bucket, query)
-        info, found = objects.container, [(each.name, {}) for each in objects.items if isinstance(each, ListedObject)]
+        info = objects.container
+        found = [_Listed(each.name, None, each.timestamp) for each in objects.items if isinstance(each, ListedObject)]
     if info.consistency.degraded:
         raise Unavailable("too few devices answer for a complete listing")
     return found
 
 
-async def _purge(client: Client, name: str, contents: list[tuple[bytes, dict[str, str]]]) -> None:
+async def _purge(client: Client, request: DeleteBucket, metadata: Metadata) -> bool:
+    """Delete one batch. False if the bucket is empty."""
+    if not (contents := await _contents(client, request.name.encode(), metadata)):
+        return False
+    await _delete_all(client, request, contents.copy(), conditional=True)
+    # An object that has lost all its copies meets no condition.
+    if left := [each for each in await _contents(client, request.name.encode(), metadata) if each in contents]:
+        await _delete_all(client, request, left, conditional=False)
+    return True
+
+
+async def _delete_one(client: Client, name: str, listed: _Listed, conditional: bool) -> None:
+    is_reusable = conditional and listed.version in (None, NULL)
+    conditions = Conditions(if_written_before=listed.timestamp + 1) if is_reusable else NO_CONDITIONS
+    await client.authorize_deletion(name, listed.key, listed.version)
+    with suppress(NoSuchObject, PreconditionFailed):
+        await client.store.delete_object(client.account, name.encode(), listed.key, conditions, listed.version)
+
+
+async def _delete_all(client: Client, request: DeleteBucket, contents: list[_Listed], *, conditional: bool) -> None:
+    await _confirm(client, request)
     failures: list[ServiceError] = []
 
     async def work() -> None:
         while contents and not failures:
-            key, parameters = contents.pop()
             try:
-                with refusals(f"the bucket {name} can't be emptied: "):
-                    await client.s3("DeleteObject", name, b"", key, **parameters)
+                with refusals(f"the bucket {request.name} can't be emptied: "):
+                    await _delete_one(client, request.name, contents.pop(), conditional)
             except ServiceError as error:
                 failures.append(error)
 

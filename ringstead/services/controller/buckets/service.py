@@ -11,6 +11,7 @@ from weakref import WeakValueDictionary
 import trio
 
 from proxy.audit.log import AuditEntry
+from proxy.store.replicas.quorum import Confirm
 from proxy.store.store import ObjectStore
 from ringstead.errors import ConfigError
 from ringstead.processes.sockets import tcp_address
@@ -53,7 +54,9 @@ class StoreBuckets:
         )
         return Apis(self._store, self._key, settings, endpoint, self._audit)
 
-    async def __call__(self, request: Request[A], user: str, is_admin: bool) -> A:
+    async def __call__(
+        self, request: Request[A], user: str, is_admin: bool, check_lease: Confirm = trio.lowlevel.checkpoint
+    ) -> A:
         from ringstead.services.controller.buckets import client, keys, lifetime
 
         handlers: dict[type, Callable[[client.Client, Any], Awaitable[Any]]] = {
@@ -67,6 +70,6 @@ class StoreBuckets:
         }
         async with nullcontext() if request.is_read else self._turns.setdefault(request.resource, trio.Lock()):
             with client.refusals():
-                caller = client.Client(self.apis, request.resource.project, user, is_admin)
+                caller = client.Client(self.apis, request.resource.project, user, is_admin, check_lease)
                 answer: A = await handlers[type(request)](caller, request)
         return answer

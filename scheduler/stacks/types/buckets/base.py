@@ -133,4 +133,7 @@ async def _find(resource: Resource) -> BucketDetails | None:
 
 
 async def _delete(step: Step, *, purge: bool) -> bool:
-    return await step.ask(DeleteBucket(_name(step), step.project, step.id, purge))
+    request = DeleteBucket(_name(step), step.project, step.id, purge)
+    with ignoring(ErrorKind.NOT_FOUND):  # somebody else has deleted it during the request
+        return await step.ask(request)
+    return await step.ask(request)
