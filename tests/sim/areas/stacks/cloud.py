@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager
 from copy import deepcopy
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
@@ -66,8 +66,9 @@ class Process:
         hypervisor.networking = MemoryNetworking(cloud.pool, self._step)
         tools, chooser = cloud.database.tools(self._step)
         tools.pools.links.clear()
+        buckets = cloud.buckets and partial(cloud.buckets, self)
         self.controller = controller.Controller(
-            name, replace(tools, secrets=SECRETS), chooser, lambda _: hypervisor, SETTINGS
+            name, replace(tools, secrets=SECRETS, buckets=buckets), chooser, lambda _: hypervisor, SETTINGS
         )
         self.service = cloud.database.service(self.controller, may)
         self.service.present_rights = cloud.present_rights
@@ -97,8 +98,8 @@ class Process:
 class Cloud:
     """`active` takes the requests. `on_change` is called after each commit, and at each step of a change of the pool."""
 
-    def __init__(self, world: World, nursery: trio.Nursery) -> None:
-        self.world, self.nursery = world, nursery
+    def __init__(self, world: World, nursery: trio.Nursery, buckets: Callable | None) -> None:
+        self.world, self.nursery, self.buckets = world, nursery, buckets
         self.database, empty, pools = _first()
         self.database.go_back(empty)
         self.database.pools = deepcopy(pools)
@@ -150,8 +151,8 @@ class Cloud:
 
 
 @asynccontextmanager
-async def model_cloud(world: World) -> AsyncIterator[Cloud]:
-    """A defect that a controller would only log ends the run."""
+async def model_cloud(world: World, buckets: Callable | None = None) -> AsyncIterator[Cloud]:
+    """A defect that a controller would only log ends the run. `buckets` is `Tools.buckets`, given the process first."""
 
     def fail_job(job, error: Exception, now_s: float, fail=periodic._PeriodicJob.fail) -> None:
         if ExceptionGroup(job.name, [error]).split(HypervisorError)[1]:
@@ -168,5 +169,5 @@ async def model_cloud(world: World) -> AsyncIterator[Cloud]:
         for module in (controller, executor, periodic, run, runner):
             stack.enter_context(patch.object(module, "log", log))
         async with trio.open_nursery() as nursery:
-            yield Cloud(world, nursery)
+            yield Cloud(world, nursery, buckets)
             nursery.cancel_scope.cancel()
