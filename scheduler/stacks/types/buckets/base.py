@@ -134,6 +134,5 @@ async def _find(resource: Resource) -> BucketDetails | None:
 
 async def _delete(step: Step, *, purge: bool) -> bool:
     request = DeleteBucket(_name(step), step.project, step.id, purge)
-    with ignoring(ErrorKind.NOT_FOUND):  # somebody else has deleted it during the request
-        return await step.ask(request)
-    return await step.ask(request)
+    is_gone = await or_none(step.ask(request))  # None if somebody else deletes it during the request
+    return await step.ask(request) if is_gone is None else is_gone
