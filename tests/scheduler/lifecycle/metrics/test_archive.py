@@ -65,6 +65,7 @@ async def test_one_series_is_read_without_the_others() -> None:
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.slow
 async def test_faults_and_rival_controllers_lose_no_day(seed: int, autojump_clock: MockClock) -> None:
     """Three controllers merge at once, with clocks wrong by years, and die at any step. Samples are stored twice."""
     store, random, expected = FaultyStore(seed), Random(seed), {}

@@ -82,6 +82,7 @@ async def test_the_five_minutes_of_a_failover_keep_their_earlier_samples(autojum
 
 
 @pytest.mark.parametrize("fault", ["full", "away"])
+@pytest.mark.slow
 async def test_an_outage_of_hours_only_delays(fault: str, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     """The jobs say why meanwhile, and graphs show what memory has."""
     store = FaultyStore()
