@@ -21,6 +21,7 @@ from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.servers.new_server import BlockDevice, NewServer, is_root_device
 from scheduler.public_names import zone_label
 from scheduler.records.types import ServerState, VolumeRecord
+from scheduler.references import IdInUse
 from scheduler.requests.hosts import ListZones
 from scheduler.requests.servers import CreateServer, DeleteServer, SwitchServer
 from scheduler.requests.volumes import DeleteVolume, MoveVolume, ShowVolume
@@ -28,7 +29,8 @@ from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unk
 from scheduler.stacks.resource_type import Cloud, Resource, ResourceFailed, Step
 from scheduler.stacks.types.compute import steps
 from scheduler.stacks.types.compute.steps import GIB, entries, known, run
-from scheduler.stacks.types.lookups import or_none, resolve
+from scheduler.stacks.types.lookups import finish, or_none, resolve
+from scheduler.stacks.types.network.base import ask_patiently
 
 OLDER, NEWER = "block_device_mapping", "block_device_mapping_v2"
 _SOURCES: Final = ("volume_id", "snapshot_id", "image")
@@ -109,7 +111,7 @@ async def build(step: Step, wanted: NewServer) -> None:
     """Create the server. Volumes that were placed before it may lie apart; then they come to it before it starts."""
     if not step.data.get("brings_volumes"):
         try:
-            await run(step, CreateServer(wanted))
+            await _create(step, wanted)
         except ServiceError as error:
             if error.kind is not ErrorKind.CAPACITY or not any(each.volume for each in wanted.block_devices):
                 raise
@@ -123,11 +125,16 @@ async def build(step: Step, wanted: NewServer) -> None:
             await run(step, MoveVolume(boot.volume, step.project, zone=wanted.zone))
     later = [each for each in wanted.block_devices if each.volume and not each.boot]
     first = [each for each in wanted.block_devices if each not in later]
-    await run(step, CreateServer(replace(wanted, block_devices=first, stopped=True)))
+    await _create(step, replace(wanted, block_devices=first, stopped=True))
     for each in later:
         await steps.attach(step, each.volume, step.id, each.delete_with_server)
     if (await steps.idle_server(step, step.id)).record.state is ServerState.STOPPED:
         await run(step, SwitchServer(step.id, step.project, PowerAction.START))
+
+
+async def _create(step: Step, wanted: NewServer) -> None:
+    """A rollback uses the id again. That is refused until the controller has seen the old VM leave its pool."""
+    await finish(step, (await ask_patiently(step, CreateServer(wanted), IdInUse)).task_id)
 
 
 def released(resource: Resource) -> list[BlockDevice]:

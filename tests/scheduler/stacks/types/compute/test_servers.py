@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 import trio.testing
 
+from scheduler import references
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.servers.labels import Labels
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
@@ -91,7 +92,7 @@ async def test_ports_stay_while_they_suit_and_drift_is_repaired(cloud: ServedClo
 
 @pytest.mark.parametrize("boots_from_volume", [False, True])
 async def test_a_replacement_takes_over_and_gives_back(
-    cloud: ServedCloud, stacks: Stacks, boots_from_volume: bool
+    cloud: ServedCloud, stacks: Stacks, boots_from_volume: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Ports, addresses and volumes go to the new server, and return in a rollback. No volume is deleted."""
 
@@ -115,7 +116,14 @@ async def test_a_replacement_takes_over_and_gives_back(
         return found.record.id, found.record.state, volumes, found.status.addresses
 
     await stacks.create("s", version("one"))
-    before = await state()
+    before, check_free = await state(), references.check_free
+    await cloud.controller.refresher.poll(fresh=True)
+    stale = {before[0]: [each.inventory for each in cloud.controller.tools.pools.links.values()]}
+
+    def check_once_with_the_old_vm(connection, kind, chosen, project, pools) -> None:
+        check_free(connection, kind, chosen, project, stale.pop(chosen, pools))
+
+    monkeypatch.setattr(references, "check_free", check_once_with_the_old_vm)
     await roll_back(stacks, version("two"), destroy_data=("x",))
     assert await state() == before
     await stacks.update("s", version("two"), destroy_data=("x",))
