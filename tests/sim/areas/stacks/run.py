@@ -98,6 +98,9 @@ class Story:
         await self._delete()
         self._disturb(*[CRASH] * bool(self.kinds), steps_max=12)
         await self._rest()
+        if is_restored and (stack := self.checks.stack()) and "a VM is on network" in stack.reason:
+            await self._delete()  # the database had forgotten that NIC, and its server is gone by now
+            await self._rest()
         if stack := self.checks.stack():
             raise Violation(f"the stack is not deleted: {stack.reason}")
         self.checks.nothing_is_left(in_pool=not is_restored)
