@@ -19,7 +19,8 @@ def engine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Engine]:
     else:
         server = request.getfixturevalue("postgresql")
         url = server.new_url()
-        request.addfinalizer(lambda: server.drop(url))
     made = open_database(url)
     yield made
     made.dispose()
+    if request.param != "sqlite":
+        server.drop(url)
