@@ -39,6 +39,8 @@ from scheduler.stacks.resource_type import Cloud, ResourceFailed, Step
 T = TypeVar("T")
 
 TASK_WAIT_S: Final = 20.0
+PATIENCE_S: Final = 60.0
+"""Hidden dependencies end at a template's edge, so a step waits this long for what another nested stack is doing."""
 NAMES_SHOWN_MAX: Final = 8
 UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
@@ -146,6 +148,21 @@ async def or_none(work: Awaitable[T]) -> T | None:
         if error.kind is not ErrorKind.NOT_FOUND:
             raise
     return None
+
+
+async def ask_patiently(step: Step, request: Request[T], cause: type[Exception]) -> T:
+    """Repeat a request for PATIENCE_S while it is refused for this cause."""
+    deadline_s = step.now_s() + PATIENCE_S
+
+    async def attempt() -> T | None:
+        try:
+            return await step.ask(request)
+        except ServiceError as error:
+            if not isinstance(error.__cause__, cause) or step.now_s() > deadline_s:
+                raise
+        return None
+
+    return await step.until(attempt)
 
 
 async def finish(cloud: Cloud, task_id: int | None) -> None:

@@ -29,8 +29,7 @@ from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unk
 from scheduler.stacks.resource_type import Cloud, Resource, ResourceFailed, Step
 from scheduler.stacks.types.compute import steps
 from scheduler.stacks.types.compute.steps import GIB, entries, known, run
-from scheduler.stacks.types.lookups import finish, or_none, resolve
-from scheduler.stacks.types.network.base import ask_patiently
+from scheduler.stacks.types.lookups import ask_patiently, finish, or_none, resolve
 
 OLDER, NEWER = "block_device_mapping", "block_device_mapping_v2"
 _SOURCES: Final = ("volume_id", "snapshot_id", "image")

@@ -7,7 +7,6 @@ Every change replaces a config, so whatever refers to it sees a change too.
 from __future__ import annotations
 
 import email
-import re
 from collections.abc import Mapping
 from email.message import Message
 from email.mime.multipart import MIMEMultipart
@@ -18,11 +17,11 @@ import yaml
 
 from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.resource_type import Outcome, ResourceFailed, ResourceType, Step
+from scheduler.stacks.types.lookups import UUID
 
 MESSAGE_BYTES_MAX: Final = 1 << 20
 """Far more than a server takes. Without a limit, messages that include each other twice would double at each level."""
 
-_ID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _GROUP: Final = Property("string", "A label. It does not change the text.", default="Heat::Ungrouped")
 
 
@@ -95,7 +94,7 @@ class MultipartMime(_Config):
         message, size_bytes = MIMEMultipart(boundary=f"=={step.part_id('boundary')}=="), 0
         for part in step.properties["parts"] or ():
             text = part["config"]
-            if _ID.fullmatch(text) and (text := (await step.data_of(text)).get("config")) is None:
+            if UUID.fullmatch(text) and (text := (await step.data_of(text)).get("config")) is None:
                 raise ResourceFailed(f"{part['config']} is not a config: refer to a SoftwareConfig or CloudConfig")
             if (size_bytes := size_bytes + len(text.encode())) > MESSAGE_BYTES_MAX:
                 raise ResourceFailed("the parts have more than 1 MiB: let the server download large files")

@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from scheduler.errors import ErrorKind, SchedulerError, ServiceError
+from scheduler.errors import ErrorKind, SchedulerError
 from scheduler.networks.operations.notes import Notes, check_tags, check_text
 from scheduler.requests.answers.networks import NetworkOffer
 from scheduler.requests.base import Request
@@ -27,8 +27,6 @@ from scheduler.stacks.types.lookups import UUID, check_not_retained, differences
 
 T = TypeVar("T")
 
-PATIENCE_S: Final = 60.0
-"""Hidden dependencies end at a template's edge, so a step waits this long for what another nested stack is doing."""
 
 updatable = partial(Property, on_change="update")
 NAME: Final = updatable("string", "Its name; by default one made from the names of stack and resource.")
@@ -82,21 +80,6 @@ async def offer_of(cloud: Cloud) -> NetworkOffer:
 
 async def first(cloud: Cloud, request: Request[tuple[T, ...]]) -> T | None:
     return next(iter(await cloud.ask(request)), None)
-
-
-async def ask_patiently(step: Step, request: Request[T], cause: type[Exception]) -> T:
-    """Repeat a request for PATIENCE_S while it is refused for this cause."""
-    deadline_s = step.now_s() + PATIENCE_S
-
-    async def attempt() -> T | None:
-        try:
-            return await step.ask(request)
-        except ServiceError as error:
-            if not isinstance(error.__cause__, cause) or step.now_s() > deadline_s:
-                raise
-        return None
-
-    return await step.until(attempt)
 
 
 async def _with_ids(cloud: Cloud, schema: Property, value: Any, tolerated: tuple[ErrorKind, ...]) -> Any:

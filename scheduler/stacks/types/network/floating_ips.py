@@ -13,10 +13,9 @@ from scheduler.requests.answers.neutron import floating_ip_view
 from scheduler.requests.networks import ListNetworks
 from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.resource_type import Cloud, Preview, Resource, Step
-from scheduler.stacks.types.lookups import differences, or_none
+from scheduler.stacks.types.lookups import ask_patiently, differences, or_none
 from scheduler.stacks.types.network.base import (
     NetworkType,
-    ask_patiently,
     blaming,
     first,
     notes_of,

@@ -26,7 +26,7 @@ from scheduler.requests.ports import CreatePort, DeletePort, ListPorts, UpdatePo
 from scheduler.requests.routers import ListFloatingIps, UpdateFloatingIp
 from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.resource_type import Cloud, Preview, Resource, Step
-from scheduler.stacks.types.lookups import differences, finish, ignoring, or_none
+from scheduler.stacks.types.lookups import ask_patiently, differences, finish, ignoring, or_none
 from scheduler.stacks.types.network.base import (
     ENABLED,
     NAME,
@@ -34,7 +34,6 @@ from scheduler.stacks.types.network.base import (
     TAGS,
     NetworkType,
     as_tuple,
-    ask_patiently,
     blaming,
     first,
     notes_of,

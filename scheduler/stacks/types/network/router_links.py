@@ -18,11 +18,10 @@ from scheduler.requests.networks import ListSubnets
 from scheduler.requests.ports import ListPorts
 from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.resource_type import Demand, Preview, Resource, ResourceFailed, Step
-from scheduler.stacks.types.lookups import differences, find, finish, ignoring, or_none
+from scheduler.stacks.types.lookups import ask_patiently, differences, find, finish, ignoring, or_none
 from scheduler.stacks.types.network.base import (
     ROUTE,
     NetworkType,
-    ask_patiently,
     blaming,
     first,
     offer_of,

@@ -12,14 +12,13 @@ from scheduler.requests.answers.neutron import GATEWAY, has_gateway, router_view
 from scheduler.requests.tasks import ListTasks
 from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.resource_type import Cloud, Demand, Preview, Resource, Step
-from scheduler.stacks.types.lookups import differences, finish, or_none
+from scheduler.stacks.types.lookups import ask_patiently, differences, finish, or_none
 from scheduler.stacks.types.network.base import (
     ENABLED,
     NAME,
     OWNER,
     TAGS,
     NetworkType,
-    ask_patiently,
     first,
     notes_of,
     offer_of,
