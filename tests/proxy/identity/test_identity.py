@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import threading
+from collections import Counter
 from collections.abc import AsyncIterator
 
 import pytest
 import trio
+import trio.testing
 
 from proxy.identity.access_keys import KeyLimits
 from proxy.identity.identity import (
@@ -20,6 +23,7 @@ from proxy.identity.identity import (
     User,
     UserExists,
 )
+from proxy.identity.passwords import PASSWORD_WAITERS_MAX
 from proxy.identity.user_store import ACCESS_KEYS, ACCOUNT, USERS, BytesBody
 from proxy.store.cache import STALE_S
 from proxy.store.model import PutObjectRequest, Unavailable
@@ -318,39 +322,34 @@ async def test_tokens_expire(town: Town) -> None:
         await town.here.by_token(token)
 
 
-async def test_passwords_are_checked_one_at_a_time(town: Town) -> None:
-    """Many who log in at once cost one hash when it is right, and are turned away when they are too many."""
+async def test_passwords_are_checked_one_at_a_time(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
+    """While one hash runs, a limited number of logins wait, the rest are refused, and a known password still works."""
     await town.here.add_user("p", "u", password="pw")
-    turned_away = 0
-    let_in = 0
+    user = await town.here.by_password("p:u", "pw")
+    may_finish = threading.Event()
+    errors = Counter()
+
+    def held_hash(password: bytes, salt: bytes) -> bytes:
+        may_finish.wait()  # a hash that ended early would make room for another login
+        return bytes(32)
 
     async def guess(number: int) -> None:
-        nonlocal turned_away
-        try:
+        with pytest.raises((IdentityBusy, BadCredentials)) as caught:
             await town.here.by_password("p:u", f"guess {number}")
-        except IdentityBusy:
-            turned_away += 1
-        except BadCredentials:
-            pass
+        errors[caught.type] += 1
 
-    async def know() -> None:
-        nonlocal let_in
-        await town.here.by_password("p:u", "pw")
-        let_in += 1
-
-    await know()
+    monkeypatch.setattr("proxy.identity.passwords._scrypt", held_hash)
+    accepted = 1 + PASSWORD_WAITERS_MAX
     async with trio.open_nursery() as nursery:
-        for number in range(70):
-            nursery.start_soon(guess, number)
-        for _ in range(200):
-            nursery.start_soon(know)
-        with trio.move_on_after(30) as scope:
-            while let_in < 201:
-                await trio.lowlevel.checkpoint()
-        nursery.cancel_scope.cancel()
-    assert not scope.cancelled_caught
-    assert let_in == 201
-    assert turned_away >= 5
+        try:
+            for number in range(accepted + 5):
+                nursery.start_soon(guess, number)
+            await trio.testing.wait_all_tasks_blocked()
+            assert errors == {IdentityBusy: 5}
+            assert await town.here.by_password("p:u", "pw") == user
+        finally:
+            may_finish.set()
+    assert errors == {IdentityBusy: 5, BadCredentials: accepted}
 
 
 async def test_users_are_known_while_the_store_is_away() -> None:
