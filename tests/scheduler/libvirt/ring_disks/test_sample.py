@@ -28,7 +28,8 @@ def sample(number):
 async def test_a_sample_opens_with_its_snapshots_and_changes(tmp_path, number):
     """All three copies count as restored, so this is also the restore of a whole cluster."""
     with tarfile.open(sample(number)) as archive:
-        archive.extractall(tmp_path, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python before 3.11.4 has no filters
+        archive.extractall(tmp_path)
     async with services(tmp_path) as (a, _, _):
         async with a.open() as disk, a.open("old", "") as snapshot:
             assert (disk.size_bytes, await snapshot.read(2 * MIB, 2048)) == (8 * MIB, OLD)
