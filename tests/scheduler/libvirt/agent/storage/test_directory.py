@@ -75,7 +75,8 @@ async def first_kibs(storage: Directory, disk_id: str, tmp_path: Path) -> list[i
 async def test_the_first_format_still_opens(tmp_path: Path) -> None:
     """Its disks read as they were written, also after a merge."""
     with tarfile.open(SAMPLE) as sample:
-        sample.extractall(tmp_path / "sample", filter="data")
+        sample.extraction_filter = getattr(tarfile, "data_filter", None)  # Python before 3.11.4 has no filters
+        sample.extractall(tmp_path / "sample")
     host, storage = host_at(tmp_path / "a", tmp_path / "sample")
     report = await storage.report()
     assert [(disk.name, disk.snapshot_of) for disk in report.disks] == [("data", ""), ("image i1", ""), ("data", "d")]
