@@ -21,6 +21,8 @@ BACKUP_DISK: Final = "backup-"
 SCRATCH_DISK: Final = "scratch-"
 """How the id of a disk begins that a task fills before it takes another disk's place, or only for a test."""
 LOG_BYTES_MAX: Final = 256 << 10
+GUEST_PROGRAM: Final = "/usr/sbin/ringstead-guest"
+PROGRAM_BYTES_MAX: Final = 1 << 20
 
 ReadAt: TypeAlias = Callable[[int, int], Awaitable[bytes]]
 """Reads (offset, length) of a disk."""
@@ -158,6 +160,22 @@ class RevertVerbs(Protocol):
         Raises TryAgain if another revert of the server began after `require_lease` was called.
         """
         ...
+
+
+class ProgramVerbs(Protocol):
+    """One fixed program inside guests, run through their guest agent. What it answers is untrusted."""
+
+    async def run(self, server_id: str, given: bytes, timeout_s: float) -> bytes:
+        """Run GUEST_PROGRAM with this input, and return its output, of at most PROGRAM_BYTES_MAX. The input is not logged.
+
+        Raises WrongState if the server does not run; TryAgain if its agent does not answer, or the time is over; and
+        Refused if the program is missing, fails or says too much.
+        """
+        ...
+
+
+def program_verbs(hypervisor: Hypervisor) -> ProgramVerbs | None:
+    return cast("ProgramVerbs | None", getattr(hypervisor, "programs", None))
 
 
 def revert_verbs(hypervisor: Hypervisor) -> RevertVerbs | None:

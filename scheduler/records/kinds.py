@@ -330,7 +330,44 @@ KINDS: Final = (
             "stack", "ringstead.commands.cloud.stack.stacks", SERVERS, "Applications that a template describes."
         ),
     ),
+    Kind(
+        "database instance",
+        Stored(
+            "scheduler.records.databases.DatabaseRecord",
+            "database_instances",
+            NAME_IN_PROJECT,
+            indexed="server_id volume_id port_id group_id floating_id",
+            wide="certificate stage size_bytes_max",
+        ),
+        name="database",
+        owner=Owner.PROJECT,
+        quota=Quota("databases", 100),
+        listing=Listing("ListDatabases"),
+    ),
+    Kind(
+        "database backup",
+        Stored(
+            "scheduler.records.databases.DatabaseBackupRecord",
+            "database_backups",
+            NAME_IN_PROJECT,
+            indexed="instance_id",
+        ),
+        name="database-backup",
+        owner=Owner.PROJECT,
+        quota=Quota("database_backups", 1000),
+    ),
+    Kind(
+        "database configuration",
+        Stored("scheduler.records.databases.DatabaseConfigurationRecord", "database_configurations", NAME_IN_PROJECT),
+        name="database-configuration",
+        owner=Owner.PROJECT,
+        quota=Quota("database_configurations", 1000),
+    ),
+    Kind("datastore", None, name="datastore", owner=Owner.CLOUD),
     # Parts of resources, and internal records.
+    Kind("database", Stored("scheduler.records.databases.RepositoryRecord", "database_repositories")),
+    Kind("database secret", Stored("scheduler.records.databases.DatabaseSecretsRecord", "database_secrets")),
+    Kind("database lease", Stored("scheduler.records.databases.DatabaseLeaseRecord", "database_leases")),
     Kind("stack source", Stored("scheduler.records.stacks.StackSourceRecord", "stack_sources", indexed="root_id")),
     Kind(
         "stack resource",

@@ -65,6 +65,8 @@ class Caller:
     request_id: str = ""
     created_us: int = field(default=0, compare=False)
     """When the user was created. A later user of the same name is somebody else."""
+    database_id: str = field(default="", kw_only=True)
+    """Set where the controller itself asks, for the parts of this database instance."""
 
 
 May = Callable[[Caller, str, Resource], bool]

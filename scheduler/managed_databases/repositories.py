@@ -1,0 +1,67 @@
+"""What the controller needs of the object store for the backups of databases.
+
+Problem: pgBackRest's key must overwrite and delete, so an intruder in the guest can too.
+
+Idea: the bucket keeps every version until the retention ends, and the guest writes the newest restorable moment to an
+object after each archived commit. A restore reads a *view*: the repository as it was when its moment first became
+restorable. Nothing that is written later changes that view. The controller reads none of pgBackRest's files.
+
+Every method can be repeated, and raises ServiceError; UNAVAILABLE unless a majority answers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from scheduler.records.databases import RepositoryDescription, RepositoryRecord
+
+CheckLease = Callable[[], Awaitable[None]]
+"""Raises once another controller has taken over."""
+
+
+def bucket_of(instance_id: str) -> str:
+    return f"database-{instance_id}"
+
+
+@dataclass(frozen=True, slots=True)
+class AccessKey:
+    region: str
+    access_key: str
+    secret_key: str = field(repr=False)
+
+
+class Repositories(Protocol):
+    async def put(self, repository: RepositoryRecord, check_lease: CheckLease) -> None:
+        """Create the bucket unless it exists, and store the description and its retention."""
+        ...
+
+    async def grant(self, project: str, instance_id: str, bucket: str, source: tuple[str, str] | None) -> AccessKey:
+        """The instance's key, which stays the same. From now on it writes the repository in `bucket`, unless that is
+        empty, and reads `source`, which is a bucket and a view. It can do nothing else."""
+        ...
+
+    async def revoke(self, project: str, instance_id: str) -> None:
+        """End the instance's key."""
+        ...
+
+    async def moments(self, repository: RepositoryRecord) -> tuple[float, float]:
+        """The earliest and the latest restorable moment; zeros if there is none."""
+        ...
+
+    async def view(self, repository: RepositoryRecord, moment_s: float | None) -> str:
+        """The path in the bucket from which that moment is restored; with None, the repository as it is now.
+
+        NOT_FOUND if the moment is not restorable.
+        """
+        ...
+
+    async def purge(self, repository: RepositoryRecord, check_lease: CheckLease) -> bool:
+        """Delete some of the bucket, if the description in it says that the instance was deleted and the retention has
+        ended by the time of a majority. Returns whether the bucket is gone. CONFLICT if it has to stay."""
+        ...
+
+    async def find(self, project: str) -> dict[str, RepositoryDescription]:
+        """The project's buckets that are repositories, or replicas of one, by their names."""
+        ...

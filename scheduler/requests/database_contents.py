@@ -1,0 +1,59 @@
+"""Requests about the users and databases inside the instance `name`. The guest answers them, so it must be running."""
+
+from __future__ import annotations
+
+from dataclasses import field
+from typing import TYPE_CHECKING
+
+from scheduler.requests.base import InProject
+
+if TYPE_CHECKING:
+    from scheduler.requests.answers.databases import DatabaseUser, LogicalDatabase, NewUser
+
+
+class ListDatabaseUsers(InProject["tuple[DatabaseUser, ...]"], action="database.user-list"):
+    """The users that can log in, without the superuser."""
+
+
+class AddDatabaseUsers(InProject[None], action="database.user-add"):
+    """CONFLICT if one of them exists, and then none is added."""
+
+    users: tuple[NewUser, ...] = field(repr=False)
+
+
+class UpdateDatabaseUser(InProject[None], action="database.user-set"):
+    """What is empty stays. A new name needs no new password."""
+
+    user: str
+    password: str = field(default="", repr=False)
+    new_user: str = ""
+    granted: tuple[str, ...] = ()
+    revoked: tuple[str, ...] = ()
+
+
+class DeleteDatabaseUser(InProject[None], action="database.user-delete"):
+    """What the user owns stays, and goes to the owner of its database."""
+
+    user: str
+
+
+class ListLogicalDatabases(InProject["tuple[LogicalDatabase, ...]"], action="database.db-list"):
+    """Without the templates and `postgres`."""
+
+
+class AddLogicalDatabases(InProject[None], action="database.db-add"):
+    """CONFLICT if one of them exists, and then none is added."""
+
+    databases: tuple[LogicalDatabase, ...]
+
+
+class DeleteLogicalDatabase(InProject[None], action="database.db-delete"):
+    """With all its data. Its connections are closed."""
+
+    database: str
+
+
+class SetDatabaseRoot(InProject[None], action="database.root-set"):
+    """Let the superuser `postgres` log in with this password. An empty one takes that right away."""
+
+    password: str = field(default="", repr=False)

@@ -1,0 +1,190 @@
+"""Requests about managed database instances, their backups and their configurations.
+
+A change is answered once it is recorded. `DatabaseDetails.is_settled` says when it has been carried out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import field
+from typing import TYPE_CHECKING
+
+from scheduler.requests.base import InProject, Request
+
+if TYPE_CHECKING:
+    from scheduler.records.databases import DatabaseBackupRecord, RepositoryRecord
+    from scheduler.requests.answers.databases import (
+        ConfigurationDetails,
+        DatabaseDetails,
+        Datastore,
+        LogicalDatabase,
+        NewUser,
+    )
+
+
+class CreateDatabase(InProject["DatabaseDetails"], action="database.create"):
+    """A new instance. With `source` or `backup` it is a restore, and what is left out is as in the old instance.
+
+    network, subnet, address   where its port is; one of the first two is enough
+    allowed      CIDRs, addresses or networks that may connect; None: the subnets of its own network
+    is_public    it gets a floating IP from the router of its subnet
+    version      a major version, such as `15`; empty for the newest that has an image
+    source       an instance, which may be deleted
+    moment_s     what `source` is restored to; None for the latest moment
+    backup       a named backup instead of `source`
+    """
+
+    flavor: str = ""
+    size_bytes: int = 0
+    network: str = ""
+    subnet: str = ""
+    address: str = ""
+    allowed: tuple[str, ...] | None = None
+    is_public: bool = False
+    engine: str = ""
+    version: str = ""
+    zone: str = ""
+    storage: str = ""
+    volume_type: str = ""
+    size_bytes_max: int = 0
+    settings: Mapping[str, str] = field(default_factory=dict, hash=False)
+    configuration: str = ""
+    retention_days: int | None = None
+    backup_every_hours: int | None = None
+    test_every_days: int | None = None
+    databases: tuple[LogicalDatabase, ...] = ()
+    users: tuple[NewUser, ...] = field(default=(), repr=False)
+    source: str = ""
+    moment_s: float | None = None
+    backup: str = ""
+    any_name: bool = False
+    id: str = field(default="", kw_only=True)
+
+
+class ListDatabases(Request["tuple[DatabaseDetails, ...]"], action="database.list"):
+    """All instances, or those of a project. The scratch instances of test restores are left out."""
+
+    project: str = ""
+    id: str = ""
+
+
+class ShowDatabase(Request["DatabaseDetails"], action="database.show"):
+    """An instance. With `wait_s`, it first waits that long, 20 s at most, for another stage or the end of its change."""
+
+    name: str
+    project: str = ""
+    wait_s: float = 0.0
+
+
+class UpdateDatabase(InProject["DatabaseDetails"], action="database.set"):
+    """None stays as it is. A setting of None goes back to its default, and an empty `configuration` is detached."""
+
+    new_name: str | None = None
+    allowed: tuple[str, ...] | None = None
+    is_public: bool | None = None
+    size_bytes_max: int | None = None
+    settings: Mapping[str, str | None] = field(default_factory=dict, hash=False)
+    configuration: str | None = None
+    retention_days: int | None = None
+    backup_every_hours: int | None = None
+    test_every_days: int | None = None
+    any_name: bool = False
+
+
+class RestartDatabase(InProject["DatabaseDetails"], action="database.restart"):
+    """Restart PostgreSQL, or the whole server if its guest does not answer."""
+
+
+class ResizeDatabase(InProject["DatabaseDetails"], action="database.resize"):
+    """Another flavor, which restarts it; a larger disk; or both."""
+
+    flavor: str = ""
+    size_bytes: int = 0
+
+
+class UpgradeDatabase(InProject["DatabaseDetails"], action="database.upgrade"):
+    """Move to the newest image of `version`, by default its own.
+
+    A newer major version is a new instance `new_name`, which is then the answer.
+    """
+
+    version: str = ""
+    new_name: str = ""
+
+
+class DeleteDatabase(InProject["DatabaseDetails"], action="database.delete"):
+    """Its backups stay until their retention ends. With `force`, log that is not archived yet is lost."""
+
+    force: bool = False
+
+
+class TestDatabaseRestore(InProject["DatabaseDetails"], action="database.test"):
+    """Run a test restore now. It has ended when `last_test.at_s` is no longer before `test_asked_s`."""
+
+
+class ShowDatabaseLog(InProject[str], action="database.log", reads=True):
+    """The end of the server's log. It can quote data, so readers may not see it."""
+
+    line_count: int = 100
+
+
+class ListDatastores(Request["tuple[Datastore, ...]"], action="datastore.list"):
+    """The versions that have an image, the newest first."""
+
+
+class ListDatabaseRepositories(Request["tuple[RepositoryRecord, ...]"], action="database.repository-list"):
+    """The backups of all instances, also of deleted ones. `name` asks for the one that a restore of that name would use."""
+
+    project: str = ""
+    name: str = ""
+
+
+class CreateDatabaseBackup(InProject["DatabaseBackupRecord"], action="database-backup.create"):
+    """A base backup of `instance` now. It is incremental if it has a `parent`, or asks for it and there is one."""
+
+    instance: str
+    description: str = ""
+    is_incremental: bool = False
+    parent: str = ""
+    any_name: bool = False
+    id: str = field(default="", kw_only=True)
+
+
+class ListDatabaseBackups(Request["tuple[DatabaseBackupRecord, ...]"], action="database-backup.list"):
+    """Named backups, the newest first."""
+
+    project: str = ""
+    instance_id: str = ""
+    id: str = ""
+
+
+class DeleteDatabaseBackup(InProject["DatabaseBackupRecord"], action="database-backup.delete"):
+    """Forget its name. Its moment can be restored until the retention ends."""
+
+
+class CreateDatabaseConfiguration(InProject["ConfigurationDetails"], action="database-configuration.create"):
+    settings: Mapping[str, str] = field(default_factory=dict, hash=False)
+    description: str = ""
+    engine: str = ""
+    version: str = ""
+    any_name: bool = False
+    id: str = field(default="", kw_only=True)
+
+
+class ListDatabaseConfigurations(Request["tuple[ConfigurationDetails, ...]"], action="database-configuration.list"):
+    project: str = ""
+    id: str = ""
+
+
+class UpdateDatabaseConfiguration(InProject["ConfigurationDetails"], action="database-configuration.set"):
+    """Its instances follow. With `replaces`, the settings that are not given go back to their defaults."""
+
+    settings: Mapping[str, str | None] = field(default_factory=dict, hash=False)
+    replaces: bool = False
+    new_name: str | None = None
+    description: str | None = None
+    any_name: bool = False
+
+
+class DeleteDatabaseConfiguration(InProject["ConfigurationDetails"], action="database-configuration.delete"):
+    """One that no instance uses."""
