@@ -343,6 +343,12 @@ KINDS: Final = (
         owner=Owner.PROJECT,
         quota=Quota("databases", 100),
         listing=Listing("ListDatabases"),
+        command=Command(
+            "database",
+            "ringstead.commands.cloud.database.instances",
+            SERVERS,
+            "Managed PostgreSQL, restorable to any moment.",
+        ),
     ),
     Kind(
         "database backup",

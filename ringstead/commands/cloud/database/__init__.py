@@ -1,0 +1,1 @@
+"""`ringstead database`: managed PostgreSQL."""
