@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import trio
 
-from scheduler.drivers.capabilities import ConsoleVerbs, RevertVerbs, SerialVerbs
+from scheduler.drivers.capabilities import ConsoleVerbs, ProgramVerbs, RevertVerbs, SerialVerbs
 from scheduler.drivers.changes import ChangeVerbs
 from scheduler.drivers.checks import CheckVerbs
 from scheduler.drivers.hypervisor import (
@@ -44,6 +44,7 @@ from scheduler.libvirt.controller.verbs.imports import Imports
 from scheduler.libvirt.controller.verbs.metrics import Metrics
 from scheduler.libvirt.controller.verbs.migration import Migrations
 from scheduler.libvirt.controller.verbs.networking import BridgeNetworking
+from scheduler.libvirt.controller.verbs.programs import Programs
 from scheduler.libvirt.controller.verbs.ring import Ring
 from scheduler.libvirt.controller.verbs.servers import Limits, Servers
 from scheduler.libvirt.controller.verbs.snapshots import Snapshots
@@ -72,6 +73,7 @@ class LibvirtPool:
         self.servers = Servers(self.hosts, self._migrations, self.fabric)
         self.consoles: ConsoleVerbs = Consoles(self.hosts)
         self.serial_ports: SerialVerbs = SerialPorts(self.hosts)
+        self.programs: ProgramVerbs = Programs(self.hosts)
         self.networking = BridgeNetworking(self.hosts, self.fabric)
         self.task_marks = TaskMarks(self.hosts)
         self.checks: CheckVerbs = Checks(

@@ -22,7 +22,7 @@ OFFERS = {
     "memory": "local_disks guests failover migration adoption task_marks",
     "xen": "local_disks guests failover migration adoption task_marks backups changes consoles disowning networking checks",
     "libvirt": "local_disks failover libvirt migration adoption task_marks backups changes consoles serial_ports disowning"
-    " networking checks",
+    " networking checks programs",
     "ring": "migration backups changes",
 }
 """By driver: its optional protocols, named as its attributes; groups of verbs; and `guests`, which obey the power button

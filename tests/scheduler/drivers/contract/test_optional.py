@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 import trio
 
-from scheduler.drivers.capabilities import console_verbs, mark_verbs, serial_verbs
+from scheduler.drivers.capabilities import console_verbs, mark_verbs, program_verbs, serial_verbs
 from scheduler.drivers.checks import CONNECTION, Status, check_verbs
-from scheduler.drivers.hypervisor import Gone, PowerAction, WrongState
+from scheduler.drivers.hypervisor import Gone, PowerAction, TryAgain, WrongState
 from scheduler.drivers.networking import GuestFacts, WantedNic, networking_of
 from tests.scheduler.drivers.contract.rig import DISK_BYTES, MAC, Rig
 from tests.support.guest import IDLE_READY, idle_disk
@@ -63,6 +63,21 @@ async def test_the_serial_port_carries_bytes_both_ways(rig: Rig) -> None:
             await rig.pool.power("s1", PowerAction.CUT)
             assert await second.receive_some() == b""
     assert (await ports.log("s1")).endswith(IDLE_READY + b"\x03")
+
+
+@pytest.mark.needs("programs")
+async def test_a_program_needs_a_running_guest_agent(rig: Rig) -> None:
+    """Without one, the call does not wait for its time to pass."""
+    programs = program_verbs(rig.pool)
+    assert programs is not None
+    with pytest.raises(Gone):
+        await programs.run("s1", b"", 1)
+    await rig.halted()
+    with pytest.raises(WrongState):
+        await programs.run("s1", b"", 1)
+    await rig.running()
+    with trio.fail_after(TIMEOUT_S), pytest.raises(TryAgain):
+        await programs.run("s1", b"", 2 * TIMEOUT_S)
 
 
 @pytest.mark.needs("networking")
