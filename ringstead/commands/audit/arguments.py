@@ -30,6 +30,7 @@ _SHOWN: Final = frozenset({
     "volume", "volume_type", "volumes", "wanted", "zone", "cluster_name", "from_address", "mute", "recipients",
     "destroy_data",
     "event", "load_balancer",
+    "allowed", "backup", "configuration", "databases", "settings", "unset", "version",
 })  # fmt: skip
 _URL: Final = re.compile(r"([A-Za-z][\w+.-]*:/+)?(?:[^/?#]*@)?([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d+)?([/?#][^@]*)?")
 _LOOKS_LIKE_URL: Final = re.compile(r":/|:.*@|\?.*=", re.DOTALL)

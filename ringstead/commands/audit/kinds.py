@@ -21,7 +21,7 @@ _WITHOUT_CLUSTER: Final = frozenset(
 """These run services or work on local files, with all their subcommands. `rebalance start` applies a changed ring."""
 
 READING: Final = frozenset({
-    "alarm history", "notify alerts test", "stack events",
+    "alarm history", "notify alerts test", "stack events", "database certificate", "database log", "database settings",
     "network trace", "node agent", "node may-stop", "node run", "node run-network", "notify test", "rebalance",
     "rebalance watch", "server log", "server place", "server ssh", "task wait", "usage", "volume storage", "zone lose",
 })  # fmt: skip
@@ -41,6 +41,8 @@ CHANGING: Final = frozenset({
     "volume ring recover", "volume ring scrub", "zone drain", "zone rehearse", "server clone",
     "node maintenance off", "node maintenance on",
     "server hardware", "server insert", "stack apply", "stack cancel", "stack check", "stack resume", "stack suspend",
+    "database resize", "database restart", "database restore", "database test", "database upgrade",
+    "database user grant", "database user password", "database user rename", "database user revoke",
     # These hand out keys or access.
     "backup cluster", "key backup", "node token", "server console",
 })  # fmt: skip

@@ -31,6 +31,7 @@ BY_COMMAND: Final[dict[str, dict[str, str]]] = {
     "backup list": {"source": "server"},
     "backup recover": {"--backup": ""},
     "bucket": {"--policy": "storage-policy", "policy": "storage-policy"},
+    "database": {"instance": "database", "--backup": "", "--database": "", "--user": "", "user": ""},
     "floating-ip": {"address": "floating-ip"},
     "import finish": {"buckets": "bucket"},
     "import s3": {"--bucket": ""},

@@ -1,33 +1,140 @@
-"""`ringstead database`: instances of PostgreSQL that the cloud runs and backs up."""
+"""`ringstead database`: the group, and the commands that only show an instance."""
 
 from __future__ import annotations
 
+import json
 from importlib import import_module
 from typing import Final
 
 import click
 
-from ringstead.commands.cloud.resources import list_command
+from ringstead.commands.cloud.database.following import follow
+from ringstead.commands.cloud.database.text import (
+    instance_pairs,
+    kept_text,
+    print_connection,
+    print_pairs,
+    repository_pairs,
+    state_text,
+)
+from ringstead.commands.cloud.narrow_table import narrow_table, wrapped
+from ringstead.commands.cloud.options import project_option
+from ringstead.commands.cloud.printing import Columns, note_if_empty, rows_of, short
+from ringstead.commands.cloud.resources import Fields
+from ringstead.commands.cloud.session import Session, owner_command, pass_session
 from ringstead.commands.groups import Group
-from scheduler.requests.databases import ListDatabases
+from ringstead.commands.output import safe_text
+from ringstead.errors import UsageError
+from ringstead.settings.sizes import short_size_text
+from scheduler.pools.safety.words import ANSWERS
+from scheduler.requests.databases import ListDatabaseRepositories, ListDatabases, ShowDatabase, ShowDatabaseLog
 
-_MODULES: Final[tuple[str, ...]] = ()
+_MODULES: Final = ("creation", "changes", "contents", "backups")
 """The modules of this folder that have further commands, each in its `COMMANDS`. `list` and `show` start without them."""
+_SECTIONS: Final = {
+    "Instances": "create list show set restart resize upgrade delete",
+    "Inside an instance": "user db root settings certificate log",
+    "Backups": "restore backup test",
+}
+_COLUMNS: Final[Columns] = {
+    "NAME": lambda each: each["record"]["name"],
+    "PROJECT": lambda each: each["record"]["project"],
+    "STATE": state_text,
+    "VERSION": lambda each: each["record"]["report"].get("version") or each["record"]["version"],
+    "FLAVOR": lambda each: each["record"]["flavor"],
+    "DISK": lambda each: short_size_text(each["record"]["size_bytes"]),
+    "ADDRESS": lambda each: ", ".join(filter(None, (each["address"], each["public_address"]))),
+    "SURVIVES HOST": lambda each: ANSWERS[each["survives_host"]],
+}
+_DELETED_COLUMNS: Final[Columns] = {
+    "ID": lambda each: short(each["id"]),
+    "NAME": "name",
+    "PROJECT": "project",
+    "BACKUPS KEPT UNTIL": kept_text,
+}
 
 
 def _more() -> list[click.Command]:
     return [command for name in _MODULES for command in import_module(f"{__package__}.{name}").COMMANDS]
 
 
-@click.group(cls=Group, more=_more)
+@click.group(cls=Group, sections=_SECTIONS, more=_more)
 def database() -> None:
     """Managed PostgreSQL, with backups that restore any moment."""
 
 
-list_ = list_command(
-    database,
-    ListDatabases,
-    "List instances.",
-    {"NAME": "name", "PROJECT": "project", "STATE": "state"},
-    convert=lambda found: [each["record"] for each in found],
-)
+@database.command(name="list")
+@click.option("--deleted", "only_deleted", is_flag=True, help="Only those that are deleted and can still be restored.")
+@project_option
+@pass_session
+def list_(session: Session, only_deleted: bool, project: str | None) -> None:
+    """List instances, and deleted ones whose backups remain.
+
+    With --json, the deleted ones need --deleted.
+    """
+    repositories = session.send(ListDatabaseRepositories(project or ""))["answer"]
+    found = session.send(ListDatabases(project or ""))["answer"]
+    living = {each["record"]["id"] for each in found}
+    deleted = [each for each in repositories if each["id"] not in living]
+    if session.as_json:
+        click.echo(json.dumps(deleted if only_deleted else found))
+        return
+    if not only_deleted:
+        narrow_table(
+            list(_COLUMNS), rows_of(found, _COLUMNS), ["VERSION", "FLAVOR", "DISK", "PROJECT", "SURVIVES HOST"]
+        )
+        for each in found:
+            for problem in each["problems"]:
+                click.echo(wrapped(safe_text(f"{each['record']['name']}: {problem['text']}")), err=True)
+        if deleted:
+            click.echo("\nOnly their backups are here:")
+    if deleted or only_deleted:
+        narrow_table(list(_DELETED_COLUMNS), rows_of(deleted, _DELETED_COLUMNS), ["PROJECT"])
+    note_if_empty([*found, *deleted])
+
+
+@database.command()
+@click.argument("name")
+@click.option("--wait/--no-wait", default=False, help="First wait for its last change; exit with 1 if that fails.")
+@project_option
+@pass_session
+def show(session: Session, name: str, project: str | None) -> None:
+    """Show an instance's health, address and restorable moments.
+
+    NAME may be a deleted instance whose backups remain.
+    """
+    try:
+        details: Fields = session.send(ShowDatabase(name, project or ""))["answer"]
+        details = follow(session, details)
+    except UsageError:
+        if not name or not (found := session.send(ListDatabaseRepositories(project or "", name))["answer"]):
+            raise
+        details = {"record": None, "repository": found[0]}
+    if session.as_json:
+        click.echo(json.dumps(details))
+    elif details["record"] is None:
+        print_pairs(repository_pairs(details["repository"]))
+    else:
+        print_pairs(instance_pairs(details))
+        if details["is_healthy"]:
+            print_connection(details)
+
+
+@database.command()
+@click.argument("name")
+@project_option
+@pass_session
+def certificate(session: Session, name: str, project: str | None) -> None:
+    """Print the CA certificate that clients verify an instance with."""
+    pem = session.send(ShowDatabase(name, project or ""))["answer"]["record"]["certificate"]
+    session.say({"certificate": pem}, pem.rstrip())
+
+
+@database.command()
+@click.argument("name")
+@click.option("--lines", "-n", "line_count", type=click.IntRange(1), default=100, help="The last so many.  [100]")
+@owner_command
+def log(session: Session, name: str, line_count: int, project: str) -> None:
+    """Print the end of PostgreSQL's log."""
+    text = session.send(ShowDatabaseLog(name, project, line_count))["answer"]
+    session.say({"log": text}, "\n".join(safe_text(line.expandtabs()) for line in text.rstrip("\n").split("\n")))

@@ -1,0 +1,123 @@
+"""`database backup` and `database test`. Scheduled backups and tests need no command."""
+
+from __future__ import annotations
+
+import json
+import time
+import uuid
+from typing import Final
+
+import click
+
+from ringstead.commands.cloud.database.following import waiting
+from ringstead.commands.cloud.database.options import change_command, instance_argument
+from ringstead.commands.cloud.database.text import command_text, test_text
+from ringstead.commands.cloud.narrow_table import narrow_table
+from ringstead.commands.cloud.options import project_option
+from ringstead.commands.cloud.printing import note_if_empty, short
+from ringstead.commands.cloud.resources import delete_command
+from ringstead.commands.cloud.session import Session, pass_session
+from ringstead.commands.cloud.when import when_text
+from ringstead.commands.groups import Group
+from ringstead.commands.output import safe_text
+from ringstead.errors import RingsteadError, UsageError
+from ringstead.settings.sizes import size_text
+from scheduler.requests import databases
+
+
+@click.group(cls=Group)
+def backup() -> None:
+    """Named backups, beside the scheduled ones."""
+
+
+@backup.command()
+@instance_argument
+@click.option("--name", metavar="BACKUP", help="What to call it.  [NAME and the time]")
+@click.option("--incremental", "is_incremental", is_flag=True, help="Store only what has changed since the last one.")
+@click.option("--description", default="", metavar="TEXT", help="Stored with it.")
+@change_command
+def create(
+    session: Session, instance: str, name: str | None, is_incremental: bool, description: str, project: str
+) -> None:
+    """Take a base backup now, and name its moment.
+
+    It expires with the instance's retention, like every other moment.
+    """
+    name = name or f"{instance[:40]}-{time.strftime('%Y%m%d-%H%M%S', time.gmtime())}"
+    request = databases.CreateDatabaseBackup(name, project, instance, description, is_incremental, id=str(uuid.uuid4()))
+    record = session.send(request)["answer"]
+    with waiting(session) as pause:
+        while session.wait and record["state"] == "building":
+            pause(f"{instance}: taking the backup")
+            if not (found := session.send(databases.ListDatabaseBackups(project, id=record["id"]))["answer"]):
+                raise RingsteadError(f"backup {name} was deleted meanwhile")
+            record = found[0]
+    if record["state"] == "failed":
+        raise RingsteadError(f"backup {name} failed: {record['fault']}")
+    session.say(record, f"backup {record['name']}: {record['state']}")
+
+
+@backup.command(name="list")
+@click.argument("instance", metavar="[NAME]", default="")
+@project_option
+@pass_session
+def list_(session: Session, instance: str, project: str | None) -> None:
+    """List named backups, of all instances or of one."""
+    repositories = session.send(databases.ListDatabaseRepositories(project or "", instance))["answer"]
+    if instance and not repositories:
+        raise UsageError(f"there is no database {instance!r}")
+    names = {each["id"]: each["name"] for each in repositories}
+    found = session.send(databases.ListDatabaseBackups(project or "", min(names) if instance else ""))["answer"]
+    if session.as_json:
+        click.echo(json.dumps(found))
+        return
+    rows = [
+        [
+            each["name"],
+            each["project"],
+            names.get(each["instance_id"], short(each["instance_id"])),
+            each["state"],
+            when_text(each["moment_s"]) if each["moment_s"] else "",
+            size_text(each["stored_bytes"]) if each["stored_bytes"] else "",
+        ]
+        for each in found
+    ]
+    headings = ["NAME", "PROJECT", "INSTANCE", "STATE", "MOMENT", "STORED"]
+    narrow_table(headings, rows, ["STORED", "PROJECT"], right=["STORED"])
+    note_if_empty(found)
+    for each in found:
+        if each["fault"]:
+            click.echo(safe_text(f"{each['name']}: {each['fault']}", "red"))
+
+
+delete_command(backup, databases.DeleteDatabaseBackup, "Forget a backup's name. Its moment stays restorable.")
+
+
+@click.command()
+@instance_argument
+@change_command
+def test(session: Session, instance: str, project: str) -> None:
+    """Prove that the backups can be restored.
+
+    It restores the latest moment into a scratch instance, reads every table, and deletes that instance. With --wait,
+    it exits with 1 unless the test passes.
+    """
+    details = session.send(databases.TestDatabaseRestore(instance, project))["answer"]
+    record = details["record"]
+    if not session.wait:
+        session.say(
+            details, f"database {record['name']}: testing; `{command_text('show', record)}` will have the result"
+        )
+        return
+    with waiting(session) as pause:
+        while record["last_test"].get("at_s", 0) < record["test_asked_s"]:
+            pause(f"{record['name']}: restoring and checking a scratch instance")
+            details = session.send(databases.ShowDatabase(record["id"], project))["answer"]
+            record = details["record"]
+    result = safe_text(f"the test restore of {record['name']} {test_text(record)}")
+    if not record["last_test"].get("passed"):
+        raise RingsteadError(result)
+    session.say(details, result)
+
+
+COMMANDS: Final = (backup, test)

@@ -1,0 +1,189 @@
+"""The commands that make an instance: `database create`, `restore`, and `upgrade` to a new major version.
+
+Invariant: once the controller has accepted a generated password, the command prints it, however the wait ends.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import uuid
+from typing import Any, BinaryIO, Final
+
+import click
+
+from ringstead.commands.cloud.database.following import follow, is_settled, note, outcome_text
+from ringstead.commands.cloud.database.options import (
+    change_command,
+    choose_password,
+    instance_argument,
+    password_options,
+    upkeep_fields,
+    upkeep_options,
+)
+from ringstead.commands.cloud.database.text import address_pairs, command_text, print_connection, print_pairs
+from ringstead.commands.cloud.options import Decorator, combined, disk_size, storage_option
+from ringstead.commands.cloud.resources import Fields
+from ringstead.commands.cloud.session import Session
+from ringstead.commands.cloud.when import Moment, moment_text
+from ringstead.commands.output import safe_text
+from ringstead.commands.sizes import SIZE
+from ringstead.errors import UsageError
+from scheduler.requests.answers.databases import LogicalDatabase, NewUser
+from scheduler.requests.databases import (
+    CreateDatabase,
+    ListDatabaseBackups,
+    ListDatabaseRepositories,
+    UpgradeDatabase,
+)
+
+IDENTIFIER_LENGTH_MAX: Final = 63
+_RESERVED: Final = re.compile(r"postgres$|template[01]$|public$|none$|pg_|[^a-z]")
+
+
+def sql_name(instance: str) -> str:
+    """A name for the first user and database that SQL takes without quotes, unless it is a keyword."""
+    name = re.sub(r"[^a-z0-9]", "_", instance.lower())
+    return ("db_" * bool(_RESERVED.match(name)) + name)[:IDENTIFIER_LENGTH_MAX]
+
+
+def _place_options(*, required: bool) -> Decorator:
+    return combined(
+        click.option("--flavor", required=required, metavar="NAME", help="Its vCPUs and memory."),
+        click.option(
+            "--size", "size_bytes", required=required, type=SIZE, metavar="SIZE", help="Its disk, such as 10G."
+        ),
+        click.option("--network", metavar="NAME", help="The network of its clients."),
+        click.option("--subnet", metavar="NAME", help="A subnet, instead of the network's first."),
+        click.option("--address", metavar="ADDRESS", help="Its address there.  [any]"),
+        click.option("--zone", metavar="ZONE", help="Availability zone, z2.  [any]"),
+        storage_option,
+        click.option("--type", "volume_type", metavar="TYPE", help="The volume type of its disk."),
+        upkeep_options(defaults=required),
+    )
+
+
+def _request(name: str, project: str, size_bytes: int | None, **options: Any) -> CreateDatabase:
+    return CreateDatabase(
+        name, project, size_bytes=disk_size(size_bytes), id=str(uuid.uuid4()), **upkeep_fields(**options)
+    )
+
+
+@click.command()
+@click.argument("name")
+@_place_options(required=True)
+@click.option("--version", metavar="MAJOR", help="PostgreSQL's major version.  [the newest with an image]")
+@click.option(
+    "--database", "databases", multiple=True, metavar="NAME", help="A database to create; may be repeated.  [as NAME]"
+)
+@click.option("--user", metavar="NAME", help="The user with all rights in them.  [as NAME]")
+@click.option("--empty", is_flag=True, help="Create no database and no user.")
+@password_options
+@change_command
+def create(
+    session: Session,
+    databases: tuple[str, ...],
+    user: str | None,
+    empty: bool,
+    ask_password: bool,
+    password_file: BinaryIO | None,
+    **options: Any,
+) -> None:
+    """Create an instance with a database and a user.
+
+    The user's password is generated and shown once. Backups are on from the start.
+    """
+    login: Fields = {}
+    if empty and (databases or user or ask_password or password_file):
+        raise UsageError("--empty creates no database and no user, so leave out their options")
+    if not empty:
+        password, shown = choose_password(ask_password, password_file)
+        user, databases = user or sql_name(options["name"]), databases or (sql_name(options["name"]),)
+        options |= {"databases": tuple(map(LogicalDatabase, databases)), "users": (NewUser(user, password, databases),)}
+        login = {"database": databases[0], "user": user, "password": shown}
+    _finish(session, session.send(_request(**options))["answer"], login)
+
+
+@click.command()
+@instance_argument
+@click.option("--as", "new_name", required=True, metavar="NEW", help="The name of the new instance.")
+@click.option(
+    "--to", "moment_s", type=Moment(), help='Such as "2026-12-31 14:05"; UTC unless it has a zone.  [the latest]'
+)
+@click.option("--backup", metavar="NAME", help="To the moment of this named backup.")
+@_place_options(required=False)
+@change_command
+def restore(session: Session, instance: str, new_name: str, backup: str | None, **options: Any) -> None:
+    """Make a new instance from the backups of another.
+
+    NAME may be deleted; otherwise it stays as it is. The new instance has the users and passwords of that moment. Its
+    flavor, size, network, access, settings and retention are those of NAME, unless options change them.
+    """
+    if options["moment_s"] is not None:
+        if backup:
+            raise UsageError("give only one of --to and --backup")
+        click.echo(f"--to is read as {moment_text(options['moment_s'])}", err=True)
+    source = {"backup": _backup_id(session, options["project"], instance, backup)} if backup else {"source": instance}
+    details = session.send(_request(new_name, **source, **options))["answer"]
+    origin = details["record"]["source"]
+    click.echo(safe_text(f"restoring {origin['name']} as it was at {moment_text(origin['moment_s'])}"), err=True)
+    _finish(session, details, {})
+
+
+def _backup_id(session: Session, project: str, instance: str, backup: str) -> str:
+    for repository in session.send(ListDatabaseRepositories(project, instance))["answer"]:
+        for each in session.send(ListDatabaseBackups(project, repository["id"]))["answer"]:
+            if backup in (each["name"], each["id"]):
+                return str(each["id"])
+    raise UsageError(f"{instance} has no backup {backup!r}; see `ringstead database backup list`")
+
+
+@click.command()
+@instance_argument
+@click.option("--version", default="", metavar="MAJOR", help="A newer major version. It needs --as.")
+@click.option(
+    "--as", "new_name", default="", metavar="NEW", help="The name of the copy that has the new major version."
+)
+@change_command
+def upgrade(session: Session, instance: str, version: str, new_name: str, project: str) -> None:
+    """Move an instance to the newest image.
+
+    Within its major version, it restarts with the same address and data. A new major version is a copy: NAME goes on
+    running, and what is written to it after the copy begins is not in NEW.
+    """
+    details = session.send(UpgradeDatabase(instance, project, version, new_name))["answer"]
+    if not new_name:
+        details = follow(session, details)
+        session.say(details, outcome_text(details))
+        return
+    old = {"name": details["record"]["source"]["name"], "project": project}
+    note(
+        f"{new_name} is a copy: later writes to {old['name']} are not in it. "
+        f"The old instance stays until `{command_text('delete', old)}`."
+    )
+    _finish(session, details, {})
+
+
+def _finish(session: Session, details: Fields, login: Fields) -> None:
+    """Wait if that was asked for, and say how to connect."""
+    try:
+        details = follow(session, details)
+    except BaseException:
+        if login.get("password"):
+            if session.as_json:
+                click.echo(json.dumps(details | {"login": login}))
+            else:
+                print_pairs(list(login.items()))
+        raise
+    session.say(details | ({"login": login} if login else {}), outcome_text(details))
+    if not session.as_json:
+        print_pairs([*address_pairs(details), *login.items()])
+        if is_settled(details):
+            print_connection(details, *(login[key] for key in ("user", "database") if login))
+        if login.get("password"):
+            click.echo("\nThe password is not shown again.")
+    if details["survives_host"] is False:
+        note(f"it does not survive its host: {details['copies']}")
+
+
+COMMANDS: Final = (create, restore, upgrade)

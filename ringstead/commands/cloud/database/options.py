@@ -1,0 +1,148 @@
+"""Options that several database commands have, and passwords."""
+
+from __future__ import annotations
+
+import secrets
+import sys
+from typing import Any, BinaryIO, Final
+
+import click
+
+from ring.messages import short
+from ringstead.commands.cloud.logins import PASSWORD_BYTES_MAX
+from ringstead.commands.cloud.options import Decorator, combined, owner_option
+from ringstead.commands.cloud.session import pass_session
+from ringstead.commands.cloud.when import Duration
+from ringstead.commands.sizes import SIZE
+from ringstead.errors import RingsteadError, UsageError
+from scheduler.durations import UNITS_S
+
+PASSWORD_RANDOM_BYTES: Final = 16
+
+
+class WholeUnits(Duration):
+    """A duration, as a number of days or hours."""
+
+    def __init__(self, unit: str) -> None:
+        self._unit = unit
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        count, rest_s = divmod(super().convert(value, param, ctx), UNITS_S[self._unit[0]])
+        if rest_s:
+            self.fail(f"{value!r} is not a whole number of {self._unit}", param, ctx)
+        return count
+
+
+def _settings(_context: click.Context, _option: click.Parameter, pairs: tuple[str, ...]) -> tuple[str, ...]:
+    for pair in pairs:
+        if "=" not in pair:
+            raise click.BadParameter(f"write NAME=VALUE, not {short(pair)!r}")
+    return pairs
+
+
+def upkeep_options(*, defaults: bool) -> Decorator:
+    """The options of `create`, `restore` and `set`. With `defaults`, their help names those of a new instance."""
+
+    def option(*names: str, text: str, default: str = "", **more: Any) -> Decorator:
+        return click.option(*names, help=text + f"  [{default}]" * bool(defaults and default), **more)
+
+    return combined(
+        option(
+            "--allow",
+            "allowed",
+            multiple=True,
+            metavar="CIDR|NETWORK",
+            text="Only these may connect; may be repeated. '' is nobody.",
+            default="its network",
+        ),
+        option("--public/--no-public", "is_public", default=None, text="A floating IP. It also needs --allow."),
+        option(
+            "--max-size",
+            "size_bytes_max",
+            type=SIZE,
+            metavar="SIZE",
+            text="A nearly full disk grows up to this size; 0 for not at all.",
+            default="0",
+        ),
+        option(
+            "--retention",
+            "retention_days",
+            type=WholeUnits("days"),
+            text="How far back it can be restored.",
+            default="7d",
+        ),
+        option(
+            "--backup-every",
+            "backup_every_hours",
+            type=WholeUnits("hours"),
+            text="Time between base backups.",
+            default="1d",
+        ),
+        option(
+            "--test-every",
+            "test_every_days",
+            type=WholeUnits("days"),
+            text="Time between test restores, or never.",
+            default="7d",
+        ),
+        option(
+            "--set",
+            "settings",
+            multiple=True,
+            callback=_settings,
+            metavar="NAME=VALUE",
+            text="One of `database settings`; may be repeated.",
+        ),
+        option("--configuration", metavar="NAME", text="A configuration group of Trove's API; '' for none."),
+    )
+
+
+def upkeep_fields(allowed: tuple[str, ...], settings: tuple[str, ...], **others: Any) -> dict[str, Any]:
+    """Options as fields of a request. Those that were left out are dropped."""
+    fields = others | {
+        "allowed": tuple(filter(None, allowed)) if allowed else None,
+        "settings": {name.strip(): value for name, _, value in (pair.partition("=") for pair in settings)} or None,
+    }
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+instance_argument = click.argument("instance", metavar="NAME")
+change_command = combined(
+    owner_option, click.option("--wait/--no-wait", default=False, help="Wait until it is done."), pass_session
+)
+yes_option = click.option("--yes", "-y", is_flag=True, help="Don't ask. It asks only on a terminal.")
+password_options = combined(
+    click.option("--ask-password", is_flag=True, help="Ask for the password instead of generating one."),
+    click.option(
+        "--password-file",
+        type=click.File("rb"),
+        metavar="FILE",
+        help="Read the password from this file's first line; - is standard input.",
+    ),
+)
+
+
+def confirm(question: str, yes: bool) -> None:
+    if not yes and sys.stdin.isatty() and not click.confirm(question, err=True):
+        raise RingsteadError("nothing was deleted")
+
+
+def choose_password(ask_password: bool, password_file: BinaryIO | None) -> tuple[str, str]:
+    """The password, and again if it was generated: only then is it shown. Raises UsageError."""
+    if ask_password and password_file:
+        raise UsageError("give only one of --ask-password and --password-file")
+    if ask_password:
+        if not sys.stdin.isatty():
+            raise UsageError("--ask-password needs a terminal; `--password-file -` reads standard input")
+        return click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True), ""
+    if password_file is None:
+        generated = secrets.token_hex(PASSWORD_RANDOM_BYTES)  # needs no quoting in a URL or a shell
+        return generated, generated
+    line = password_file.readline(PASSWORD_BYTES_MAX + 1)
+    try:
+        password = line.decode("utf-8-sig").rstrip("\r\n")
+    except UnicodeDecodeError:
+        password = ""
+    if not password or len(line) > PASSWORD_BYTES_MAX:
+        raise UsageError("the first line of --password-file is no password")
+    return password, ""
