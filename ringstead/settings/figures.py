@@ -6,6 +6,7 @@ import re
 from datetime import UTC, datetime
 from typing import Final
 
+from ring.messages import short
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import Base, parse_size
 from ringstead.settings.sizes import size_text as size_text
@@ -15,6 +16,9 @@ SHARE_RATE: Final = "_s_per_s"
 _SPAN: Final = re.compile(r"([0-9]{1,9}) ?(min|minutes?|h|hours?|d|days?|w|weeks?|y|years?)")
 _SPAN_S: Final = {"m": 60, "h": 3_600, "d": 86_400, "w": 7 * 86_400, "y": 365 * 86_400}
 """By the unit's first letter. `m` alone is not taken: it may mean months."""
+_MOMENT: Final = re.compile(
+    r"([2-8]\d{3}-\d\d-\d\d)(?:[T ](\d\d:\d\d(?::\d\d(?:[.,]\d+)?)?))? ?(Z|UTC|GMT|[+-]\d\d(?::?[0-5]\d)?)?", re.ASCII
+)
 BYTES_RATE: Final = "bytes_per_s"
 """How the names of rates in bytes end."""
 
@@ -55,6 +59,21 @@ def parse_named_rate(name: str, text: str) -> float:
     if name.endswith(SHARE_RATE) and text.endswith("%"):
         return parse_rate(text.removesuffix("%")) / 100
     return parse_rate(text)
+
+
+def parse_moment(text: str) -> float:
+    """A time as ISO 8601, psql and logs write it, in seconds since 1970. Without a zone it is UTC. Raises UsageError.
+
+    Other names of zones are refused, because they are ambiguous: IST has three meanings.
+    """
+    wrong = f"{short(text)!r} is not a time"
+    if not (found := _MOMENT.fullmatch(" ".join(text.upper().split()))):
+        raise UsageError(f'{wrong}: write "2026-12-31 14:05" for UTC, or "2026-12-31 15:05:30.25+01"')
+    day, clock, zone = found.groups("")
+    try:
+        return datetime.fromisoformat(f"{day}T{clock or '00'}{zone if zone[1:2].isdigit() else 'Z'}").timestamp()
+    except ValueError:
+        raise UsageError(f"{wrong}: its day, hour or zone does not exist") from None
 
 
 def parse_expiry(text: str, now_s: float) -> float:

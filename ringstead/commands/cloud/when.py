@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import re
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Any
 
 import click
 
-from ring.messages import short
+from ringstead.errors import UsageError
+from ringstead.settings.figures import parse_moment
 from scheduler.durations import UNITS_S, parse_duration_s
-
-_MOMENT: Final = re.compile(
-    r"([2-8]\d{3}-\d\d-\d\d)(?:[T ](\d\d:\d\d(?::\d\d(?:[.,]\d+)?)?))? ?(Z|UTC|GMT|[+-]\d\d(?::?[0-5]\d)?)?", re.ASCII
-)
 
 
 def when_text(time_s: float) -> str:
@@ -27,22 +23,15 @@ def moment_text(time_s: float) -> str:
 
 
 class Moment(click.ParamType[float]):
-    """A time as ISO 8601, psql and logs write it, in seconds since 1970. Without a zone it is UTC.
-
-    Other names of zones are refused, because they are ambiguous: IST has three meanings.
-    """
+    """A time as `parse_moment` reads it."""
 
     name = "time"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        wrong = f"{short(str(value))!r} is not a time"
-        if not (found := _MOMENT.fullmatch(" ".join(str(value).upper().split()))):
-            self.fail(f'{wrong}: write "2026-12-31 14:05" for UTC, or "2026-12-31 15:05:30.25+01"', param, ctx)
-        day, clock, zone = found.groups("")
         try:
-            return datetime.fromisoformat(f"{day}T{clock or '00'}{zone if zone[1:2].isdigit() else 'Z'}").timestamp()
-        except ValueError:
-            self.fail(f"{wrong}: its day, hour or zone does not exist", param, ctx)
+            return parse_moment(str(value))
+        except UsageError as error:
+            self.fail(str(error), param, ctx)
 
 
 class Duration(click.ParamType[int]):
