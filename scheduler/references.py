@@ -65,7 +65,15 @@ _EC2_CHARACTERS: Final = 20
 def owned(connection: Connection, kind: type[R], name: str, project: str, *, lock: bool = False) -> R:
     """The project's record of that name or id; with an empty project, anybody's. NoSuchRecord, AmbiguousName."""
     assert "project" in store.TABLES[kind].c, f"a {store.NOUNS[kind]} has no project"
-    return store.named(connection, kind, name, project, lock=lock)
+    record = store.named(connection, kind, name, project, lock=lock)
+    store.note_use(connection, kind, getattr(record, "id", ""))
+    return record
+
+
+def mentioned(connection: Connection, kind: type[R], name: str, project: str) -> R:
+    """`owned`, for a record that the request does not change, copy or depend on. It may be part of a database instance."""
+    with store.watching(None):
+        return owned(connection, kind, name, project)
 
 
 def _candidates(connection: Connection, kind: type[R], name: str, is_usable: Callable[[R], bool]) -> list[R]:
@@ -264,7 +272,7 @@ def find_security_group(connection: Connection, name: str, project: str) -> Secu
     if len(found := [*named, *shown]) > 1:
         ids = ", ".join(each.id for each in found)
         raise store.AmbiguousName(f"several security groups are called {short(name)!r}; use the id: {ids}")
-    return found[0]
+    return owned(connection, SecurityGroupRecord, found[0].id, project)
 
 
 def find_rule(connection: Connection, rule_id: str, group_id: str) -> RuleRecord:

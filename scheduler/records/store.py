@@ -13,8 +13,9 @@ from __future__ import annotations
 
 import dataclasses
 import typing
-from collections.abc import Callable, Collection, Mapping
-from contextlib import nullcontext
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager, nullcontext
+from contextvars import ContextVar
 from enum import Enum
 from functools import cache
 from typing import Any, Final, TypeVar
@@ -53,6 +54,11 @@ R = TypeVar("R")
 TABLES: Final = tables.TABLES
 NOUNS: Final[Mapping[type[Any], str]] = {kind.record: kind.noun for kind in KINDS if kind.stored}
 PREFIX_CHARACTERS_MIN: Final = 8
+_ID_CHARACTERS: Final = 36
+
+Watcher = Callable[[Connection, type[Any] | None, str], None]
+"""Is told the kind and id of a record that is used, and may raise. Without a kind, the id is used in another way."""
+_WATCHER: Final[ContextVar[Watcher | None]] = ContextVar("watcher", default=None)
 
 
 class NoSuchRecord(SchedulerError):
@@ -75,8 +81,27 @@ class NameTaken(SchedulerError):
     """The caller's: something is called that already."""
 
 
+@contextmanager
+def watching(watcher: Watcher | None) -> Iterator[None]:
+    """Report what this task's transactions write or pass to `note_use`, instead of to the present watcher."""
+    token = _WATCHER.set(watcher)
+    try:
+        yield
+    finally:
+        _WATCHER.reset(token)
+
+
+def note_use(connection: Connection, kind: type[Any] | None, record_id: str | int, name: str | None = None) -> None:
+    """Tell the watcher. A `name` that is an id would keep others from using that id, so it counts too."""
+    if watcher := _WATCHER.get():
+        watcher(connection, kind, str(record_id))
+        if name and len(name) == _ID_CHARACTERS and name.isprintable():
+            watcher(connection, None, name)
+
+
 def add(connection: Connection, record: R) -> None:
     """Insert it. NameTaken where its name or id is in use."""
+    note_use(connection, type(record), getattr(record, "id", ""), getattr(record, "name", None))
     try:
         # In PostgreSQL a statement that fails ends the whole transaction.
         with nullcontext() if statements.is_sqlite(connection) else connection.begin_nested():
@@ -89,6 +114,7 @@ def add(connection: Connection, record: R) -> None:
 
 def add_task(connection: Connection, record: TaskRecord) -> TaskRecord:
     """Insert a task; it comes back with its number."""
+    note_use(connection, None, record.subject)
     values = _columns(record)
     del values["id"]
     key = connection.execute(_insert(tables.TASKS), values).inserted_primary_key
@@ -98,6 +124,7 @@ def add_task(connection: Connection, record: TaskRecord) -> TaskRecord:
 
 def change(connection: Connection, kind: type[R], record_id: str | int, **changes: Any) -> bool:
     """Update these columns of a row; whether there is one."""
+    note_use(connection, kind, record_id, changes.get("name"))
     table = TABLES[kind]
     values = {name: _plain(value) for name, value in changes.items()}
     return bool(statements.write(connection, _update(table), {**values, "record_id": record_id}))
@@ -105,6 +132,7 @@ def change(connection: Connection, kind: type[R], record_id: str | int, **change
 
 def remove(connection: Connection, kind: type[R], record_id: str | int) -> bool:
     """Delete a row; whether there was one."""
+    note_use(connection, kind, record_id)
     table = TABLES[kind]
     return bool(connection.execute(delete(table).where(table.c.id == record_id)).rowcount)
 

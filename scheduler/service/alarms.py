@@ -134,7 +134,7 @@ def _admitted(context: Context, connection: Connection, request: CreateAlarm | U
     settings = checked_settings({**old, **request.settings})
     rule = settings["rule"]
     if rule.get("resource_id") not in (None, old.get("rule", {}).get("resource_id")):
-        rule["resource_id"] = references.owned(connection, ServerRecord, rule["resource_id"], request.project).id
+        rule["resource_id"] = references.mentioned(connection, ServerRecord, rule["resource_id"], request.project).id
     for key in ACTION_LISTS.values():
         for url in settings[key]:
             if url not in old.get(key, ()):

@@ -7,6 +7,7 @@ from sqlalchemy import Connection
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.networks.operations.security_groups import delete_group
 from scheduler.records import store
+from scheduler.records.databases import DatabaseRecord, RepositoryRecord
 from scheduler.records.networks import SecurityGroupRecord
 from scheduler.records.stacks import DeletedStackRecord
 from scheduler.records.types import TaskRecord
@@ -28,6 +29,14 @@ def _clear(request: ClearProject, connection: Connection) -> None:
     counts = {kind: store.count_of(connection, kind, project=request.project) for kind in kinds}
     defaults = store.count_of(connection, SecurityGroupRecord, project=request.project, name="default")
     counts[SecurityGroupRecord] -= defaults
+    if counts[DatabaseRecord]:  # its parts can't be deleted by themselves
+        message = (
+            f"still has database instances ({counts[DatabaseRecord]}); delete them with `ringstead database delete`"
+        )
+        raise ServiceError(ErrorKind.CONFLICT, f"project {request.project} {message}")
+    if count := counts[RepositoryRecord]:
+        message = f"still has the backups of deleted database instances ({count}); they go when their retention ends"
+        raise ServiceError(ErrorKind.CONFLICT, f"project {request.project} {message}")
     if left := ", ".join(f"{store.NOUNS[kind]}s ({count})" for kind, count in counts.items() if count):
         raise ServiceError(ErrorKind.CONFLICT, f"project {request.project} still has {left}; delete them first")
     forget_project(connection, request.project)

@@ -127,6 +127,8 @@ def repeatable(
     """
 
     def earlier(transaction: TransactionContext, chosen: Chosen) -> list[tuple[R, object]]:
+        for _, each_chosen in chosen:
+            store.note_use(transaction.connection, None, each_chosen)
         records = [find(transaction.connection, kind, *each) for each in chosen]
         found = [
             (each, made)

@@ -33,6 +33,7 @@ from scheduler.images.library import ImageLibrary
 from scheduler.networks import ports
 from scheduler.networks.errors import Unenforceable
 from scheduler.pools.links import Pools
+from scheduler.records import store
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.stacks import IN_PROGRESS, ROLLBACK, StackRecord
 from scheduler.records.store import NoSuchName
@@ -42,6 +43,7 @@ from scheduler.requests.base import A, Request, Resource
 from scheduler.service.errors import explain, in_other_projects
 from scheduler.service.host_names import without_hosts
 from scheduler.tasks.tools import Tools
+from scheduler.transactions.database_parts import PartGuard, is_guarded
 from scheduler.transactions.operations import NoPlace, TransactionContext
 
 if TYPE_CHECKING:  # commands import this module, and must not load the controller
@@ -127,8 +129,15 @@ class Context:
         for kind in type(request).__mro__:
             handler: Handler[A] | None = handlers().get(kind)
             if handler is not None:
-                return await handler(request, self)
+                with store.watching(self._part_guard(request)):
+                    return await handler(request, self)
         raise NotImplementedError(f"{type(request).__name__} has no handler")
+
+    def _part_guard(self, request: Request[Any]) -> PartGuard | None:
+        who = self.caller
+        if is_guarded(request.action, is_read=request.is_read, by_admin=who.admin):
+            return PartGuard(request.resource.project or who.project, who.admin, who.database_id)
+        return None
 
     async def request(self, work: Callable[[TransactionContext], A]) -> A:
         """One transaction in the caller's name: tasks record who asked, and locks of servers hold."""

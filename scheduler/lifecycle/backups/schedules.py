@@ -14,6 +14,7 @@ from scheduler.lifecycle.backups.operations import Source, check_lock
 from scheduler.records import store
 from scheduler.records.backups import ScheduleRecord
 from scheduler.records.types import ServerRecord, VolumeRecord
+from scheduler.transactions.database_parts import instance_of
 from scheduler.transactions.new_records import add_record
 from scheduler.transactions.operations import TransactionContext, check_name
 
@@ -95,9 +96,13 @@ def check_schedule(schedule: ScheduleRecord) -> None:
 
 
 def sources_of(connection: Connection, schedule: ScheduleRecord) -> list[Source]:
+    """Without the servers of database instances, which have backups of their own."""
     servers = store.all_of(connection, ServerRecord, project=schedule.project)
+    tagged = {
+        each.id for each in servers if set(each.tags) & set(schedule.tags) and not instance_of(connection, each.id)
+    }
     volumes = store.all_of(connection, VolumeRecord, project=schedule.project)
     return [
-        *(each for each in servers if each.id in schedule.servers or set(each.tags) & set(schedule.tags)),
+        *(each for each in servers if each.id in schedule.servers or each.id in tagged),
         *(each for each in volumes if each.id in schedule.volumes),
     ]

@@ -75,10 +75,11 @@ def new_server(transaction: TransactionContext, wanted: NewServer, boot: VolumeR
     group, index = _group(transaction, wanted)
     options = ServerOptions(
         same_host_as=tuple(
-            references.owned(connection, ServerRecord, name, wanted.project).id for name in wanted.same_host_as
+            references.mentioned(connection, ServerRecord, name, wanted.project).id for name in wanted.same_host_as
         ),
         different_host_from=tuple(
-            references.owned(connection, ServerRecord, name, wanted.project).id for name in wanted.different_host_from
+            references.mentioned(connection, ServerRecord, name, wanted.project).id
+            for name in wanted.different_host_from
         ),
         required_traits=tuple(sorted({*flavor.required_traits, *wanted.required_traits})),
         forbidden_traits=tuple(sorted({*flavor.forbidden_traits, *wanted.forbidden_traits})),

@@ -152,7 +152,7 @@ def create_volume(
             )
     size_bytes = check_disk_bytes(size_bytes or (saved.size_bytes if saved else 0))
     origin = replace(parent, image_metadata=inherited_metadata(transaction.connection, parent)) if parent else saved
-    host = references.owned(transaction.connection, ServerRecord, near, project).host_id if near else ""
+    host = references.mentioned(transaction.connection, ServerRecord, near, project).host_id if near else ""
     volume = VolumeRecord(
         id_ or transaction.new_id(),
         name,

@@ -62,7 +62,8 @@ def remove_referring_rules(connection: Connection, group: SecurityGroupRecord) -
     """The rules of other groups that name this one as their remote end. Unenforceable."""
     for rule in store.all_of(connection, RuleRecord, remote_group_id=group.id):
         if rule.group_id != group.id:
-            remove_rule(connection, rule.group_id, group.project, rule.id)
+            with store.watching(None):  # the engine of databases may reach no other group in any other way
+                remove_rule(connection, rule.group_id, group.project, rule.id)
 
 
 def delete_group(connection: Connection, name: str, project: str) -> SecurityGroupRecord:
@@ -131,7 +132,9 @@ def _add_rules(
     any_network = xcp_limits.pool_kinds(connection).has_libvirt
     for each, id_ in zip(wanted, id_for_each(ids, len(wanted)), strict=True):
         check_text("description", each.description)
-        remote = each.remote_group and references.owned(connection, type(group), each.remote_group, group.project).id
+        remote = (
+            each.remote_group and references.mentioned(connection, type(group), each.remote_group, group.project).id
+        )
         rule = replace(new_rule(id_ or transaction.new_id(), group.id, each, remote), any_network=any_network)
         if meaning(rule) in present:
             raise store.NameTaken(f"security group {group.name} has this rule already")

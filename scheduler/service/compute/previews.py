@@ -40,7 +40,7 @@ async def preview_server(request: PreviewServer, context: Context) -> Preview:
 async def preview_volume(asked: PreviewVolume, context: Context) -> Preview:
     def read(transaction: operations.TransactionContext) -> VolumeRequest:
         host = (
-            references.owned(transaction.connection, ServerRecord, asked.near, asked.project).host_id
+            references.mentioned(transaction.connection, ServerRecord, asked.near, asked.project).host_id
             if asked.near
             else ""
         )

@@ -47,6 +47,7 @@ from scheduler.requests.networks import (
 from scheduler.service.repeats import repeatable, task_id_of
 from scheduler.service.service import Context, handles
 from scheduler.tasks.task_data.networks import VlanData
+from scheduler.transactions.database_parts import check_backups_go_on
 from scheduler.transactions.display_names import names_for
 from scheduler.transactions.operations import InUse, TransactionContext
 
@@ -319,6 +320,8 @@ async def update_network(request: UpdateNetwork, context: Context) -> NetworkRec
         if request.qos_policy not in (None, network.qos_policy_id):
             network, servers = qos.set_network_policy(connection, network, request.qos_policy or "")
             concerned.update(servers)
+        if request.up is False:
+            check_backups_go_on(connection, request.project, "switching the network off", network_id=network.id)
         if request.up not in (None, network.up):
             network = admin_state.switch_network(connection, network, request.up)
             concerned.update(each.server_id for each in store.all_of(connection, PortRecord, network_id=network.id))

@@ -28,6 +28,7 @@ from scheduler.requests.networks import (
 from scheduler.service.network.networks import created_subnet, subnet_details, visible_networks
 from scheduler.service.repeats import applied, repeatable
 from scheduler.service.service import Context, handles
+from scheduler.transactions.database_parts import check_backups_go_on
 from scheduler.transactions.operations import TransactionContext
 
 T = TypeVar("T")
@@ -79,6 +80,8 @@ async def update_subnet(request: UpdateSubnet, context: Context) -> SubnetRecord
         subnet = rename(
             connection, references.owned(connection, SubnetRecord, request.name, request.project), request.new_name
         )
+        if request.change.dhcp_asked is False:  # guests reach the object store at the service address
+            check_backups_go_on(connection, request.project, "switching DHCP off", subnet_id=subnet.id)
         return annotate(connection, subnets.change_subnet(connection, subnet, request.change), request.notes)
 
     return await _change_subnet(context, update)

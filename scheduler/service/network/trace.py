@@ -29,7 +29,7 @@ async def trace_connection(request: TraceConnection, context: Context) -> Trace:
     controller, packet = context.controller, parse_target(request.target, request.protocol)
 
     def find(connection: Connection) -> tuple[ServerRecord, list[str]]:
-        server = references.owned(connection, ServerRecord, request.server, context.searched(request.project))
+        server = references.mentioned(connection, ServerRecord, request.server, context.searched(request.project))
         context.require("server", server.name, server.project)
         return server, [port.mac for port in ports.ports_of(connection, server.id)]
 

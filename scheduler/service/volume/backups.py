@@ -264,7 +264,11 @@ async def restore_new_volume(request: RestoreNewVolume, context: Context) -> Vol
         connection, volume_id = transaction.connection, request.id or transaction.new_id()
         backup = operations.complete_backup(connection, request.name, request.project)
         index = restores.one_disk(backup, request.disk)
-        host = references.owned(connection, ServerRecord, request.near, request.project).host_id if request.near else ""
+        host = (
+            references.mentioned(connection, ServerRecord, request.near, request.project).host_id
+            if request.near
+            else ""
+        )
         size_bytes, zone = backup.disks[index].size_bytes, check_zone(transaction, request.zone)
         volume = VolumeRecord(
             volume_id,

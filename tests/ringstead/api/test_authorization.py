@@ -110,8 +110,7 @@ async def furnish(api, member):
     check = {"pool_id": ids["pool"], "type": "TCP", "delay": 5, "timeout": 5, "max_retries": 1}
     await create("healthmonitor", f"{BALANCER}/healthmonitors", **check, **named)
     for sample in samples():
-        made = await api.cloud.ask(sample.create(SECRET, "red"))
-        ids[sample.parameter] = getattr(made, "record", made).id
+        ids[sample.parameter] = await sample.add(api.cloud.ask, api.cloud.controller.tools.database, SECRET, "red")
     await create("image", "/image/v2/images", disk_format="raw", container_format="bare", **named)
     raw = {"Content-Type": "application/octet-stream"}
     (await member.put(f"/image/v2/images/{ids['image']}/file", content=IMAGE, headers=raw)).raise_for_status()

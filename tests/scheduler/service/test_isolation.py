@@ -199,11 +199,12 @@ async def furnish(site: Site, project: str, tag: int) -> None:
         backups.CreateSchedule(name["backup-schedule"], project, ScheduleSettings(tags=("none",))),
         routers.CreateRouter(name["router"], project, "public", "small", "debian", zone="z1"),
         routers.CreateFloatingIp("", project, "public"),
-        *(each.create(name[each.kind], project) for each in samples()),
         balancers.CreateBalancer(name["load-balancer"], project, Vip(name["subnet"]), (listener,)),
     ):
         await site.ask(request)
         await site.settle()
+    for sample in samples():
+        await sample.add(site.ask, site.tools.database, name[sample.kind], project)
 
 
 def record_of(site: Site, project: str, kind: str) -> Any:
@@ -241,6 +242,23 @@ async def names_of_ann(site: Site) -> dict[str, list[str]]:
     return found | {"project": ["ann"], "id": [*ids, *found["rule"], records["server"][0].disk_id]}
 
 
+async def own_objects(site: Site) -> dict[Any, Any]:
+    """What `build` fills bob's requests with, after `furnish`."""
+    await site.ask(routers.UpdateRouter("bob-router", "bob", gateway=Gateway()))
+    await site.settle()
+    await site.do(volumes.CreateVolume("bob-spare", "bob", MIB, "z1"))
+    own: dict[Any, Any] = {each: record_of(site, "bob", each).id for each in KINDS}
+    own |= {"project": "bob", "snapshot": "bob-snapshot", "flavor": "small", "format": "raw", "cidr": "10.99.0.0/24"}
+    return own | {int: MIB, float: 1.0, PowerAction: PowerAction.RESET}
+
+
+def is_looked_up(request: type[Request[Any]], path: tuple[str, ...], kind: str) -> bool:
+    """Whether a test can get the request as far as that field."""
+    if request in (PlanImport, UploadImport):  # they share the code of BeginImport
+        return kind == "project"
+    return request is not PreviewServer or path[1] not in NOT_PREVIEWED
+
+
 def tables(site: Site) -> dict[str, list[Any]]:
     """All rows."""
     with site.engine.begin() as connection:
@@ -266,13 +284,7 @@ async def test_no_field_of_any_request_reaches_another_project(site: Site, monke
     await add_network(site, "public", "admin", 9, external=True)
     await furnish(site, "ann", 1)
     await furnish(site, "bob", 2)
-    await site.ask(routers.UpdateRouter("bob-router", "bob", gateway=Gateway()))
-    await site.settle()
-    await site.do(volumes.CreateVolume("bob-spare", "bob", MIB, "z1"))
-    foreign = await names_of_ann(site)
-    own: dict[Any, Any] = {each: record_of(site, "bob", each).id for each in KINDS}
-    own |= {"project": "bob", "snapshot": "bob-snapshot", "flavor": "small", "format": "raw", "cidr": "10.99.0.0/24"}
-    own |= {int: MIB, float: 1.0, PowerAction: PowerAction.RESET}
+    own, foreign = await own_objects(site), await names_of_ann(site)
     await site.controller.refresher.poll()
     before, wrong, tried = tables(site), [], 0
     for request in REQUESTS:
@@ -280,9 +292,7 @@ async def test_no_field_of_any_request_reaches_another_project(site: Site, monke
             assert request.action in OPEN_LISTS or not may(BOB, request.action, Resource(noun, "any"))
             continue
         for path, kind in references_of(request):
-            if request in (PlanImport, UploadImport) and kind != "project":  # they share the code of BeginImport
-                continue
-            if request is PreviewServer and path[1] in NOT_PREVIEWED:
+            if not is_looked_up(request, path, kind):
                 continue
             usual = (
                 None

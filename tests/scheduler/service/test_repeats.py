@@ -192,7 +192,9 @@ async def cloud(tmp_path, monkeypatch):
 
 async def test_every_other_create_request_repeats(cloud):
     """A new one is tried here with its `SAMPLE` or made-up values; if it needs more, list it in `on_hosts` or `on_pools`."""
-    sampled = {type(request): request for request in (each.create("sample", "demo") for each in samples())}
+    sampled = {
+        type(request): request for request in (each.create("sample", "demo") for each in samples() if each.create)
+    }
     listed = {*map(type, on_hosts()), *map(type, on_pools())}
     for kind in REQUESTS:
         if kind not in listed and kind.__name__ not in WITHOUT_ID and creates(kind):
