@@ -21,6 +21,7 @@ Invariants:
 - What any policy denies, no other rule allows. Administrators can always read, replace and delete a bucket's policy.
 - IAM users and roles get nothing for belonging to a project (see `identity_policy`). Nor do guests, whom S3's grants and
   policies for a whole project leave out.
+- In a managed database's bucket only its key and administrators change anything, and only members also read the objects.
 - A stranger is refused alike whether or not there is such a container.
 - Without a majority for a container's or an account's settings, the owner and administrators can still read and list.
   Every other request is told to try again. No right comes from a degraded read of an object's ACL or tags.
@@ -46,7 +47,7 @@ from proxy.http.message import Request
 from proxy.identity.access_keys import KeyLimits
 from proxy.identity.directory_store import read_directory
 from proxy.identity.principals import with_current_policies
-from proxy.identity.users import User
+from proxy.identity.users import RepositoryGrant, User
 from proxy.store.bucket_settings.grants import (
     EVERYBODY,
     READ,
@@ -135,6 +136,9 @@ _IN_BUCKETS: Final = (
     | {Action.GET_BUCKET_OBJECT_LOCK_CONFIGURATION, Action.GET_BUCKET_VERSIONING}
 )
 """What an access key for some buckets or prefixes can do in them. It changes no settings: they would outlast the key."""
+_DATABASE_READS: Final = frozenset((Action.GET_OBJECT, Action.LIST_BUCKET))
+_DATABASE_WRITES: Final = frozenset((Action.PUT_OBJECT, Action.DELETE_OBJECT, Action.ABORT_MULTIPART_UPLOAD))
+"""Each only adds a version, or ends an upload."""
 
 
 class SignedUrl(NamedTuple):
@@ -204,6 +208,8 @@ class Decision(NamedTuple):
 
     allowed: bool
     reason: str
+    is_told: bool = False
+    """The caller may read the reason."""
 
 
 _OWNER: Final = Decision(True, "the account's owner")
@@ -222,7 +228,12 @@ def may(who: Who, action: Action, resource: Resource, now_s: float = 0.0) -> Dec
     """Whether somebody may do something. `now_s` (since 1970) is for policies that depend on the time."""
     user, signed = who.user, who.signed
     settings = resource.settings
+    if settings.repository and (refusal := _kept_from(who, action, settings)):
+        return refusal
     if user is not None and user.limits is not None:
+        if user.repository is not None:
+            allowed = user.account == settings.account and _is_for_database(user.repository, action, resource)
+            return Decision(True, "a database's key") if allowed else _refusal(who, action, settings, "not its backups")
         if user.parent and not (decision := may(who._replace(user=user.parent), action, resource, now_s)).allowed:
             return decision
         if user.reader and action not in _CHANGES_NOTHING:
@@ -271,6 +282,32 @@ def may(who: Who, action: Action, resource: Resource, now_s: float = 0.0) -> Dec
     if by_policy and _counts(settings, who.part_of or action, user):
         return _POLICY
     return _by_acls(who, action, resource)
+
+
+def _kept_from(who: Who, action: Action, settings: ContainerSettings) -> Decision | None:
+    """The refusal in a managed database's bucket, whatever else allows the request."""
+    user = who.user
+    if user is not None and (user.repository is not None or (user.admin and user.iam is None)):
+        return None
+    if action not in _CHANGES_NOTHING:
+        why = "only the database changes it; it goes when the database is deleted and its retention has ended"
+    elif action in READS and (user is None or user.reader or not owns(user, settings.account)):
+        why = "only members of the project read its objects"
+    else:
+        return None
+    bucket = settings.container.decode("utf-8", "replace")
+    return Decision(False, f"The bucket {bucket} has a database's backups: {why}.", is_own(user, settings.account))
+
+
+def _is_for_database(grant: RepositoryGrant, action: Action, resource: Resource) -> bool:
+    bucket, name = resource.settings.container, resource.key or resource.prefix or b""
+    if resource.settings.repository and bucket == grant.bucket.encode():
+        if action is _DELETE_OBJECTS:  # each key is authorized separately
+            return True
+        if name.startswith(grant.prefix.encode()):
+            return action in _DATABASE_READS or action in _DATABASE_WRITES
+    is_source = bool(bucket) and bucket == grant.source_bucket.encode()
+    return is_source and action in _DATABASE_READS and name.startswith(grant.source_prefix.encode())
 
 
 def _may_some(who: Who, action: Action, resource: Resource) -> bool:
@@ -398,6 +435,8 @@ class Refused(Exception):
 
     def __init__(self, who: Who, decision: Decision, *, missing: bool = False, final: bool = False) -> None:
         super().__init__(decision.reason)
+        self.told = decision.reason if decision.is_told else ""
+        """What the caller is told, if anything."""
         self.anonymous = who.user is None
         """Nobody said who asks: they may do so, and try again."""
         self.missing = missing
@@ -421,7 +460,9 @@ def owned(
     the bucket's must not deny, and those of an IAM user or role of the project must allow. All else is left to `authorize`.
     """
     settings = store.live_settings(account, container) if user.account == account and user.limits is None else None
-    if settings is None or (user.iam is None and not settings.policy):
+    if settings is None or settings.repository:
+        return None
+    if user.iam is None and not settings.policy:
         return settings
     if action is None or call is None:
         return None

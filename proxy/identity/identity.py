@@ -47,6 +47,7 @@ from proxy.identity.passwords import PASSWORD_WAITERS_MAX, FailureLimiter, Passw
 from proxy.identity.principals import narrowed_session, restricted, role_session
 from proxy.identity.profiles import LDAP_DOMAIN, Assignment, ProjectRole
 from proxy.identity.registry import EMPTY, Registry
+from proxy.identity.repository_keys import RepositoryKeys
 from proxy.identity.scopes import Login, assignments_of, in_role, login_of, needs_registry, scoped
 from proxy.identity.sessions import TEMPORARY_KEY_PREFIX, Origin, SessionTokens
 from proxy.identity.tokens import Token, TokenSigner
@@ -146,6 +147,7 @@ class Identity:
         self._tokens: dict[bytes, tuple[float, User]] = {}
         self._keys: dict[str, tuple[float, User, str]] = {}
         self.session_tokens = SessionTokens(_derive(cluster_key, b"sessions"), random_bytes)
+        self.repository_keys = RepositoryKeys(store.records, _derive(cluster_key, b"repositories"), monotonic, known_s)
         self._read_directory = partial(read_directory, store)
         self._directories: Cache[Directory] = Cache(monotonic, known_s, stale_s)
         self._sessions: dict[tuple[str, bytes], tuple[float, User, str]] = {}

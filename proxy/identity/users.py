@@ -20,7 +20,7 @@ import json
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, NamedTuple
 
 from proxy.identity.access_keys import AccessKey, KeyLimits, decode_limited, decode_plain, encode_key
 from proxy.identity.profiles import Profile, ProjectRole, decode_profile, encode_profile
@@ -128,6 +128,15 @@ class IamPrincipal:
     """In a session of GetFederationToken."""
 
 
+class RepositoryGrant(NamedTuple):
+    """All that a managed database's key may do: write below one prefix of a bucket, and read below one of another."""
+
+    bucket: str
+    prefix: str
+    source_bucket: str = ""
+    source_prefix: str = ""
+
+
 @dataclass(frozen=True, slots=True)
 class User:
     """A user acting in one project. What is secret of them is elsewhere."""
@@ -168,6 +177,8 @@ class User:
     parent: User | None = field(default=None, repr=False)
     """Who obtained this session, where policies can tell the two apart. They must be allowed each request, too. `limits`
     are then never None."""
+    repository: RepositoryGrant | None = None
+    """Set for the key of a managed database, which is a guest of its project."""
     names: tuple[str, ...] = field(init=False, repr=False, compare=False)
     """What a policy's Principal can call them: the project, the role's ARN if there is one, their own ARN."""
     account: str = field(init=False, repr=False, compare=False)

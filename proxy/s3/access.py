@@ -63,7 +63,7 @@ def access_denied(refused: Refused) -> S3Error:
             "AccessDenied",
             f"The caller is not authorized to perform: s3:{refused.action.value}, which this request needs.",
         )
-    return S3Error("AccessDenied")
+    return S3Error("AccessDenied", refused.told) if refused.told else S3Error("AccessDenied")
 
 
 async def check_initial_settings(store: ObjectStore, call: Call) -> None:
@@ -119,7 +119,7 @@ class BucketAccess:
         except NoSuchContainer:
             raise _no_such_bucket(bucket) from None
         except Refused as refused:
-            raise S3Error("AccessDenied") from refused
+            raise access_denied(refused) from refused
 
     async def admit_operation(
         self,

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping
+from functools import partial
 
 from proxy.access.authorization import Action, Refused, authorize, owned
 from proxy.access.operations import NEEDS
@@ -70,6 +71,7 @@ from proxy.s3.request.routing import choose_operation
 from proxy.s3.request.unknown_hosts import UnknownHosts
 from proxy.s3.settings import S3Settings
 from proxy.s3.slow import SlowAnswers
+from proxy.s3.views import run_in_repository
 from proxy.store.bucket_names import BucketNames
 from proxy.store.bucket_settings.cors import CACHEABLE, vary_by_origin
 from proxy.store.model import NotModified, StoreError
@@ -241,6 +243,8 @@ class S3App:
             or ((settings.policy or call.user.iam) and not needs.is_plain(headers))
         ):
             await self._admit_with_all_keys(call)
+            if call.settings.repository or call.user.repository:
+                run = partial(run_in_repository, self._store, run=run)
         else:
             call.settings = settings
         if IMPORT in headers:

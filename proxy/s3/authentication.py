@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping
 from proxy.access.authorization import LISTS, READS, WRITES
 from proxy.http.message import Request
 from proxy.identity.identity import Identity
+from proxy.identity.repository_keys import PREFIX
 from proxy.identity.users import BadCredentials, ExpiredSession, UnknownAccessKey, User
 from proxy.s3.access import ACTIONS
 from proxy.s3.body.checksums import HashPool
@@ -50,6 +51,8 @@ def claimed_access_key(request: Request) -> str | None:
 
 async def signer_of(identity: Identity, access_key: str, token: bytes | None) -> tuple[User, str]:
     """Who has an access key, and its secret. A temporary key needs its session's token. Raises S3Error, Unavailable."""
+    if access_key.startswith(PREFIX) and (found := await identity.repository_keys.find(access_key)):
+        return found
     try:
         return await identity.by_access_key(access_key, token)
     except UnknownAccessKey:

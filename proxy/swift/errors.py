@@ -121,7 +121,7 @@ def translated(error: Exception) -> SwiftError | None:
         case model.StoreError():
             return _from_store(error)
         case Refused():
-            return SwiftError(401 if error.anonymous else 403)
+            return SwiftError(401 if error.anonymous else 403, error.told)
         case BodyError():
             return _from_body(error)
         case BadCredentials():

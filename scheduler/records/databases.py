@@ -176,6 +176,8 @@ class RepositoryDescription(JsonFields):
     settings: dict[str, str] = field(default_factory=dict)
     retention_days: int = 0
     created_s: float = 0.0
+    changed_s: float = 0.0
+    """When a request last changed the instance. An older description does not shorten the retention in the store."""
     deleted_s: float = 0.0
 
 

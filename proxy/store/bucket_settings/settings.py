@@ -64,6 +64,8 @@ LAST_IMPORT: Final = "sys:last-import"
 """When an import last ran, in microseconds (see expired_copies)."""
 CONVERSION: Final = "sys:conversion"
 """The id of the conversion that gave it its storage policy (proxy.conversion.progress)."""
+REPOSITORY: Final = "sys:repository"
+"""The id of the managed database whose backups it holds. No request can set it. Only in clusters of data format 4."""
 LOGGING: Final = "sys:logging"
 NOTIFICATIONS: Final = "sys:notifications"
 _TEMP_URL_KEYS: Final = ("meta:temp-url-key", "meta:temp-url-key-2")
@@ -135,6 +137,8 @@ class ContainerSettings:
     """None: as the account has it."""
     links: tuple[Link, ...] = ()
     """Where its objects are replicated to."""
+    repository: str = ""
+    """See REPOSITORY."""
 
 
 def parse(account: str, container: bytes, info: ContainerInfo) -> ContainerSettings:
@@ -173,6 +177,7 @@ def parse(account: str, container: bytes, info: ContainerInfo) -> ContainerSetti
         links=unpack_replication(metadata.get(REPLICATION, "")).links,
         keeps_expired=metadata.get(SWIFT_VERSIONING) == ENABLED,
         conversion=metadata.get(CONVERSION, ""),
+        repository=metadata.get(REPOSITORY, ""),
         blocks_public_acls=metadata.get(PUBLIC_ACCESS_BLOCK, "")[:1] == "1",
         ignores_public_acls=metadata.get(PUBLIC_ACCESS_BLOCK, "")[1:2] == "1",
     )

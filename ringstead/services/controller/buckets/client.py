@@ -60,7 +60,7 @@ class Apis:
         audit: Callable[[AuditEntry], None],
     ) -> None:
         self.store, self.key, self.settings, self.endpoint, self.audit = store, key, settings, endpoint, audit
-        identity = Identity(store, key, clock=self.now_s)
+        self.identity = identity = Identity(store, key, clock=self.now_s)
         self.names = BucketNames(store, store.now_us)
         self.uploads = UploadStore(store, settings, store.now_us, os.urandom)
         deletions = {"DeleteBucket": _do_nothing, "DeleteObject": _do_nothing}  # see `Client.authorize_deletion`
@@ -103,9 +103,11 @@ def refusals(subject: str = "") -> Iterator[None]:
 class Client:
     """Policies see its requests as encrypted, and without a source address."""
 
-    def __init__(self, apis: Apis, project: str, user: str, is_admin: bool, check_lease: Confirm) -> None:
+    def __init__(
+        self, apis: Apis, project: str, user: str, is_admin: bool, check_lease: Confirm, program: str = "stack"
+    ) -> None:
         home, _, name = user.partition(":")
-        self.apis, self.store, self._name = apis, apis.store, user
+        self.apis, self.store, self._name, self._program = apis, apis.store, user, program
         self.user = User(project, name or user, admin=is_admin, home=home if name else "")
         self.account, self.check_lease = self.user.account, check_lease
 
@@ -124,7 +126,7 @@ class Client:
                     time_s=self.apis.now_s(),
                     user=self._name,
                     project=self.user.project,
-                    client="stack",
+                    client=self._program,
                     action=action,
                     target=target,
                     status=status,

@@ -28,6 +28,7 @@ from proxy.store.listings.catalogs import is_live
 from proxy.store.listings.version_listing import ListedVersion, list_versions
 from proxy.store.model import (
     NO_CONDITIONS,
+    NO_METADATA,
     Conditions,
     ContainerNotEmpty,
     ListedObject,
@@ -141,7 +142,8 @@ async def check(client: Client, request: CheckBucket) -> dict[str, str]:
     return problems
 
 
-async def put(client: Client, request: PutBucket) -> None:
+async def put(client: Client, request: PutBucket, items: Metadata = NO_METADATA) -> None:
+    """A new bucket has `items` from its first moment."""
     wanted, bucket, user = json.loads(request.settings_json), request.name.encode(), client.user
     for name, value in wanted.items():
         with refusals(f"{name}: "):
@@ -156,7 +158,7 @@ async def put(client: Client, request: PutBucket) -> None:
         await claim()
         await client.check_lease()
         with client.audited("S3 CreateBucket" if request.for_s3 else "Swift PUT container", request.name):
-            initial = {INTENT: request.mark, CREATOR: f"{user.id} {user.display_name}"}
+            initial = {**items, INTENT: request.mark, CREATOR: f"{user.id} {user.display_name}"}
             await client.store.create_container(client.account, bucket, initial, only_if_new=True)
         await _mark(client, request)
         if MARK not in (metadata := await _own(client, request) or {}):

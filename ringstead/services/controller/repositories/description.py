@@ -1,0 +1,120 @@
+"""What a repository's bucket says about itself, and how long it keeps hidden versions.
+
+Invariants:
+- The description changes by compare-and-swap, so a stalled controller undoes nothing.
+- A deletion stays, and only moves later. From then on the retention only grows.
+- A longer retention does not make moments restorable that the shorter one has given up.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+import orjson
+
+from proxy.store.bucket_settings.lifecycle import Rule, Rules
+from proxy.store.exemptions import BEYOND_PROJECT_QUOTA, exempt
+from proxy.store.model import (
+    NO_CONDITIONS,
+    Conditions,
+    EncryptionRefused,
+    NoSuchObject,
+    PreconditionFailed,
+    PutObjectRequest,
+    Unavailable,
+)
+from proxy.store.names import ObjectName
+from proxy.store.store import ObjectStore
+from proxy.store.streams import BytesBody, read_all
+from scheduler.managed_databases.guest_protocol import EXPORTS_PATH, REPOSITORY_PATH
+from scheduler.managed_databases.repositories import bucket_of
+from scheduler.records.databases import RepositoryDescription
+
+DESCRIPTION: Final = b"description.json"
+ARRIVED: Final = "arrived/"
+"""Followed by a replica's bucket id: up to which time that replica has every version, in microseconds."""
+DAY_S: Final = 86_400
+EXPORT_DAYS: Final = 3
+_BYTES_MAX: Final = 1 << 18
+_DAYS_MAX: Final = 36_500
+
+
+class Described(NamedTuple):
+    """Moments before `kept_since_s` may have lost versions under a shorter retention."""
+
+    description: RepositoryDescription
+    kept_since_s: float = 0.0
+    etag: str = ""
+
+
+def lifecycle_rules(retention_days: int, extra_days: int = 0) -> Rules:
+    """The day beyond the retention lets a restore of the earliest moment finish. Lifecycle rounds up to midnight."""
+    kept_days, short_days = retention_days + 1 + extra_days, 1 + extra_days
+    exports = f"{REPOSITORY_PATH}/{EXPORTS_PATH}/"
+    return (
+        Rule("retention", scope="Filter", noncurrent_days=kept_days, expired_delete_marker=True, abort_days=2),
+        Rule("exports", True, "Filter/Prefix", exports, days=EXPORT_DAYS + extra_days, noncurrent_days=short_days),
+        Rule("arrived", True, "Filter/Prefix", ARRIVED, noncurrent_days=short_days),
+    )
+
+
+def merged(stored: Described | None, wanted: RepositoryDescription, now_s: float) -> Described:
+    """`wanted` may come from a database that went back in time."""
+    if stored is None:
+        return Described(wanted)
+    old, kept_since_s = stored.description, stored.kept_since_s
+    days = wanted.retention_days
+    if old.deleted_s or wanted.changed_s < old.changed_s:
+        days = max(days, old.retention_days)
+    if days > old.retention_days:
+        kept_since_s = max(kept_since_s, now_s - old.retention_days * DAY_S)
+    latest = {name: max(getattr(old, name), getattr(wanted, name)) for name in ("deleted_s", "changed_s")}
+    return Described(replace(wanted, retention_days=days, **latest), kept_since_s, stored.etag)
+
+
+async def read_small(
+    store: ObjectStore, name: ObjectName, bytes_max: int, version: str | None = None
+) -> tuple[bytes, str]:
+    """The content and ETag by a majority. Empty if the object is missing, too large, or under a key that we lack."""
+    try:
+        opened = await store.open_object(*name, version=version)
+    except (NoSuchObject, EncryptionRefused):
+        return b"", ""
+    if opened.info.consistency.degraded:
+        raise Unavailable("too few devices that should have this object answer; retry")
+    if opened.info.size_bytes > bytes_max or opened.info.manifest is not None:
+        return b"", ""
+    return bytes(await read_all(await opened.begin(0, opened.info.size_bytes))), opened.info.etag
+
+
+async def write_small(
+    store: ObjectStore, name: ObjectName, data: bytes, conditions: Conditions = NO_CONDITIONS
+) -> None:
+    """A project that is over its quota can still delete a database."""
+    request = PutObjectRequest("application/json", conditions=conditions)
+    await exempt(BEYOND_PROJECT_QUOTA, store.put_object)(*name, BytesBody(data), request)
+
+
+async def read_description(store: ObjectStore, account: str, bucket: bytes) -> Described | None:
+    """None unless it is valid for this bucket. That of a replica can be anything."""
+    data, etag = await read_small(store, ObjectName(account, bucket, DESCRIPTION), _BYTES_MAX)
+    try:
+        stored = orjson.loads(data)
+        one, kept_since_s = RepositoryDescription.of(stored["instance"]), float(stored["kept_since_s"])
+    except (ValueError, TypeError, KeyError, AttributeError, OverflowError):
+        return None
+    has_times = all(map(math.isfinite, (kept_since_s, one.created_s, one.changed_s, one.deleted_s)))
+    is_valid = has_times and 0 <= one.retention_days <= _DAYS_MAX and bucket_of(one.instance_id) == bucket.decode()
+    return Described(one, kept_since_s, etag) if is_valid else None
+
+
+async def write_description(store: ObjectStore, account: str, bucket: bytes, described: Described) -> None:
+    """Replace the one that has `described.etag`."""
+    data = orjson.dumps({"instance": dict(described.description), "kept_since_s": described.kept_since_s})
+    conditions = Conditions(if_match=(described.etag,)) if described.etag else Conditions(if_none_match=("*",))
+    try:
+        await write_small(store, ObjectName(account, bucket, DESCRIPTION), data, conditions)
+    except PreconditionFailed as error:
+        raise Unavailable("the description was changed meanwhile; retry") from error

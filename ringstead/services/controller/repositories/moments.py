@@ -1,0 +1,88 @@
+"""Reads the restorable moments from the versions of `repo/moment`.
+
+Problem: there is a version for each minute, and an intruder can add any number with any content.
+
+Idea: a version counts for no more than its own time. So a search by time finds the few that can matter: two listings and two
+reads, unless somebody wrote nonsense. That is read once, because the newest moment is remembered.
+
+Invariant: a moment's view is that of the first version that covers it, so no later write changes it.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import aclosing
+from typing import Final
+
+from proxy.store.listings.views import TIME_US_MAX, history
+from proxy.store.model import MARKER_TYPE, ListedObject
+from proxy.store.names import ObjectName
+from proxy.store.store import ObjectStore
+from proxy.store.version_names import id_of
+from ringstead.services.controller.repositories.description import read_small
+from scheduler.managed_databases.guest_protocol import MOMENT_OBJECT, REPOSITORY_PATH
+from storage_node.timestamp import microseconds
+
+CLOCK_ERROR_S: Final = 10.0
+"""How far a guest's clock may be ahead of the store's."""
+LATE_US: Final = 120_000_000
+"""A version is listed at most so long after its time."""
+OLDEST_TRIED_MAX: Final = 100
+_BYTES_MAX: Final = 40
+_DECIMAL: Final = re.compile(rb"\s*[0-9]{1,12}(\.[0-9]*)?\s*")
+
+
+class Moments:
+    """Those of one bucket. Methods raise Unavailable. Versions after `until_us` do not count."""
+
+    def __init__(self, store: ObjectStore, account: str, bucket: bytes) -> None:
+        self._store = store
+        self._name = ObjectName(account, bucket, f"{REPOSITORY_PATH}/{MOMENT_OBJECT}".encode())
+        self._best: ListedObject | None = None
+        self._searched_us = 0
+        """No version before this time has a later moment than `_best`."""
+
+    async def first(self, until_us: int) -> float:
+        """The moment of the oldest version; 0 if the oldest ones are all nonsense."""
+        async with aclosing(history(self._store.containers, self._name, until_us=until_us, oldest_first=True)) as rows:
+            for _ in range(OLDEST_TRIED_MAX):
+                if (row := await anext(rows, None)) is None:
+                    break
+                if moment_s := await self._moment_of(row):
+                    return moment_s
+        return 0.0
+
+    async def latest(self, until_us: int) -> float:
+        """The latest moment of any version; 0 if there is none."""
+        best, since_us, began_us = self._best, self._searched_us, self._store.now_us()
+        best_s = await self._moment_of(best) if best else 0.0
+        if best and not (best_s and microseconds(best.timestamp) <= until_us):  # it has expired, or the bucket is new
+            best, best_s, since_us = None, 0.0, 0
+        async with aclosing(history(self._store.containers, self._name, since_us=since_us, until_us=until_us)) as rows:
+            async for row in rows:
+                if _limit_s(row) <= best_s:
+                    break
+                if (moment_s := await self._moment_of(row)) > best_s:
+                    best, best_s = row, moment_s
+        self._best, self._searched_us = best, max(0, min(began_us, until_us) - LATE_US)
+        return best_s
+
+    async def view_time_us(self, moment_s: float, until_us: int) -> int:
+        """When this moment first became restorable; 0 if it has not."""
+        since_us = min(TIME_US_MAX, max(0, int((moment_s - CLOCK_ERROR_S - 1) * 1e6)))
+        versions = history(self._store.containers, self._name, since_us=since_us, until_us=until_us, oldest_first=True)
+        async with aclosing(versions) as rows:
+            async for row in rows:
+                if await self._moment_of(row) >= moment_s:
+                    return microseconds(row.timestamp)
+        return 0
+
+    async def _moment_of(self, row: ListedObject) -> float:
+        if row.content_type == MARKER_TYPE or row.size_bytes > _BYTES_MAX:
+            return 0.0
+        text, _ = await read_small(self._store, self._name, _BYTES_MAX, id_of(row.timestamp))
+        return min(float(text), _limit_s(row)) if _DECIMAL.fullmatch(text) else 0.0
+
+
+def _limit_s(row: ListedObject) -> float:
+    return microseconds(row.timestamp) / 1e6 + CLOCK_ERROR_S

@@ -1,0 +1,188 @@
+"""The engine's `Repositories`, on the store.
+
+A repository is a marked bucket as a stack has it (`buckets/lifetime.py`), with the item REPOSITORY from its creation on. A
+replica is an ordinary bucket of the project, and is only read.
+
+Invariants:
+- A purge begins only if the record and the bucket both say that the instance was deleted, and if by a majority's time the
+  retention has passed since that deletion and since the guest's last write of a moment.
+- A purge that has begun is noted in the bucket's settings, because the description is among the first things to go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Final
+
+import trio
+
+from proxy.identity.project_buckets import list_buckets
+from proxy.identity.users import RepositoryGrant
+from proxy.s3.views import view_path
+from proxy.store.bucket_settings.lifecycle import LIFECYCLE, pack
+from proxy.store.bucket_settings.settings import ENABLED, REPOSITORY, VERSIONING, versioning_of
+from proxy.store.bucket_settings.site_rules import REPLICATION
+from proxy.store.cache import remember
+from proxy.store.listings.views import TIME_US_MAX
+from proxy.store.model import Metadata, NoSuchContainer
+from proxy.store.names import ObjectName
+from proxy.store.replica_marks import bucket_id
+from ringstead.services.controller.buckets import lifetime
+from ringstead.services.controller.buckets.client import Client, refusals
+from ringstead.services.controller.buckets.service import StoreBuckets
+from ringstead.services.controller.repositories.description import (
+    ARRIVED,
+    DAY_S,
+    Described,
+    lifecycle_rules,
+    merged,
+    read_description,
+    read_small,
+    write_description,
+)
+from ringstead.services.controller.repositories.moments import Moments
+from scheduler.errors import ErrorKind, ServiceError
+from scheduler.managed_databases.guest_protocol import REPOSITORY_PATH
+from scheduler.managed_databases.repositories import AccessKey, CheckLease, bucket_of
+from scheduler.records.databases import RepositoryDescription, RepositoryRecord
+from scheduler.requests.buckets import DeleteBucket, PutBucket
+
+PURGING: Final = "sys:repository-purging"
+GRACE_S: Final = 3600.0
+"""A moment that was shown as the earliest can be restored for so long."""
+
+
+class StoreRepositories:
+    """See `Repositories`."""
+
+    def __init__(self, buckets: StoreBuckets) -> None:
+        self._buckets = buckets
+        self._moments: dict[tuple[str, str], Moments] = {}
+
+    @contextmanager
+    def _client(self, project: str, check_lease: CheckLease = trio.lowlevel.checkpoint) -> Iterator[Client]:
+        with refusals():
+            yield Client(self._buckets.apis, project, "controller", True, check_lease, program="database")
+
+    async def put(self, repository: RepositoryRecord, check_lease: CheckLease) -> None:
+        name, bucket, wanted = repository.bucket, repository.bucket.encode(), repository.description
+        with self._client(repository.project, check_lease) as client:
+            store, metadata = client.store, await lifetime.find(client, name)
+            if repository.is_replica or (metadata is not None and not _is_own(repository, metadata)):
+                if wanted.deleted_s:  # an instance can be deleted although it never got its bucket
+                    return
+                raise ServiceError(
+                    ErrorKind.CONFLICT, f"the bucket {name} exists already, and is not for this database"
+                )
+            initial = {VERSIONING: ENABLED, LIFECYCLE: pack(lifecycle_rules(wanted.retention_days))}
+            if lifetime.MARK not in (metadata or {}):
+                request = PutBucket(name, repository.project, repository.id)
+                await lifetime.put(client, request, {REPOSITORY: repository.id, **initial})
+            stored = await read_description(store, client.account, bucket)
+            described = merged(stored, wanted, client.apis.now_s())
+            if described != stored:
+                await check_lease()
+                await write_description(store, client.account, bucket, described)
+            settings = initial | {LIFECYCLE: pack(lifecycle_rules(described.description.retention_days))}
+            if not settings.items() <= (metadata or initial).items():
+                await check_lease()
+                await store.update_container(client.account, bucket, settings)
+
+    async def grant(self, project: str, instance_id: str, bucket: str, source: tuple[str, str] | None) -> AccessKey:
+        with self._client(project) as client:
+            grant = RepositoryGrant(bucket, f"{REPOSITORY_PATH}/", *((source[0], f"{source[1]}/") if source else ()))
+            pair = await client.apis.identity.repository_keys.grant(project, instance_id, grant)
+            return AccessKey(client.apis.settings.region, *pair)
+
+    async def revoke(self, project: str, instance_id: str) -> None:
+        with self._client(project) as client:
+            await client.apis.identity.repository_keys.revoke(project, instance_id)
+
+    async def moments(self, repository: RepositoryRecord) -> tuple[float, float]:
+        with self._client(repository.project) as client:
+            return (await self._range(client, repository, 0))[:2]
+
+    async def view(self, repository: RepositoryRecord, moment_s: float | None) -> str:
+        if moment_s is None:
+            return REPOSITORY_PATH
+        with self._client(repository.project) as client:
+            earliest_s, latest_s, until_us = await self._range(client, repository, GRACE_S)
+            moments = self._moments_of(client, repository)
+            if earliest_s <= moment_s <= latest_s and (time_us := await moments.view_time_us(moment_s, until_us)):
+                return f"{view_path(time_us)}/{REPOSITORY_PATH}"
+        raise ServiceError(ErrorKind.NOT_FOUND, f"the backups of {repository.name} do not have that moment")
+
+    async def _range(self, client: Client, repository: RepositoryRecord, grace_s: float) -> tuple[float, float, int]:
+        """The earliest and the latest moment, and the time up to which the bucket has all versions."""
+        store, bucket = client.store, repository.bucket.encode()
+        metadata = await lifetime.find(client, repository.bucket)
+        if metadata is None or PURGING in metadata or not (repository.is_replica or _is_own(repository, metadata)):
+            return 0.0, 0.0, 0
+        until_us = await _arrived_us(client, bucket) if repository.is_replica else TIME_US_MAX
+        described, moments = await read_description(store, client.account, bucket), self._moments_of(client, repository)
+        if described is None or not (latest_s := await moments.latest(until_us)):
+            return 0.0, 0.0, 0
+        retained_s = client.apis.now_s() - described.description.retention_days * DAY_S
+        earliest_s = max(await moments.first(until_us) or latest_s, max(retained_s, described.kept_since_s) - grace_s)
+        return min(earliest_s, latest_s), latest_s, until_us
+
+    def _moments_of(self, client: Client, repository: RepositoryRecord) -> Moments:
+        if (place := (client.account, repository.bucket)) not in self._moments:
+            remember(self._moments, place, Moments(client.store, client.account, repository.bucket.encode()))
+        return self._moments[place]
+
+    async def purge(self, repository: RepositoryRecord, check_lease: CheckLease) -> bool:
+        name = repository.bucket
+        with self._client(repository.project, check_lease) as client:
+            metadata = await lifetime.find(client, name)
+            if metadata is not None and repository.is_replica:
+                raise ServiceError(ErrorKind.CONFLICT, f"the bucket {name} is a replica; delete it yourself")
+            if metadata is not None and not _is_own(repository, metadata):
+                return True
+            if metadata is not None and PURGING not in metadata:
+                await self._check_due(client, repository)
+                await check_lease()
+                await client.store.update_container(client.account, name.encode(), {PURGING: "1", REPLICATION: ""})
+            self._moments.pop((client.account, name), None)
+            return await lifetime.delete(client, DeleteBucket(name, repository.project, repository.id, purge=True))
+
+    async def _check_due(self, client: Client, repository: RepositoryRecord) -> None:
+        ours, stored = (
+            repository.description,
+            await read_description(client.store, client.account, repository.bucket.encode()),
+        )
+        if stored is None or not (ours.deleted_s and stored.description.deleted_s):
+            raise ServiceError(
+                ErrorKind.CONFLICT, f"the bucket {repository.bucket} does not say that its database was deleted"
+            )
+        both = merged(stored, ours, 0).description
+        used_s = max(both.deleted_s, await self._moments_of(client, repository).latest(TIME_US_MAX))
+        if not (reached_us := client.store.reached_us()):
+            raise ServiceError(ErrorKind.UNAVAILABLE, "too few machines tell the time")
+        if reached_us / 1e6 < used_s + both.retention_days * DAY_S:
+            raise ServiceError(ErrorKind.CONFLICT, f"the retention of the bucket {repository.bucket} has not ended")
+
+    async def find(self, project: str) -> dict[str, RepositoryDescription]:
+        with self._client(project) as client:
+            found = {}
+            for each in await list_buckets(client.store, [project], prefix=bucket_of("").encode()):
+                with suppress(NoSuchContainer):
+                    metadata = (
+                        await client.store.containers.confirmed_container(client.account, each.row.name)
+                    ).metadata
+                    described: Described | None = await read_description(client.store, client.account, each.row.name)
+                    if described is not None and versioning_of(metadata):
+                        found[each.name] = described.description
+            return found
+
+
+def _is_own(repository: RepositoryRecord, metadata: Metadata) -> bool:
+    return metadata.get(REPOSITORY) == repository.id
+
+
+async def _arrived_us(client: Client, bucket: bytes) -> int:
+    """Keys are replicated in any order, so a moment can arrive before its log (see `replication`)."""
+    own_id = bucket_id(client.account, bucket, client.store.container_timestamp(client.account, bucket))
+    text, _ = await read_small(client.store, ObjectName(client.account, bucket, f"{ARRIVED}{own_id}".encode()), 16)
+    return min(int(text), TIME_US_MAX) if text.isdigit() else 0
