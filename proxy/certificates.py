@@ -80,6 +80,11 @@ def https_with_context(context: ssl.SSLContext, plain_networks: Sequence[str]) -
     )
 
 
+def https_only(certificate: x509.Certificate, key: bytes) -> Tls:
+    """Like `https`, for a certificate that this process has made, and without plain HTTP."""
+    return https_with_context(_context([certificate], key, Path(_subject(certificate))), ())
+
+
 def load_certificate(certificate_file: Path, key_file: Path | None) -> ServerCertificate:
     """Read a certificate, its issuers and its key, which is in the same file if there is no `key_file`.
 

@@ -38,7 +38,7 @@ from proxy.http.message import (
     ResponseStream,
 )
 from proxy.http.responses import BODILESS, CHUNKED_END, framing, render_head, render_last, sends_body
-from proxy.http.service import Service
+from proxy.http.service import Relay, Service
 from proxy.http.timeouts import Wait
 from proxy.http.tls_socket import HandshakeFailed, Tls, TlsClientSocket, choose_socket
 
@@ -68,10 +68,11 @@ class ResponseBroken(Exception):
 class Connection:
     """Serves one client until one of the two has enough."""
 
-    __slots__ = ("_accounted_bytes", "_service", "wire")
+    __slots__ = ("_accounted_bytes", "_handler", "_service", "wire")
 
     def __init__(self, service: Service, wire: ClientSocket) -> None:
         self._service = service
+        self._handler = service.handler
         self._accounted_bytes = 0
         """Received, and in the access log already."""
         self.wire = wire
@@ -81,8 +82,9 @@ class Connection:
         reset = True
         try:
             try:
-                if self._service.tls is not None:
-                    await self._choose_wire(self._service.tls)
+                relay = self._service.relay
+                if tls := (relay and await self._take_greeting(relay)) or self._service.tls:
+                    await self._choose_wire(tls)
                 await self._serve()
             except HttpError as error:
                 await self._refuse(error)
@@ -103,6 +105,15 @@ class Connection:
         finally:
             self._service.counters.requests += self.wire.requests
             self.wire.close(reset)
+
+    async def _take_greeting(self, relay: Relay) -> Tls | None:
+        """None unless the connection is relayed. Then its client is no address, and has none of its peer's rights."""
+        wire = self.wire
+        wire.buffer = await wire.receive(HEAD_READ_BYTES, Wait.HEAD)
+        if (tls := relay.tls_for(wire.buffer)) is not None:
+            wire.buffer, wire.client, self._handler = b"", f"relayed, through {wire.client}", relay.handler
+            await wire.send(relay.accepted)
+        return tls
 
     async def _choose_wire(self, tls: Tls) -> None:
         """Find out whether the client speaks TLS, and agree on keys if so. Raises `HttpError`, and what waiting does."""
@@ -130,7 +141,7 @@ class Connection:
         wire = self.wire
         service = self._service
         parse = service.parser.parse
-        handler = service.handler
+        handler = self._handler
         stamps = service.stamps
         has_log = service.access_log is not None
         scheme, tls_version = wire.scheme, wire.tls_version

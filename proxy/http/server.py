@@ -35,7 +35,7 @@ from proxy.http.leaders import TaskPool
 from proxy.http.limits import HttpLimits
 from proxy.http.message import Handler, Response
 from proxy.http.responses import Stamps, render_last
-from proxy.http.service import AccessLog, Counters, ErrorRenderer, Meter, RejectionLog, Service, no_meter
+from proxy.http.service import AccessLog, Counters, ErrorRenderer, Meter, RejectionLog, Relay, Service, no_meter
 from proxy.http.timeouts import Wait
 from proxy.http.tls_socket import Tls
 from storage_node.polling import next_poll
@@ -97,6 +97,7 @@ class HttpServer:
         tls: Tls | None = None,
         meter: Meter = no_meter,
         cohorts: bool = False,
+        relay: Relay | None = None,
     ) -> None:
         self._limits = limits
         self._connections: dict[Connection, None] = {}
@@ -122,6 +123,7 @@ class HttpServer:
             meter=meter,
             cohorts=cohorts,
             tls=tls,
+            relay=relay,
         )
 
     def statistics(self) -> HttpStatistics:

@@ -58,6 +58,17 @@ class Counters:
     displaced: int = 0
 
 
+@dataclass(frozen=True, slots=True)
+class Relay:
+    """How to serve a connection that its peer only relays. It begins with a greeting, and goes on with TLS."""
+
+    tls_for: Callable[[bytes], Tls | None]
+    """Takes a connection's first bytes. None if they are no greeting."""
+    accepted: bytes
+    """The answer to a greeting."""
+    handler: Handler
+
+
 @dataclass(slots=True)
 class Service:
     """What all connections of a server share."""
@@ -79,3 +90,4 @@ class Service:
     """Requests that are ready together run in stages (see `stages`)."""
     request_events: int = 0
     """How often a request has begun or ended. Its growth during a request tells how many others ran beside it."""
+    relay: Relay | None = None

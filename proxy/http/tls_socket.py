@@ -203,7 +203,7 @@ async def choose_socket(wire: ClientSocket, tls: Tls) -> ClientSocket | None:
 
     A `TlsClientSocket` has to `shake_hands` first. Raises `TooSlow`, `ClientGone`.
     """
-    wire.buffer = first = await wire.receive(HEAD_READ_BYTES, Wait.HEAD)
+    wire.buffer = first = wire.buffer or await wire.receive(HEAD_READ_BYTES, Wait.HEAD)
     if not first or first[0] != TLS_BEGINS:
         return wire if not first or tls.takes_plain(wire.client) else None
     return TlsClientSocket(wire, tls.begin(wire.socket, first))

@@ -171,7 +171,8 @@ class Agent:
     async def _follow_hosts(self) -> None:
         hosts = await self._registry.enter_host(self._node.member, is_host=self._node.settings.config.run_compute)
         assert self._record is not None
-        write_hosts(self._hosts_file, hosts.addresses(self._record), *hosts.all_endpoints(self._record))
+        nodes, ports = hosts.all_endpoints(self._record)
+        write_hosts(self._hosts_file, hosts.addresses(self._record), nodes, ports, hosts.proxies(self._record))
         marker = self._node.directory.maintenance_file
         if self._node.member.number not in hosts.maintenance:
             marker.unlink(missing_ok=True)

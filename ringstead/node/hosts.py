@@ -71,6 +71,11 @@ class HostPorts:
         shared = {"the cluster": [self.address]} if self.address else {}
         return addresses | shared, sorted({port for each in known.values() for port in each.ports})
 
+    def proxies(self, record: Record) -> list[tuple[str, int]]:
+        """The address and port of S3 on each member that has said its ports."""
+        known = ((member, self.endpoints.get(member.number, Endpoints()).ports) for member in record.members)
+        return [(member.place.address, ports[0]) for member, ports in known if ports]
+
     def dumps(self) -> bytes:
         more = {
             "maintenance": sorted(self.maintenance),

@@ -477,7 +477,7 @@ def write_shape(directory: DataDirectory, shape: Shape) -> None:
 
 def remove_stale_sockets(directory: DataDirectory) -> None:
     """Sockets of processes that died; called with the supervisor's lock held."""
-    for pattern in ("*.sock", "*.control", "*.changes", "*.collector"):
+    for pattern in ("*.sock", "*.control", "*.changes", "*.collector", "*.relay"):
         for path in directory.run_dir.glob(pattern):
             with contextlib.suppress(FileNotFoundError):
                 path.unlink()

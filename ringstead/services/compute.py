@@ -39,6 +39,7 @@ def agent_settings(config: ComputeConfig) -> AgentSettings:
         user_mode_outbound=config.user_mode_outbound,
         leases_file=config.leases_file,
         boot_file=config.boot_file,
+        socket_folder=config.socket_dir.absolute(),
     )
 
 

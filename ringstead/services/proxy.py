@@ -32,6 +32,7 @@ from proxy.monitoring.health.asking import is_readable
 from proxy.monitoring.health.watch import HealthWatch, rebuilder_counts, replicator_backlog
 from proxy.monitoring.metrics import Metrics
 from proxy.monitoring.rejections import Rejections
+from proxy.relay import store_relay
 from proxy.reports.activity import Activity
 from proxy.s3.app import S3App
 from proxy.s3.settings import S3Settings
@@ -51,6 +52,7 @@ from ringstead.processes.control import Answer, control_path, serve_control
 from ringstead.processes.file_limit import connections_within, raise_file_limit
 from ringstead.processes.life import Stop
 from ringstead.processes.neighbours import Neighbours
+from ringstead.processes.sockets import listen
 from ringstead.rings.following import RingFollower
 from ringstead.rings.in_force import addresses
 from ringstead.rings.spread import sources_of
@@ -60,6 +62,7 @@ from ringstead.settings.config import ProxyConfig
 from ringstead.settings.master_keys import MasterKeyFile
 from ringstead.settings.wire_tls import client_context
 from storage_node.cluster_time import MajorityClock
+from storage_node.wire.store_relay import SOCKET_SUFFIX
 
 if TYPE_CHECKING:  # what parses certificates is loaded only where there is one
     from proxy.certificates import ServerCertificate
@@ -154,9 +157,10 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
     issuers = Issuers(config.oidc_issuers, partial(fetch_document, ca_file=config.oidc_ca_file))
     swift_handler = activity.of_swift(swift.handle)
     storage_domains = StorageDomains(swift_handler, config.swift_domains, (*config.s3_domains, *config.website_domains))
+    s3_handler = activity.of_s3(s3)
     proxy_server = ProxyServer(
         swift_handler,
-        activity.of_s3(s3),
+        s3_handler,
         metrics,
         websites=(websites.bucket_of, activity.of_websites(websites)),
         healthy=lambda: "stopping" if stop.asked else unhealthy(cluster),
@@ -181,6 +185,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         rejection_log=Rejections().record,
         meter=counters.count,
         cohorts=True,
+        relay=store_relay(key, tracing.handler(s3_handler) if tracing else s3_handler),
         clock=now_s,
     )
     serve_https(config, server, metrics, stop, now_s)
@@ -202,6 +207,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         listeners = open_listeners(config.listen, config.port, reuse_port=True)
     except OSError as error:
         raise ClusterBusy(f"{config.listen}:{config.port}: {error.strerror or error}") from error
+    listeners.append(listen(f"unix:{config.socket_dir / config.title}{SOCKET_SUFFIX}"))
     async with trio.open_nursery() as nursery:
         await nursery.start(cluster.run)
         await follower.catch_up((cluster,), sources)

@@ -6,6 +6,7 @@
 
     [nodes]                                     # optional: what guests are kept from
     service_ports = [8080, 8081]
+    proxies = [["192.0.2.11", 8080]]            # where hosts relay databases to, if their own proxies fail
     addresses."node-1" = ["192.0.2.11", "2001:db8::11"]
 
 Invariant: only an empty table means that there are no hosts. A missing, empty or damaged file is an error.
@@ -13,6 +14,7 @@ Invariant: only an empty table means that there are no hosts. A missing, empty o
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Mapping, Sequence
 from ipaddress import ip_address
@@ -48,6 +50,18 @@ def read_nodes(path: Path) -> tuple[dict[str, tuple[str, ...]], tuple[int, ...]]
     return addresses, ports
 
 
+def read_proxies(path: Path) -> tuple[tuple[str, int], ...]:
+    """The address and port of S3 on each node. Raises ConfigError."""
+    try:
+        listed = read_document(path).get("nodes", {}).get("proxies", ())
+        proxies = tuple((str(ip_address(address.partition("%")[0])), int(port)) for address, port in listed)
+        if all(0 < port < 1 << 16 for _, port in proxies):
+            return proxies
+    except (AttributeError, TypeError, ValueError):
+        pass
+    raise ConfigError(f'{path}: write proxies like [["192.0.2.11", 8080]]')
+
+
 def _address(path: Path, name: str, address: object) -> str:
     if not address or not isinstance(address, str):
         raise ConfigError(f'{path}: {name}: expected "IP:PORT" or "unix:PATH", got {address!r}')
@@ -65,12 +79,14 @@ def write_hosts(
     addresses: Mapping[str, str],
     nodes: Mapping[str, Sequence[str]] | None = None,
     service_ports: Sequence[int] = (),
+    proxies: Sequence[tuple[str, int]] = (),
 ) -> None:
     """Replace the file, unless it says that already."""
     lines = ["# The compute hosts, and where their agents listen.", "[hosts]"]
     lines += [f"{literal(name)} = {literal(address)}" for name, address in sorted(addresses.items())]
     if nodes:
         lines += ["", "[nodes]", f"service_ports = {list(service_ports)}"]
+        lines += [f"proxies = {json.dumps(sorted(proxies))}"] if proxies else []
         lines += [f"addresses.{literal(name)} = {literal(tuple(each))}" for name, each in sorted(nodes.items())]
     text = "\n".join(lines) + "\n"
     if not path.exists() or path.read_bytes() != text.encode():

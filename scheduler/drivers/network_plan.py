@@ -28,6 +28,8 @@ VNI_MAX: Final = (1 << 24) - 1
 DEVICE_NAME_MAX: Final = 15
 DHCP6_PREFIX_MIN: Final = 64
 """dnsmasq serves no larger IPv6 subnet."""
+RELAY_PORT: Final = 8443
+"""Where the guests of databases reach the object store, at a service address."""
 SERVICE_MAC: Final = "02:52:53:00:00:01"
 """A network's bridge has it on every host, so a guest's ARP entry for the service address survives a migration."""
 
@@ -155,6 +157,20 @@ class NodeFilter:
 
 
 @dataclass(frozen=True, slots=True)
+class StoreRelay:
+    """The ports that reach the object store at RELAY_PORT, and the address and port of each node's proxies."""
+
+    port_ids: tuple[str, ...] = ()
+    proxies: tuple[tuple[str, int], ...] = ()
+
+    def __post_init__(self) -> None:
+        check_ids(*self.port_ids)
+        for address, port in self.proxies:
+            check_addresses(address)
+            check_range("port", 1, 65535, port)
+
+
+@dataclass(frozen=True, slots=True)
 class Cluster:
     hosts: tuple[Peer, ...] = ()
     vxlan_port: int = 4789
@@ -164,6 +180,7 @@ class Cluster:
     dns_forwarders: tuple[str, ...] = ()
     """Empty: each host's own name servers."""
     node_filter: NodeFilter | None = None
+    store_relay: StoreRelay | None = None
 
     def __post_init__(self) -> None:
         check_range("port", 1, 65535, self.vxlan_port, self.lease_port)

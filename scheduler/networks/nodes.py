@@ -39,6 +39,8 @@ class Nodes:
 
     addresses: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     service_ports: tuple[int, ...] = ()
+    proxies: tuple[tuple[str, int], ...] = ()
+    """The address and port of S3 on each node."""
 
     def owners(self) -> dict[str, str]:
         """The machines' names by address."""
@@ -66,7 +68,8 @@ def read_nodes(connection: Connection) -> Nodes:
     """As a controller last saw them."""
     plain = json.loads(read_note(connection, _NO_POOL, _NODES) or "{}")
     addresses = {name: tuple(each) for name, each in plain.get("addresses", {}).items()}
-    return Nodes(addresses, tuple(plain.get("service_ports", ())))
+    proxies = tuple((address, port) for address, port in plain.get("proxies", ()))
+    return Nodes(addresses, tuple(plain.get("service_ports", ())), proxies)
 
 
 def read_policy(connection: Connection) -> PortPolicy:

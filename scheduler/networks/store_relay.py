@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
 
 from sqlalchemy import Connection
 
+from scheduler.drivers.network_plan import RELAY_PORT as RELAY_PORT
 from scheduler.networks.guest_services import read_services
 from scheduler.records.secrets import PoolSecrets
-
-RELAY_PORT: Final = 8443
+from storage_node.wire.store_relay import authority_pem
 
 
 @dataclass(frozen=True, slots=True)
 class StoreEndpoint:
-    """HTTPS at this address and port. An empty `certificate` can't be verified."""
+    """HTTPS at this address and port. `certificate` is the authority to trust there, in PEM."""
 
     address: str
     port: int
@@ -25,4 +24,4 @@ class StoreEndpoint:
 def store_endpoint(connection: Connection, secrets: PoolSecrets, subnet_id: str) -> StoreEndpoint | None:
     """None for a subnet without DHCP, which has no service address. The answer stays the same while the subnet does."""
     address = read_services(connection).addresses.get(subnet_id)
-    return StoreEndpoint(address, RELAY_PORT, "") if address else None
+    return StoreEndpoint(address, RELAY_PORT, authority_pem(secrets.relay_seed)) if address else None

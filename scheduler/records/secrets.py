@@ -24,6 +24,7 @@ from sqlalchemy import Connection, delete, insert, select
 
 from scheduler.errors import SchedulerError
 from scheduler.records.tables import POOL_SECRETS
+from storage_node.wire.store_relay import relay_seed
 
 _NONCE_BYTES: Final = 12
 _HOSTS: Final = "/hosts"
@@ -55,6 +56,7 @@ class PoolSecrets:
         derived = HKDF(SHA256(), 32, None, b"ringstead pool passwords").derive(cluster_key)
         self._cipher = AESGCM(derived)
         self._digest_key = HKDF(SHA256(), 32, None, b"ringstead keyed digests").derive(cluster_key)
+        self.relay_seed = relay_seed(cluster_key)
 
     def seal(self, connection: Connection, pool_id: str, password: str) -> None:
         """Keep the password of a pool, in place of an earlier one."""

@@ -109,6 +109,7 @@ class ModelHost:
             assert call.serial > call.base
             self.plan = call.change.applied_to(NetworkPlan() if call.whole else self.plan)
             self.status = replace(self.status, serial=call.serial, digest=call.digest)
+            self.status = replace(self.status, has_store_relay=self.plan.cluster.store_relay is not None)
             if self.status.has_node_filter is None:  # as release 0.3
                 self.plan = replace(self.plan, cluster=replace(self.plan.cluster, node_filter=None))
             else:

@@ -251,6 +251,8 @@ class NetworkHost:
         self.log = hosts.folder / f"{self.name}.log"
         self.agent = Agent(self.name, f"unix:{self.folder}.sock", Access(b""))
         self.is_on = self.is_stopped = False
+        self.socket_folder = ""
+        """Where its own proxies listen."""
         self._number = number
         self._hosts = hosts
         self._process: subprocess.Popen[bytes] | None = None
@@ -326,7 +328,8 @@ class NetworkHost:
         base = self.status().serial
         known = self._sent[1] if self._sent is not None and self._sent[0] == base else None
         change = difference(known or NetworkPlan(), plan)
-        status = self.call(ApplyPlan(change, base, serial, known is None, Identity(self.name, LEASE_KEY)))
+        identity = Identity(self.name, LEASE_KEY, self.socket_folder)
+        status = self.call(ApplyPlan(change, base, serial, known is None, identity))
         assert status.accepted
         self._sent = status.serial, plan
         changed = {*change.changed.routers, *change.changed.balancers}

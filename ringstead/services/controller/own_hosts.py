@@ -14,7 +14,7 @@ import structlog
 
 from ringstead.errors import ConfigError
 from ringstead.services.controller.control_api import OPERATOR
-from ringstead.settings.hosts_file import read_hosts, read_nodes
+from ringstead.settings.hosts_file import read_hosts, read_nodes, read_proxies
 from scheduler.drivers.hypervisor import Unreachable
 from scheduler.drivers.table import LIBVIRT, is_own_nodes
 from scheduler.errors import ServiceError
@@ -61,7 +61,7 @@ class HostList:
             if (stamp := (about.st_ino, about.st_ctime_ns, about.st_size)) != self._stamp:
                 self._members = [Member(name, address) for name, address in read_hosts(path).items()]
                 addresses, ports = read_nodes(path)
-                self._nodes = Nodes(addresses, ports or self._service_ports)
+                self._nodes = Nodes(addresses, ports or self._service_ports, read_proxies(path))
                 self._stamp, self._problem = stamp, ""
         except (OSError, ConfigError) as error:
             problem = f"{path}: {error.strerror}" if isinstance(error, OSError) else str(error)

@@ -43,3 +43,5 @@ class AgentSettings:
     """The leases of a dnsmasq on the bridges."""
     boot_file: Path | None = None
     """New content in it counts as a new boot."""
+    socket_folder: Path | None = None
+    """Where the proxies of this machine listen for relayed connections."""

@@ -17,10 +17,11 @@ SWITCHED: Final = "project-networks"
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Who a host is: its uuid, and the key with which the cluster's hosts sign their lease messages."""
+    """Who a host is: its uuid, and the key with which hosts sign their lease messages, and its services' sockets."""
 
     host_id: str = ""
     lease_key: bytes = field(default=b"", repr=False)
+    socket_folder: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +51,8 @@ class NetworkStatus:
     """The addresses of the host's own interfaces."""
     has_node_filter: bool | None = None
     """Whether its plan has one. None: one of its agents is of release 0.3 or earlier, and drops that field."""
+    has_store_relay: bool | None = None
+    """Likewise; None from an agent that knows no databases."""
 
 
 @dataclass(frozen=True)

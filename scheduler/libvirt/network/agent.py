@@ -50,6 +50,7 @@ class NetworkAgent:
         """Whoever may open the socket is admitted."""
         self.head = head
         self.switch = switch
+        switch.proxies.folder = head.identity.socket_folder
         self.leases = leases
         self.confirmed = runtime_folder / "confirmed"
         """It exists if a controller has confirmed the plan since the host booted."""
@@ -92,6 +93,7 @@ class NetworkAgent:
             if head != self.head:
                 await trio.to_thread.run_sync(self._store.write, head, change)
                 self.head, self.switch.host_id, self.switch.plan = head, head.identity.host_id, change.applied_to(old)
+                self.switch.proxies.folder = head.identity.socket_folder
             self.confirmed.touch()
             self.update_leases()
             return True
@@ -117,6 +119,7 @@ class NetworkAgent:
             pending=switch.pending,
             addresses=interface_addresses(),
             has_node_filter=switch.plan.cluster.node_filter is not None,
+            has_store_relay=switch.plan.cluster.store_relay is not None,
         )
 
 

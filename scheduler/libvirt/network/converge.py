@@ -31,6 +31,7 @@ from scheduler.libvirt.network.namespaces import FOLDER, HOST, Namespace
 from scheduler.libvirt.network.neighbour_rules import stranger_limit, surroundings
 from scheduler.libvirt.network.neighbours import Neighbours
 from scheduler.libvirt.network.parts import Place
+from scheduler.libvirt.network.proxies import Proxies
 from scheduler.libvirt.network.signals import SignalQueue
 from scheduler.libvirt.network.sites import Leased, Site
 from scheduler.libvirt.network_needs import DEFAULT_NEIGHBOURS, neighbour_table_size
@@ -86,6 +87,7 @@ class Switch:
         self.lock = trio.Lock()
         """Held while namespaces and devices are changed."""
         self.signals = SignalQueue()
+        self.proxies = Proxies()
         self._folder = folder
         self._nursery = nursery
         self._host: Site[NetworkPlan] = Site(Place(HOST, folder, nursery), sites.HOST_GUARDS, ())
@@ -267,7 +269,7 @@ class Switch:
             self.sites.pop(key).place.nursery.cancel_scope.cancel()
         if key not in self.sites:
             place = await sites.open_place(self._nursery, namespace, self._folder / namespace.name)
-            place = replace(place, signals=self.signals)
+            place = replace(place, signals=self.signals, proxies=self.proxies)
             if leased is None:
                 self.sites[key] = Site(place, sites.NETWORK_GUARDS, sites.NETWORK_PARTS)
             elif isinstance(leased, Router):

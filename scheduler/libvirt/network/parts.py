@@ -9,6 +9,7 @@ from typing import Protocol, TypeVar
 import trio
 
 from scheduler.libvirt.network.namespaces import Namespace
+from scheduler.libvirt.network.proxies import Proxies
 from scheduler.libvirt.network.signals import SignalQueue
 
 W_contra = TypeVar("W_contra", contravariant=True)
@@ -22,6 +23,7 @@ class Place:
     folder: Path
     nursery: trio.Nursery
     signals: SignalQueue = field(default_factory=SignalQueue)
+    proxies: Proxies = field(default_factory=Proxies)
 
     @property
     def has_ended(self) -> bool:

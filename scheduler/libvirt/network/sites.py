@@ -31,6 +31,7 @@ from scheduler.libvirt.network.namespaces import Namespace
 from scheduler.libvirt.network.neighbours import Neighbours
 from scheduler.libvirt.network.parts import Part, Place
 from scheduler.libvirt.network.router import FloatingAddresses, RouterRules
+from scheduler.libvirt.network.store_relay import StoreRelayService
 
 W = TypeVar("W")
 P = TypeVar("P")
@@ -40,7 +41,14 @@ Parts: TypeAlias = Sequence[Callable[[Place], Part[W]]]
 HOST_GUARDS: Final[Parts[NetworkPlan]] = (HostFirewall,)
 """In the host's namespace, for the plan's cluster and networks. No network is set up while one of them fails."""
 NETWORK_GUARDS: Final[Parts[LocalNetwork]] = (NetworkFirewall, DepartedAddresses)
-NETWORK_PARTS: Final[Parts[LocalNetwork]] = (BandwidthLimits, ServiceAddresses, DnsRelay, MetadataService, Dnsmasq)
+NETWORK_PARTS: Final[Parts[LocalNetwork]] = (
+    BandwidthLimits,
+    ServiceAddresses,
+    DnsRelay,
+    MetadataService,
+    StoreRelayService,
+    Dnsmasq,
+)
 LEASED_GUARDS: Final[Parts[Leased]] = (Gate, Neighbours, NodeGuard)
 ROUTER_GUARDS: Final[Parts[Router]] = (RouterRules,)
 ROUTER_PARTS: Final[Parts[Router]] = (FloatingAddresses, Advertiser)
@@ -114,6 +122,7 @@ async def set_up_network(
     done = {name for name in macs if _is_connected(links, name, mtu)}
     await devices.remove_devices(namespace, [n for n in links if _is_port(links, n) and n not in done])
     site.part(MetadataService).forget_departed(local)
+    site.part(StoreRelayService).admit(local)
     await site.apply_guards(local)
     await devices.make_bridge(namespace, links, mtu)
     new = [mac for name, mac in macs.items() if name not in done]

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 
 from scheduler.errors import RequestError
 from scheduler.networks import nodes
@@ -39,7 +40,7 @@ def _merged(old: Nodes, listed: Nodes, pools: Pools) -> Nodes:
     found: defaultdict[str, set[str]] = defaultdict(set)
     for name, addresses in sources:
         found[name].update(_routable(addresses))
-    return Nodes({name: tuple(sorted(each)) for name, each in found.items() if each}, listed.service_ports)
+    return replace(listed, addresses={name: tuple(sorted(each)) for name, each in found.items() if each})
 
 
 def _routable(texts: Iterable[str]) -> Iterator[str]:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from scheduler.drivers.fabric import BuiltPlan
-from scheduler.drivers.network_plan import NetworkPlan
+from scheduler.drivers.network_plan import NetworkPlan, StoreRelay
 from scheduler.networks.plan.balancers import balancer_parts
 from scheduler.networks.plan.groups import group_parts
 from scheduler.networks.plan.guests import metadata_parts
@@ -31,11 +31,14 @@ def build_plan(records: PlanRecords, site: Site) -> BuiltPlan:
     refusals = Refusals()
     parts = {kind: {part.id: part for part in build(records, site, refusals)} for kind, build in BUILDERS.items()}
     settings = records.services.settings
+    port_ids = (port.id for network in parts["networks"].values() for port in network.ports)
+    relayed = tuple(sorted(records.database_port_ids.intersection(port_ids)))
     cluster = replace(
         site.cluster,
         metadata_address=settings.metadata_address,
         dns_forwarders=settings.dns_forwarders,
         node_filter=records.node_filter,
+        store_relay=StoreRelay(relayed, records.proxies) if relayed else None,
     )
     return BuiltPlan(NetworkPlan(cluster, **parts), refusals.problems, _projects(records))
 

@@ -5,17 +5,18 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, select
 
 from scheduler.drivers.network_plan import Cluster, NodeFilter
 from scheduler.networks.balancers.configuration import Configuration, read_configurations, reserved_addresses
 from scheduler.networks.guest_services import GuestServices, read_services
 from scheduler.networks.layout import Layout, grouped, read_layout
-from scheduler.networks.nodes import read_filter
+from scheduler.networks.nodes import read_filter, read_nodes
 from scheduler.networks.plan.servers import ServedServer, read_servers
 from scheduler.networks.ports import lock
 from scheduler.networks.protection import Limits, plan_limits
 from scheduler.records import store
+from scheduler.records.databases import DatabaseRecord
 from scheduler.records.networks import NetworkRecord, SubnetRecord
 from scheduler.records.qos import BandwidthLimitRecord
 
@@ -34,6 +35,8 @@ class PlanRecords:
     services: GuestServices
     servers: Mapping[str, ServedServer]
     node_filter: NodeFilter | None
+    database_port_ids: frozenset[str] = frozenset()
+    proxies: tuple[tuple[str, int], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +54,7 @@ def read_records(connection: Connection) -> PlanRecords:
     lock(connection)
     balancers = {each.record.id: each for each in read_configurations(connection)}
     services, networks = read_services(connection), store.all_of(connection, NetworkRecord)
+    database_port_ids = frozenset(connection.scalars(select(store.TABLES[DatabaseRecord].c.port_id)))
     return PlanRecords(
         layout=read_layout(connection),
         networks=networks,
@@ -63,4 +67,6 @@ def read_records(connection: Connection) -> PlanRecords:
         services=services,
         servers=read_servers(connection, services),
         node_filter=read_filter(connection, networks),
+        database_port_ids=database_port_ids,
+        proxies=read_nodes(connection).proxies if database_port_ids else (),
     )

@@ -74,7 +74,8 @@ async def ask(host: Host, call: Call[A]) -> A:
 
 async def apply_plan(host: Host, call: ApplyPlan, channel: Channel) -> NetworkStatus:
     """See `ApplyPlan`. The network agent never learns the cluster key."""
-    identity = Identity(host.uuid, hmac.digest(host.access.key, b"network leases", hashlib.sha256))
+    lease_key = hmac.digest(host.access.key, b"network leases", hashlib.sha256)
+    identity = Identity(host.uuid, lease_key, str(host.settings.socket_folder or ""))
     return await ask(host, replace(call, identity=identity))
 
 

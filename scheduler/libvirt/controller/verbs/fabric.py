@@ -286,8 +286,9 @@ class HostFabric(Fabric):
                 await self._read(recipient.learnt_at)
             if recipient.plan is None and recipient.status.digest == wanted.digest:
                 recipient.plan = wanted.plan
-            # A host that has stored the plan before its upgrade has the right digest, but lacks this field.
+            # A host that has stored the plan before its upgrade has the right digest, but lacks these fields.
             must_send |= recipient.status.has_node_filter is False and wanted.plan.cluster.node_filter is not None
+            must_send |= recipient.status.has_store_relay is False and wanted.plan.cluster.store_relay is not None
             if recipient.plan is wanted.plan and recipient.status.serial >= wanted.serial and not must_send:
                 return
             if wanted.serial <= recipient.status.serial:

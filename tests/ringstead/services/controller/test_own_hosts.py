@@ -55,6 +55,6 @@ def test_all_nodes_addresses_reach_the_controller(tmp_path):
     assert hosts.nodes() is None
     write_hosts(path, {})
     assert hosts.nodes() == Nodes({}, (8080,))
-    write_hosts(path, {}, *stored.all_endpoints(record))
+    write_hosts(path, {}, *stored.all_endpoints(record), stored.proxies(record))
     addresses = {"n1": ("192.0.2.1", "2001:db8::1"), "n2": ("192.0.2.2",), "the cluster": ("192.0.2.9",)}
-    assert hosts.nodes() == Nodes(addresses, (443, 8081))
+    assert hosts.nodes() == Nodes(addresses, (443, 8081), (("192.0.2.1", 443),))
