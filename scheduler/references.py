@@ -33,6 +33,7 @@ from scheduler.drivers.network_plan import provider_device
 from scheduler.errors import RequestError
 from scheduler.records import store
 from scheduler.records.backups import BackupState, ScheduleRecord
+from scheduler.records.databases import RepositoryRecord
 from scheduler.records.networks import NetworkRecord, RuleRecord, SecurityGroupRecord, SubnetPoolRecord, SubnetRecord
 from scheduler.records.pool_templates import PoolTemplateRecord
 from scheduler.records.qos import QosPolicyRecord
@@ -301,6 +302,13 @@ def find_qos_policy(connection: Connection, name: str, project: str) -> QosPolic
             f"several QoS policies are called {name!r}; use the id: {', '.join(p.id for p in best)}"
         )
     return best[0]
+
+
+def find_repositories(connection: Connection, name: str, project: str) -> list[RepositoryRecord]:
+    """The backups of the database instance with that id, or else of all that have had that name, the newest first."""
+    found = store.matching(connection, RepositoryRecord, name, project)
+    found = [each for each in found if each.id == name] or [each for each in found if each.name == name] or found
+    return sorted(found, key=lambda each: (bool(each.description.deleted_s), -each.description.created_s))
 
 
 # -------------------------------------------------------------------------------------------------------------- chosen ids

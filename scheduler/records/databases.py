@@ -149,6 +149,10 @@ class DatabaseRecord:
     applied_generation: int = 0
 
     @property
+    def is_reading_source(self) -> bool:
+        return bool(self.source.repository_id) and self.state is DatabaseState.BUILDING and not self.has_data
+
+    @property
     def part_ids(self) -> tuple[str, ...]:
         return (self.server_id, self.volume_id, self.port_id, self.group_id, self.floating_id)
 

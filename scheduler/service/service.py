@@ -48,6 +48,8 @@ from scheduler.transactions.operations import NoPlace, TransactionContext
 
 if TYPE_CHECKING:  # commands import this module, and must not load the controller
     from scheduler.lifecycle.controller import Controller
+    from scheduler.managed_databases.engine.runner import DatabaseRunner
+    from scheduler.records.databases import DatabaseRecord
     from scheduler.stacks.engine.runner import Engine
     from scheduler.stacks.state import Ask
 
@@ -257,6 +259,18 @@ class CloudService:
         from scheduler.stacks.engine.runner import Engine
 
         return Engine(self._parts[0].name, self.tools, self._parts[2], self._log_in)
+
+    @cached_property
+    def databases(self) -> DatabaseRunner:
+        """Managed databases are built and watched only while somebody runs it."""
+        from scheduler.managed_databases.engine.runner import DatabaseRunner
+
+        async def ask(record: DatabaseRecord, guard: Guard, request: Request[A]) -> A:
+            user = f"database {record.name}"
+            caller = Caller(user, record.project, request_id=record.operation_id, database_id=record.id)
+            return await self.ask(caller, request, guard=guard)
+
+        return DatabaseRunner(self._parts[0].name, self.tools, self._parts[2], ask)
 
     async def _log_in(self, stack: StackRecord, guard: Guard | None) -> Ask:
         actor = stack.actor if stack.status == IN_PROGRESS else stack.author

@@ -267,6 +267,7 @@ async def _control(
         cloud.present_rights = partial(present_rights, Identity(objects, key, clock=cloud.tools.now_s))
         cloud.stacks.api_url = lambda: f"{_api_url(config)}/orchestration"
         nursery.start_soon(cloud.stacks.run)
+        nursery.start_soon(cloud.databases.run)
         sender = AlarmSender(AlertRecords(objects).settings, key, controller.self_service.alarm_webhooks)
         nursery.start_soon(run_alarms, controller, cloud, PoolSecrets(key), sender.send)
         nursery.start_soon(leave_cloud_figures, cloud, config.socket_dir, config.title)

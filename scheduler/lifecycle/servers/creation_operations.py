@@ -231,7 +231,7 @@ def _block_devices(transaction: TransactionContext, wanted: NewServer) -> dict[s
 
 def new_volume(transaction: TransactionContext, name: str, project: str, device: BlockDevice) -> VolumeRecord:
     """The record that a block device would have; nothing is written."""
-    connection, volume_id = transaction.connection, transaction.new_id()
+    connection, volume_id = transaction.connection, device.id or transaction.new_id()
     image = ready_image(connection, device.image, project) if device.image else None
     snapshot, parent = volume_snapshot(connection, device.snapshot, project) if device.snapshot else (None, None)
     if image and image.is_iso:

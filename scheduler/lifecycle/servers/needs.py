@@ -34,6 +34,7 @@ class Need:
     planned_root: bool = False
     planned_group: str = ""
     policy: str = ""
+    disk_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)

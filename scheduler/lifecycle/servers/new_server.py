@@ -29,6 +29,8 @@ class BlockDevice:
     delete_with_server: bool = False
     tag: str = field(default="", kw_only=True)
     """See `scheduler.first_boot.devices`."""
+    id: str = field(default="", kw_only=True)
+    """The id of a new volume. Only a database instance chooses one."""
 
 
 def is_root_device(name: str) -> bool:

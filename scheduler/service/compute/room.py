@@ -87,7 +87,8 @@ async def _new_server(context: Context, project: str, need: Need) -> ServerReque
     if need.planned_group and need.policy not in {each.value for each in Policy}:
         raise RequestError(f"{short(need.policy)!r} is not a policy of server groups")
     shared = ("image", "zone", "group", "cards", "security_groups", "storage", "same_host_as", "different_host_from")
-    wanted = NewServer("planned", project, need.flavor, no_network=True, **{key: getattr(need, key) for key in shared})
+    fields = {key: getattr(need, key) for key in shared}
+    wanted = NewServer("planned", project, need.flavor, disk_bytes=need.disk_bytes, no_network=True, **fields)
     hosts, _ = await offering_hosts(context, await checked_server(context, wanted))
 
     def read(transaction: TransactionContext) -> ServerRequest:
@@ -125,7 +126,7 @@ async def _resized_server(context: Context, project: str, need: Need) -> Growth:
     held, pools = await _held(context, server), context.pools
     assert held.host is not None
     memory_mib = max(held.host.memory_mib, memory_claim_mib(server.memory_mib, server.vcpus))
-    size = Size(memory_mib, max(held.host.vcpus, server.vcpus), {server.disk_id: server.disk_bytes})
+    size = Size(memory_mib, max(held.host.vcpus, server.vcpus), {server.disk_id: need.disk_bytes or server.disk_bytes})
     near = pools.hosts_in(pools.zone_of_host(server.host_id))
     near = near if server.zone else [*near, *(host.uuid for host in pools.seen(server.pool_id).hosts)]
     lying, after = {volume.id: (volume, volume.sr_id) for volume in volumes}, resized(held, size)

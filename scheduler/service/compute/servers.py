@@ -154,6 +154,8 @@ async def checked_server(context: Context, wanted: NewServer) -> NewServer:
     if not wanted.flavor:
         raise RequestError("a server needs a flavor")
     operations.check_id(wanted.id)
+    if any(each.id for each in wanted.block_devices) and not context.caller.database_id:
+        raise RequestError("a server's new volumes can't have chosen ids; create them first")
     operations.check_name("project", wanted.project)
     if wanted.host:
         context.require("host", wanted.host)

@@ -1,0 +1,129 @@
+"""Keeps the records of repositories and named backups in step with the store and the guest, and ends old repositories.
+
+Invariant: a repository is purged only if its own description says that the instance was deleted, never because a record
+is missing. The store checks that again, with the time of a majority.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from sqlalchemy import Connection
+
+from scheduler.errors import ServiceError
+from scheduler.managed_databases.engine.step import Step, Tenure, Waiting, is_final
+from scheduler.managed_databases.guest_protocol import JobKind, Phase
+from scheduler.managed_databases.repositories import bucket_of
+from scheduler.records import store
+from scheduler.records.databases import (
+    DatabaseBackupRecord,
+    DatabaseBackupState,
+    DatabaseRecord,
+    RepositoryDescription,
+    RepositoryRecord,
+)
+from scheduler.transactions.operations import TransactionContext
+
+
+async def store_description(step: Step, description: RepositoryDescription) -> None:
+    """Create the repository, or change its description, unless the record shows that this was done."""
+    record, known = step.record, step.instance.repository
+    if known and known.description == description:
+        return
+    new = RepositoryRecord(record.id, record.name, record.project, bucket_of(record.id), description)
+    wanted = replace(known, name=record.name, description=description) if known else new
+
+    def note(transaction: TransactionContext) -> None:
+        if not store.change(
+            transaction.connection, RepositoryRecord, record.id, name=record.name, description=description
+        ):
+            store.add(transaction.connection, wanted)
+
+    await step.tenure.repositories.put(wanted, step.tenure.check_lease)
+    await step.tenure.commit(note)
+    step.instance = replace(step.instance, repository=wanted)
+
+
+def note_moments(connection: Connection, repository_id: str, earliest_s: float, latest_s: float) -> None:
+    """Named backups end with their moment."""
+    store.change(connection, RepositoryRecord, repository_id, earliest_s=earliest_s, latest_s=latest_s)
+    where = {"instance_id": repository_id, "state": DatabaseBackupState.COMPLETED}
+    for backup in store.all_of(connection, DatabaseBackupRecord, **where):
+        if backup.moment_s < earliest_s - 1:
+            store.remove(connection, DatabaseBackupRecord, backup.id)
+
+
+async def read_moments(tenure: Tenure, repository: RepositoryRecord) -> float:
+    """Record the restorable moments, and return the latest."""
+    moments = await tenure.repositories.moments(repository)
+    if moments != (repository.earliest_s, repository.latest_s):
+        await tenure.commit(lambda transaction: note_moments(transaction.connection, repository.id, *moments))
+    return moments[1]
+
+
+def waiting_backups(connection: Connection, **where: str) -> list[DatabaseBackupRecord]:
+    found = store.all_of(connection, DatabaseBackupRecord, state=DatabaseBackupState.BUILDING, **where)
+    return sorted(found, key=lambda each: each.created_s)
+
+
+async def take_backups(step: Step) -> bool:
+    """Work on the named backups, one at a time. Returns whether one is not finished."""
+    if step.status is None or step.status.phase is not Phase.RUNNING or step.instance.repository is None:
+        return False
+    for backup in await step.read(partial(waiting_backups, instance_id=step.record.id)):
+        kind = JobKind.INCREMENTAL_BACKUP if backup.parent_id else JobKind.FULL_BACKUP
+        try:
+            job = await step.run_job(backup.id, kind, "")
+            await step.tenure.repositories.view(step.instance.repository, job.moment_s)  # the store is the witness
+            await read_moments(step.tenure, step.instance.repository)
+            result: dict[str, Any] = {"moment_s": job.moment_s, "stored_bytes": job.stored_bytes}
+            result["state"] = DatabaseBackupState.COMPLETED
+        except Waiting:
+            return True
+        except ServiceError as error:
+            if not is_final(error):
+                raise
+            result = {"state": DatabaseBackupState.FAILED, "fault": str(error)}
+        await step.tenure.commit(partial(_end_backup, backup.id, result))
+    return False
+
+
+def _end_backup(backup_id: str, result: dict[str, Any], transaction: TransactionContext) -> None:
+    store.change(transaction.connection, DatabaseBackupRecord, backup_id, **result)
+
+
+async def maintain_repositories(tenure: Tenure) -> None:
+    """Look after the repositories that have no instance here. One that fails does not stop the others."""
+
+    def read(connection: Connection) -> tuple[list[RepositoryRecord], set[str]]:
+        instances = store.all_of(connection, DatabaseRecord)
+        read_now = {each.source.repository_id for each in instances if each.is_reading_source}
+        own = {each.id for each in instances}
+        return [each for each in store.all_of(connection, RepositoryRecord) if each.id not in own], read_now
+
+    (repositories, in_use), errors = await tenure.tools.database.transact(read), []
+    for each in repositories:
+        deleted_s = each.description.deleted_s
+        has_ended = deleted_s and tenure.tools.now_s() > deleted_s + each.description.retention_days * 86400
+        try:
+            if has_ended and not each.is_replica and each.id not in in_use and tenure.tools.is_time_agreed():
+                await _purge(tenure, each)
+            else:
+                await read_moments(tenure, each)
+        except ServiceError as error:
+            errors += [] if is_final(error) else [error]
+    if errors:
+        raise errors[0]
+
+
+async def _purge(tenure: Tenure, repository: RepositoryRecord) -> None:
+    def forget(transaction: TransactionContext) -> None:
+        for backup in store.all_of(transaction.connection, DatabaseBackupRecord, instance_id=repository.id):
+            store.remove(transaction.connection, DatabaseBackupRecord, backup.id)
+        store.remove(transaction.connection, RepositoryRecord, repository.id)
+
+    while not await tenure.repositories.purge(repository, tenure.check_lease):
+        pass
+    await tenure.commit(forget)

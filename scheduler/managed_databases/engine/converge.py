@@ -1,0 +1,193 @@
+"""The pass that creates an instance or carries out a change: parts, repository, then the guest."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from dataclasses import asdict, replace
+from typing import Final
+
+from sqlalchemy import Connection
+
+from scheduler import references
+from scheduler.drivers.hypervisor import PowerAction
+from scheduler.errors import ErrorKind, ServiceError
+from scheduler.managed_databases import secrets
+from scheduler.managed_databases.datastores import ENGINES
+from scheduler.managed_databases.engine import parts
+from scheduler.managed_databases.engine.backups import store_description
+from scheduler.managed_databases.engine.step import Step, Waiting, is_final
+from scheduler.managed_databases.guest import call_guest
+from scheduler.managed_databases.guest_protocol import Configure, JobKind, Phase, ReadStatus, Source, Store
+from scheduler.managed_databases.instances import read_instance
+from scheduler.managed_databases.repositories import AccessKey, bucket_of
+from scheduler.networks.store_relay import store_endpoint
+from scheduler.records import store
+from scheduler.records.databases import DatabaseRecord, DatabaseState
+from scheduler.records.types import ServerState
+from scheduler.requests.servers import SwitchServer
+from scheduler.transactions.operations import TransactionContext
+
+SILENT_S_MAX: Final = 900.0
+"""A change has failed if the guest does not answer for so long."""
+HUNG_S: Final = 10.0
+"""A restart resets a guest that does not answer for so long."""
+Grants = dict[tuple[str, str] | None, AccessKey]
+"""The instance's key, by the source that this controller last let it read."""
+
+
+async def converge(step: Step, grants: Grants) -> None:
+    """Returns once the instance runs as its record says. Raises Waiting, ServiceError."""
+    record = step.record
+    await parts.converge_access(step)
+    await parts.create_server(step)
+    if record.source.is_copy and not record.source.view:
+        await _export(step)
+    try:
+        if not record.tested_id:
+            await store_description(step, step.instance.description())
+        digest, failure = await configure(step, grants), None
+    except ServiceError as error:  # a full disk must be able to grow while the store or the guest is in trouble
+        digest, failure = "", error
+    await parts.change_server(step)
+    if failure:
+        raise failure
+    await parts.start_server(step)
+    if record.state is DatabaseState.RESTARTING:
+        await _restart(step, digest)
+    await _await_guest(step, digest)
+    await _add_first_users(step)
+
+
+async def configure(step: Step, grants: Grants) -> str:
+    """Send the guest its configuration if it answers and has another. Returns the digest."""
+    record, tenure = step.record, step.tenure
+    bucket = "" if record.tested_id else bucket_of(record.id)
+    reads = (record.source.bucket, record.source.view) if record.source.view and not record.has_data else None
+    if reads not in grants:
+        await tenure.check_lease()
+        grants.clear()
+        grants[reads] = await tenure.repositories.grant(record.project, record.id, bucket, reads)
+    key, tls = grants[reads], await _certified(step)
+    endpoint, settings = await step.read(
+        lambda c: (store_endpoint(c, tenure.secrets, record.subnet_id), _settings(c, step))
+    )
+    if endpoint is None:
+        raise ServiceError(ErrorKind.CONFLICT, "its subnet has no DHCP, so its guest can't reach the object store")
+    wanted = Configure(
+        "",
+        record.id,
+        record.volume_id,
+        settings,
+        record.allowed,
+        tls.certificate,
+        tls.private_key,
+        Store(endpoint.address, endpoint.port, endpoint.certificate, key.region, key.access_key, key.secret_key),
+        bucket,
+        record.backup_every_hours * 3600,
+        _source(record),
+    )
+    digest = tenure.secrets.digest(json.dumps(asdict(wanted), sort_keys=True))
+    if step.status is not None and step.status.digest != digest:
+        await step.call(replace(wanted, digest=digest))
+    return digest
+
+
+def _source(record: DatabaseRecord) -> Source | None:
+    source = record.source
+    if record.has_data:
+        return None
+    if source.is_copy:
+        return Source("import", source.bucket, source.view, name=record.id)
+    return Source("restore", source.bucket, source.view, source.moment_s) if source.repository_id else Source("empty")
+
+
+def _settings(connection: Connection, step: Step) -> dict[str, str]:
+    """They are for the wanted flavor, so that the guest boots with them after a resize."""
+    record, server = step.record, step.instance.server
+    assert server is not None
+    memory_mib, vcpus = server.memory_mib, server.vcpus
+    if server.flavor != record.flavor:
+        with suppress(store.NoSuchRecord):  # the resize reports that
+            flavor = references.find_flavor(connection, record.flavor, record.project)
+            memory_mib, vcpus = flavor.memory_mib, flavor.vcpus
+    size_bytes = step.instance.volume.size_bytes if step.instance.volume else record.size_bytes
+    return ENGINES[record.engine].tuned(memory_mib, vcpus, size_bytes) | step.instance.settings
+
+
+async def _certified(step: Step) -> secrets.InstanceSecrets:
+    instance, key, cipher = step.instance, step.record.id, step.tenure.secrets
+    names = (instance.host_name, instance.address, *([instance.floating.name] if instance.floating else []))
+    before = await step.read(lambda connection: secrets.unseal(connection, cipher, key))
+    if (after := secrets.with_certificate(before, key, *names)) is not before:
+        await step.tenure.commit(lambda transaction: secrets.seal(transaction.connection, cipher, key, after))
+    return after
+
+
+async def _export(step: Step) -> None:
+    """Have the old instance export its data to its repository."""
+    source, stage = step.record.source, f"exporting the data of {step.record.source.name}"
+    old = await step.read(
+        lambda c: (found := store.find(c, DatabaseRecord, source.repository_id)) and read_instance(c, found)
+    )
+    if old is None or old.repository is None or old.record.state is DatabaseState.DELETING:
+        raise ServiceError(ErrorKind.CONFLICT, f"{source.name} was deleted before its data was exported")
+    status = await call_guest(step.tenure.tools.pools, old.server, ReadStatus())
+    try:
+        await Step(step.tenure, old, status).run_job(step.record.id, JobKind.EXPORT, stage)
+    except Waiting:
+        raise Waiting(stage, pause_s=5.0) from None
+    await step.note(source=replace(source, view=await step.tenure.repositories.view(old.repository, None)))
+
+
+async def _restart(step: Step, digest: str) -> None:
+    """PostgreSQL if the guest answers, and otherwise the server. Either happens once."""
+    record, server, stage = step.record, step.instance.server, "restarting"
+    assert server is not None
+    if step.own_task(await step.tasks(server.id), "power") or (step.status is None and step.silent_s > HUNG_S):
+        action = PowerAction.RESET if server.state is ServerState.ACTIVE else PowerAction.RESUME
+        await step.run_task(server.id, "power", SwitchServer(server.id, record.project, action), stage)
+    elif step.status is None or step.status.digest != digest:
+        raise Waiting(stage)
+    else:
+        await step.run_job(record.operation_id, JobKind.RESTART, stage)
+
+
+async def _await_guest(step: Step, digest: str) -> None:
+    record, status = step.record, step.status
+    if status is None:
+        if step.silent_s > SILENT_S_MAX:
+            raise ServiceError(ErrorKind.CONFLICT, f"its guest has not answered for {SILENT_S_MAX / 60:.0f} minutes")
+        raise Waiting("waiting for its guest")
+    if status.digest != digest:
+        raise Waiting("configuring its guest")
+    if status.phase is Phase.FAILED:
+        raise ServiceError(ErrorKind.CONFLICT, status.error or "its guest has failed")
+    if status.phase is Phase.UNCONFIGURED:
+        raise ServiceError(ErrorKind.CONFLICT, "its volume has no data; restore the instance from its backups")
+    if status.phase is not Phase.RUNNING:
+        raise Waiting(status.activity or str(status.phase))
+    if record.state is DatabaseState.RESIZING:
+        if status.disk_bytes < record.size_bytes:
+            raise Waiting("growing its file system")
+        if status.needs_restart and step.own_task(await step.tasks(record.server_id), "resize"):
+            await step.run_job(record.operation_id, JobKind.RESTART, "restarting with the new flavor's settings")
+
+
+async def _add_first_users(step: Step) -> None:
+    key, cipher = step.record.id, step.tenure.secrets
+    if step.record.state is not DatabaseState.BUILDING:
+        return
+    kept = await step.read(lambda connection: secrets.unseal(connection, cipher, key))
+
+    def forget(transaction: TransactionContext) -> None:
+        secrets.seal(transaction.connection, cipher, key, replace(kept, first=None))
+
+    if kept.first is not None:
+        try:
+            await step.call(kept.first)
+        except ServiceError as error:
+            if is_final(error):
+                await step.tenure.commit(forget)
+            raise
+        await step.tenure.commit(forget)

@@ -1,0 +1,110 @@
+"""The pass that deletes an instance: archive the last log, remove the parts, and start the repository's retention.
+
+Invariant: this is the only code that deletes a volume. It runs only in the state that a request for deletion sets, and
+that nothing takes back. The scratch instance of a test restore sets it itself.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any, Final
+
+from scheduler.errors import ServiceError
+from scheduler.managed_databases.engine import backups, parts
+from scheduler.managed_databases.engine.converge import Grants, configure
+from scheduler.managed_databases.engine.step import Step, Waiting, is_final
+from scheduler.managed_databases.guest_protocol import JobKind, StartJob
+from scheduler.records import store
+from scheduler.records.databases import DatabaseBackupRecord, DatabaseBackupState, DatabaseRecord, DatabaseSecretsRecord
+from scheduler.records.types import ServerState
+from scheduler.requests.base import Request
+from scheduler.requests.ports import DeletePort
+from scheduler.requests.routers import DeleteFloatingIp
+from scheduler.requests.security_groups import DeleteSecurityGroup
+from scheduler.requests.servers import DeleteServer
+from scheduler.requests.volumes import DeleteVolume
+from scheduler.transactions.operations import TransactionContext
+
+SILENT_S_MAX: Final = 30.0
+RETRY_S: Final = 30.0
+_ARCHIVING: Final = "archiving its last transactions"
+
+
+async def delete(step: Step, grants: Grants) -> None:
+    """Returns once the record is gone. Raises Waiting, ServiceError."""
+    instance, record, project = step.instance, step.record, step.record.project
+    may_have_log = record.has_data and not record.tested_id and not record.is_forced
+    if instance.server and instance.server.state is not ServerState.DELETING and may_have_log:
+        await _archive(step, grants)
+    if instance.floating:
+        await step.ask(DeleteFloatingIp(record.floating_id, project, detach=True))
+    if instance.server:
+        await _remove(step, record.server_id, "delete", DeleteServer(record.server_id, project), "deleting its server")
+    if instance.volume:
+        await _remove(
+            step, record.volume_id, "volume-delete", DeleteVolume(record.volume_id, project), "deleting its volume"
+        )
+    if instance.port:
+        await step.ask(DeletePort(record.port_id, project))
+    if instance.group:
+        await step.ask(DeleteSecurityGroup(record.group_id, project, with_referring_rules=True))
+    await step.tenure.check_lease()
+    await step.tenure.repositories.revoke(project, record.id)
+    if not record.tested_id:
+        await _start_retention(step)
+    await step.tenure.commit(lambda transaction: _forget(transaction, record.id))
+
+
+async def _archive(step: Step, grants: Grants) -> None:
+    """Returns once the store has all that was committed."""
+    try:
+        await parts.start_server(step)
+        if step.status is None and step.silent_s > SILENT_S_MAX:
+            raise Waiting(_ARCHIVING, fault=_unarchived(step.record.report.error))
+        if step.status is not None and not any(job.id == step.record.operation_id for job in step.status.jobs):
+            await configure(step, grants)
+        job = await step.run_job(step.record.operation_id, JobKind.FINISH, _ARCHIVING)
+        if step.instance.repository:
+            await step.tenure.repositories.view(step.instance.repository, job.moment_s)
+    except ServiceError as error:
+        with suppress(ServiceError):
+            await step.call(StartJob(step.record.operation_id, JobKind.FINISH))
+        raise Waiting(_ARCHIVING, fault=_unarchived(str(error)), pause_s=RETRY_S) from error
+
+
+def _unarchived(reason: str) -> str:
+    return f"its last transactions are not archived: {reason}; to give them up, use `ringstead database delete --force`"
+
+
+async def _remove(step: Step, subject: str, kind: str, request: Request[Any], stage: str) -> None:
+    """A deletion cancels other tasks, and is repeated if it fails."""
+    tasks = await step.tasks(subject)
+    step.await_open([each for each in tasks if each.kind == kind], stage)
+    task_id, earlier = (await step.ask(request)).task_id, step.own_task(tasks, kind)
+    raise Waiting(stage, fault=earlier.error, pause_s=RETRY_S) if earlier and earlier.error else Waiting(stage, task_id)
+
+
+async def _start_retention(step: Step) -> None:
+    known, tools = step.instance.repository, step.tenure.tools
+    if not tools.is_time_agreed():
+        raise Waiting(
+            "starting the retention of its backups", fault="the clocks of the nodes disagree", pause_s=RETRY_S
+        )
+    try:
+        await backups.store_description(
+            step, step.instance.description((known and known.description.deleted_s) or tools.now_s())
+        )
+    except ServiceError as error:
+        if known or not is_final(error):
+            raise
+    if step.instance.repository:
+        await backups.read_moments(step.tenure, step.instance.repository)
+
+
+def _forget(transaction: TransactionContext, instance_id: str) -> None:
+    connection = transaction.connection
+    for backup in backups.waiting_backups(connection, instance_id=instance_id):
+        fault = "its instance was deleted first"
+        store.change(connection, DatabaseBackupRecord, backup.id, state=DatabaseBackupState.FAILED, fault=fault)
+    store.remove(connection, DatabaseSecretsRecord, instance_id)
+    store.remove(connection, DatabaseRecord, instance_id)

@@ -1,0 +1,130 @@
+"""Creates and changes an instance's security group, port, server, volume and floating IP.
+
+Invariant: once the volume has held data, neither it nor the server is created again, and nothing here deletes them.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from scheduler.drivers.hypervisor import PowerAction
+from scheduler.errors import ErrorKind, ServiceError
+from scheduler.first_boot.servers import FirstBoot
+from scheduler.lifecycle.servers.new_server import BlockDevice, NewServer
+from scheduler.managed_databases.datastores import ENGINES
+from scheduler.managed_databases.engine.step import Step, Waiting
+from scheduler.managed_databases.instances import free_host_name, part_name, root_bytes
+from scheduler.networks.operations.notes import Notes
+from scheduler.networks.ports import NewNic, WantedAddress
+from scheduler.networks.rules import NewRule, meaning, new_rule
+from scheduler.records import store
+from scheduler.records.networks import Direction, Protection, RuleRecord
+from scheduler.records.types import Restart, ServerState
+from scheduler.requests.ports import CreatePort
+from scheduler.requests.routers import CreateFloatingIp, DeleteFloatingIp
+from scheduler.requests.security_groups import AddRules, CreateSecurityGroup, RemoveRule
+from scheduler.requests.server_changes import RebuildServer, ResizeServer
+from scheduler.requests.servers import CreateServer, SetServer, SwitchServer
+from scheduler.requests.volumes import ExtendVolume
+
+
+def _description(step: Step) -> str:
+    return f"Part of the database instance {step.record.id}"
+
+
+async def converge_access(step: Step) -> None:
+    """The security group with its rules, the port, and the floating IP."""
+    instance, record, notes = step.instance, step.record, Notes(_description(step))
+    name, project = part_name(record), record.project
+    filters = instance.network is not None and instance.network.protection is Protection.SECURITY_GROUPS
+    if filters and instance.port is None and instance.group is None:
+        await step.ask(CreateSecurityGroup(name, project, notes, any_name=True, id=record.group_id))
+    if instance.group or (filters and instance.port is None):
+        await _converge_rules(step)
+    if instance.port is None and not record.has_data:
+        addresses, groups = (WantedAddress(record.subnet_id, record.address),), (record.group_id,) * filters
+        await step.ask(CreatePort(name, project, record.network_id, addresses, groups, notes=notes, id=record.port_id))
+    if instance.floating and not record.public_network_id:
+        await step.ask(DeleteFloatingIp(record.floating_id, project, detach=True))
+    elif record.public_network_id and not instance.floating:
+        network = record.public_network_id
+        await step.ask(CreateFloatingIp("", project, network, port=record.port_id, notes=notes, id=record.floating_id))
+    else:
+        return
+    raise Waiting("changing its public address", pause_s=0)
+
+
+async def _converge_rules(step: Step) -> None:
+    record, port = step.record, ENGINES[step.record.engine].port
+    rules = await step.read(lambda connection: store.all_of(connection, RuleRecord, group_id=record.group_id))
+    present = {meaning(each): each.id for each in rules if each.direction is Direction.INGRESS}
+    new = (NewRule(ports=(port, port), remote_cidr=cidr) for cidr in record.allowed)
+    wanted = {meaning(new_rule("", record.group_id, each, "")): each for each in new}
+    for key in present.keys() - wanted.keys():
+        await step.ask(RemoveRule(record.group_id, record.project, present[key]))
+    if added := tuple(each for key, each in wanted.items() if key not in present):
+        await step.ask(AddRules(record.group_id, record.project, added))
+
+
+async def create_server(step: Step) -> None:
+    """Returns once the server has been built. Its volume is part of the build, so that both fit on one host."""
+    record, server, stage = step.record, step.instance.server, "creating its server"
+    if server is None and record.has_data:
+        raise ServiceError(ErrorKind.CONFLICT, "its server is gone; restore the instance from its backups")
+    if server is None:
+        host_name, disk_bytes = await step.read(lambda c: (free_host_name(c, record), root_bytes(c, record.image_id)))
+        wanted = NewServer(
+            part_name(record),
+            record.project,
+            record.flavor,
+            record.image_id,
+            zone=record.zone,
+            disk_bytes=disk_bytes,
+            storage=record.storage,
+            id=record.server_id,
+            first_boot=FirstBoot(host_name),
+            cards=(NewNic("", port=record.port_id),),
+            block_devices=(BlockDevice(size_bytes=record.size_bytes, type=record.volume_type, id=record.volume_id),),
+            description=_description(step),
+            any_name=True,
+        )
+        await step.ask(CreateServer(wanted))
+        raise Waiting(stage, pause_s=0)
+    if server.state is ServerState.ERROR:
+        raise ServiceError(ErrorKind.CONFLICT, f"its server has failed: {server.fault}")
+    if server.state is ServerState.BUILDING:
+        step.await_open(await step.tasks(server.id), stage)
+        raise Waiting(stage)
+    if server.restart is not Restart.ALWAYS:
+        await step.ask(SetServer(server.id, record.project, Restart.ALWAYS.value))
+
+
+async def change_server(step: Step) -> None:
+    """Disk, flavor and image. None of them needs the guest, so each can be the remedy for one that is down."""
+    record, server, volume = step.record, step.instance.server, step.instance.volume
+    assert server is not None
+    if volume and volume.size_bytes < record.size_bytes:
+        extend = ExtendVolume(volume.id, record.project, record.size_bytes)
+        await step.run_task(volume.id, "extend", extend, "growing its disk")
+    if server.flavor != record.flavor:
+        resize = ResizeServer(server.id, record.project, record.flavor, server.disk_bytes, or_hard=True)
+        await step.run_task(server.id, "resize", resize, "changing its flavor")
+    if server.image_id != record.image_id:
+        rebuild = RebuildServer(server.id, record.project, record.image_id)
+        await step.run_task(server.id, "rebuild", rebuild, "replacing its system disk")
+
+
+async def start_server(step: Step) -> None:
+    """After a failed change, or a stop by an administrator."""
+    server, stage = step.instance.server, "starting its server"
+    if server and server.state is ServerState.STOPPED:
+        step.await_open(await step.tasks(server.id), stage)
+        await step.run_task(server.id, "power", SwitchServer(server.id, server.project, PowerAction.START), stage)
+
+
+def as_it_is(step: Step) -> dict[str, Any]:
+    """The wanted values that undo a change that has failed."""
+    server, volume = step.instance.server, step.instance.volume
+    fields: dict[str, Any] = {} if step.instance.floating else {"public_network_id": ""}
+    fields |= {"flavor": server.flavor, "image_id": server.image_id} if server else {}
+    return fields | ({"size_bytes": volume.size_bytes} if volume else {})

@@ -1,0 +1,86 @@
+"""Test restores. The latest moment is restored into a scratch instance, which reads all its tables and deletes itself.
+
+The scratch instance lets nobody in, and archives nothing. It counts towards the project's quotas while it exists.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from scheduler.errors import ErrorKind, RequestError, ServiceError
+from scheduler.managed_databases.datastores import find_datastore
+from scheduler.managed_databases.engine.step import Step
+from scheduler.managed_databases.guest_protocol import JobKind
+from scheduler.managed_databases.instances import ask_for, new_record
+from scheduler.records import store
+from scheduler.records.databases import DatabaseRecord, DatabaseSource, DatabaseState, RestoreTest
+from scheduler.transactions.display_names import names_for
+from scheduler.transactions.operations import TransactionContext
+
+DAY_S: Final = 86400.0
+TEST_S_MAX: Final = DAY_S
+_COPIED: Final = ("project", "engine", "version", "flavor", "size_bytes", "network_id", "subnet_id", "volume_type")
+
+
+def is_due(record: DatabaseRecord, now_s: float) -> bool:
+    """The first test comes after a day, and so does the next after one that has not passed."""
+    last = record.last_test
+    pause_s = record.test_every_days * DAY_S if last.passed else DAY_S
+    return bool(record.test_every_days) and now_s > (last.at_s or record.created_s) + pause_s
+
+
+async def start_if_due(step: Step) -> None:
+    """Scheduled tests run one at a time in the whole cloud."""
+    record, repository = step.record, step.instance.repository
+    is_asked = record.test_asked_s > record.last_test.at_s
+    if not (repository and repository.latest_s and (is_asked or is_due(record, step.tenure.tools.now_s()))):
+        return
+    running = {each.tested_id for each in await step.read(lambda c: store.all_of(c, DatabaseRecord))} - {""}
+    if record.id in running or (running and not is_asked):
+        return
+    _, moment_s = await step.tenure.repositories.moments(repository)
+    view = await step.tenure.repositories.view(repository, moment_s)
+    source = DatabaseSource(
+        repository_id=record.id, name=record.name, moment_s=moment_s, bucket=repository.bucket, view=view
+    )
+
+    def add(transaction: TransactionContext) -> None:
+        connection, key = transaction.connection, transaction.new_id()
+        if store.get(connection, DatabaseRecord, record.id, lock=True).last_test != record.last_test:
+            return
+        try:  # the image that a real restore would get
+            image_id = find_datastore(connection, record.engine, record.version).image_id
+        except RequestError as error:
+            _note_result(transaction, record.id, None, str(error))
+            return
+        fields = {name: getattr(record, name) for name in _COPIED}
+        fields |= names_for(connection, DatabaseRecord, key, f"{record.name}-test", project=record.project)
+        fields |= {"image_id": image_id, "settings": step.instance.settings, "source": source, "tested_id": record.id}
+        store.add(connection, new_record(transaction, key, None, **fields))
+
+    await step.tenure.commit(add)
+
+
+def check_time(step: Step) -> None:
+    if step.tenure.tools.now_s() - step.record.created_s > TEST_S_MAX:
+        raise ServiceError(ErrorKind.CONFLICT, "it had not ended after a day")
+
+
+async def check_data(step: Step) -> None:
+    """For a scratch instance that runs."""
+    await end(step, True, (await step.run_job(step.record.id, JobKind.CHECK, "reading all tables")).text)
+
+
+async def end(step: Step, passed: bool | None, text: str) -> None:
+    def work(transaction: TransactionContext) -> None:
+        _note_result(transaction, step.record.tested_id, passed, text)
+        scratch = store.get(transaction.connection, DatabaseRecord, step.record.id, lock=True)
+        ask_for(transaction, scratch, state=DatabaseState.DELETING)
+
+    await step.tenure.commit(work)
+
+
+def _note_result(transaction: TransactionContext, instance_id: str, passed: bool | None, text: str) -> None:
+    if tested := store.find(transaction.connection, DatabaseRecord, instance_id, lock=True):
+        result = RestoreTest(at_s=max(transaction.now_s, tested.test_asked_s), passed=passed, text=text)
+        store.change(transaction.connection, DatabaseRecord, instance_id, last_test=result)

@@ -1,0 +1,149 @@
+"""One pass over one instance: what it has read, and its ways to act and to end.
+
+A pass does what is missing, in a fixed order. Where it would have to wait it raises `Waiting`, and the next pass begins
+at the top with fresh records. So a restart of the controller is nothing special.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, replace
+from typing import Any, Final, TypeVar
+
+from sqlalchemy import Connection
+
+from scheduler.errors import ErrorKind, ServiceError
+from scheduler.managed_databases.guest import call_guest
+from scheduler.managed_databases.guest_protocol import GuestCall, Job, JobKind, StartJob, Status
+from scheduler.managed_databases.instances import Instance
+from scheduler.managed_databases.repositories import Repositories
+from scheduler.records import store
+from scheduler.records.databases import DatabaseRecord
+from scheduler.records.secrets import PoolSecrets
+from scheduler.records.types import TaskRecord, TaskState
+from scheduler.requests.base import Request
+from scheduler.tasks.holds import is_held
+from scheduler.tasks.tools import CAPACITY, QUOTA, Tools
+from scheduler.transactions.operations import TransactionContext
+
+T = TypeVar("T")
+Guard = Callable[[Connection], None]
+Ask = Callable[[DatabaseRecord, Guard, Request[Any]], Awaitable[Any]]
+"""Sends a request for an instance's parts, with the rights of a member of its project."""
+
+_LACKS: Final = {QUOTA: ErrorKind.QUOTA, CAPACITY: ErrorKind.CAPACITY}
+
+
+class Waiting(Exception):
+    """Nobody's: the pass can't go on yet. The next one begins when the task or the guest has news.
+
+    With `pause_s` it begins after that time instead. `fault` is set if somebody has to act first.
+    """
+
+    def __init__(self, stage: str, task_id: int = 0, fault: str = "", *, pause_s: float | None = None) -> None:
+        super().__init__(stage)
+        self.stage, self.task_id, self.fault, self.pause_s = stage, task_id, fault, pause_s
+
+
+def is_final(error: ServiceError) -> bool:
+    """Whether repeating the step would not help."""
+    return error.kind not in (ErrorKind.BUSY, ErrorKind.UNAVAILABLE)
+
+
+@dataclass(frozen=True)
+class Tenure:
+    """What the holder of the lease works with."""
+
+    tools: Tools
+    secrets: PoolSecrets
+    repositories: Repositories
+    ask: Ask
+    guard: Guard
+
+    async def commit(self, work: Callable[[TransactionContext], T]) -> T:
+        def guarded(connection: Connection) -> T:
+            self.guard(connection)
+            return work(TransactionContext(connection, self.tools.now_s(), self.tools.new_id, secrets=self.secrets))
+
+        return await self.tools.database.transact(guarded)
+
+    async def check_lease(self) -> None:
+        await self.commit(lambda _: None)
+
+
+@dataclass
+class Step:
+    """`status` is None while the guest is silent; `silent_s` is for how long it has been, in this change."""
+
+    tenure: Tenure
+    instance: Instance
+    status: Status | None = None
+    silent_s: float = 0.0
+
+    @property
+    def record(self) -> DatabaseRecord:
+        return self.instance.record
+
+    async def read(self, work: Callable[[Connection], T]) -> T:
+        return await self.tenure.tools.database.look_up(work)
+
+    async def ask(self, request: Request[T]) -> T:
+        answer: T = await self.tenure.ask(self.record, self.tenure.guard, request)
+        return answer
+
+    async def call(self, call: GuestCall[T]) -> T:
+        """Change something in the guest."""
+        await self.tenure.check_lease()
+        return await call_guest(self.tenure.tools.pools, self.instance.server, call)
+
+    async def note(self, **facts: Any) -> None:
+        """Record what is true whatever has been asked for since."""
+        if any(getattr(self.record, name) != value for name, value in facts.items()):
+            await self.tenure.commit(
+                lambda each: store.change(each.connection, DatabaseRecord, self.record.id, **facts)
+            )
+            self.instance = replace(self.instance, record=replace(self.record, **facts))
+
+    async def conclude(self, **changes: Any) -> None:
+        """Record how the present change is doing, unless a request has replaced it."""
+
+        def work(transaction: TransactionContext) -> None:
+            now = store.find(transaction.connection, DatabaseRecord, self.record.id, lock=True)
+            if now and now.generation == self.record.generation:
+                store.change(transaction.connection, DatabaseRecord, now.id, **changes)
+
+        if any(getattr(self.record, name) != value for name, value in changes.items()):
+            await self.tenure.commit(work)
+
+    async def tasks(self, subject: str) -> list[TaskRecord]:
+        return await self.read(lambda connection: store.all_of(connection, TaskRecord, subject=subject))
+
+    async def run_task(self, subject: str, kind: str, request: Request[Any], stage: str) -> None:
+        """Returns once a task of this kind has succeeded in this operation. It sends the request only if none was made."""
+        tasks = await self.tasks(subject)
+        self.await_open(tasks, stage)
+        if (task := self.own_task(tasks, kind)) is None:
+            raise Waiting(stage, (await self.ask(request)).task_id)
+        if task.state is TaskState.FAILED:
+            raise ServiceError(_LACKS.get(task.data.lacks, ErrorKind.CONFLICT), task.error)
+
+    def own_task(self, tasks: list[TaskRecord], kind: str) -> TaskRecord | None:
+        own = (each for each in reversed(tasks) if (each.kind, each.data.request) == (kind, self.record.operation_id))
+        return next(own, None)
+
+    @staticmethod
+    def await_open(tasks: list[TaskRecord], stage: str) -> None:
+        for task in tasks:
+            if task.state is TaskState.OPEN:
+                raise Waiting(stage, task.id, f"task {task.id} is {task.error}" if is_held(task) else "")
+
+    async def run_job(self, job_id: str, kind: JobKind, stage: str) -> Job:
+        """Returns once the guest's job is done. Raises ServiceError if it has failed."""
+        job = next((each for each in self.status.jobs if each.id == job_id), None) if self.status else None
+        if job is None and self.status is not None:
+            await self.call(StartJob(job_id, kind))
+        if job is None or job.state == "running":
+            raise Waiting(stage)
+        if job.state != "done":
+            raise ServiceError(ErrorKind.CONFLICT, job.text or f"the guest's job {kind} has failed")
+        return job

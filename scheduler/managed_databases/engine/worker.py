@@ -1,0 +1,243 @@
+"""The loop of one instance: ask the guest, record what it says, make a pass, and wait for news.
+
+What it keeps in memory only spaces its work out. A new worker needs none of it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+import structlog
+import trio
+from sqlalchemy import Connection
+from sqlalchemy.exc import DBAPIError
+
+from scheduler.errors import ErrorKind, SchedulerError, ServiceError
+from scheduler.managed_databases.engine import backups, parts, restore_tests
+from scheduler.managed_databases.engine.converge import Grants, converge
+from scheduler.managed_databases.engine.deletion import delete
+from scheduler.managed_databases.engine.step import Step, Tenure, Waiting, is_final
+from scheduler.managed_databases.guest import call_guest
+from scheduler.managed_databases.guest_protocol import ReadStatus, Status
+from scheduler.managed_databases.instances import Instance, ask_for, read_instance
+from scheduler.managed_databases.problems import used_share
+from scheduler.records import store
+from scheduler.records.databases import BaseBackup, DatabaseRecord, DatabaseReport, DatabaseState
+from scheduler.records.types import ServerState
+from scheduler.requests.tasks import WaitForTask
+from scheduler.tasks.periodic import describe
+from scheduler.transactions.operations import TransactionContext
+
+POLL_S: Final = 30.0
+RECORD_S: Final = 55.0
+"""How often figures and restorable moments are recorded, if nothing else changes."""
+WAIT_S: Final = 15.0
+PAUSE_S_MIN: Final = 0.25
+"""Between two questions, so that a guest can't keep the controller busy."""
+GROW_AT_SHARE: Final = 0.8
+GROW_RETRY_S: Final = 600.0
+BASE_BACKUPS_MAX: Final = 50
+GIB: Final = 1 << 30
+OnStatus = Callable[[DatabaseRecord, Status, float | None], None]
+"""Gets each answer of a guest that has data, with the archive's lag in seconds; None before the first backup."""
+
+log = structlog.get_logger("scheduler.databases")
+
+
+def grown_bytes(record: DatabaseRecord, status: Status) -> int:
+    """The size that the disk should have: a quarter more when it fills up. Pure."""
+    if used_share(record) < GROW_AT_SHARE or status.disk_bytes < record.size_bytes:
+        return record.size_bytes
+    return max(record.size_bytes, min(math.ceil(record.size_bytes * 1.25 / GIB) * GIB, record.size_bytes_max))
+
+
+def report_of(before: DatabaseReport, status: Status | None, error: str, now_s: float) -> DatabaseReport:
+    """A silent guest keeps its figures. Pure."""
+    phase = str(status.phase) if status else ""
+    since_s = before.since_s if before.at_s and phase == before.phase else now_s
+    report = replace(before, at_s=now_s, phase=phase, since_s=since_s, error=status.error if status else error)
+    if status is None:
+        return report
+    copied = ("version", "needs_restart", "has_root", "capacity_bytes", "used_bytes", "data_bytes", "connection_count")
+    newest = sorted(status.backups, key=lambda each: each.ended_s)[-BASE_BACKUPS_MAX:]
+    return replace(
+        report,
+        base_backups=tuple(
+            BaseBackup(is_full=b.is_full, ended_s=b.ended_s, stored_bytes=b.stored_bytes) for b in newest
+        ),
+        **{name: getattr(status, name) for name in (*copied, "archive_error", "backup_error")},
+    )
+
+
+def _essence(report: DatabaseReport) -> tuple[object, ...]:
+    return report.phase, report.version, report.needs_restart, report.has_root, report.capacity_bytes
+
+
+class Worker:
+    def __init__(self, tenure: Tenure, instance_id: str, on_status: OnStatus) -> None:
+        self._tenure, self._id, self._on_status = tenure, instance_id, on_status
+        self.error: Exception | None = None
+        """A defect that ended the last pass."""
+        self._woken = trio.Event()
+        self._grants: Grants = {}
+        self._generation, self._heard_s = -1, 0.0
+        self._recorded_s = self._grown_s = -math.inf
+        self._failure_count = 0
+
+    def wake(self) -> None:
+        self._woken.set()
+
+    async def run(self) -> None:
+        """Until the instance is gone."""
+        status, waiting = None, None
+        while True:
+            self._woken, began_s = trio.Event(), trio.current_time()
+            try:
+                if (instance := await self._tenure.tools.database.look_up(self._read)) is None:
+                    return
+                step = Step(self._tenure, instance)
+                waiting = await self._pass(step, status)
+                self.error, status = None, await self._wait(step, waiting, began_s)
+            except Exception as error:
+                if not isinstance(error, ServiceError | SchedulerError | DBAPIError):
+                    self.error = error
+                    log.exception("a pass over a database instance failed", instance=self._id)
+                status = None
+                with trio.move_on_after(WAIT_S):
+                    await self._woken.wait()
+
+    def _read(self, connection: Connection) -> Instance | None:
+        record = store.find(connection, DatabaseRecord, self._id)
+        return record and read_instance(connection, record)
+
+    async def _pass(self, step: Step, fresh: Status | None) -> Waiting | None:
+        """Returns what it waits for; None if there is nothing to do."""
+        record = step.record
+        if record.state is DatabaseState.ERROR:
+            return None
+        await self._observe(step, fresh)
+        is_backing_up = False
+        if step.record.has_data and not record.tested_id and record.state is not DatabaseState.DELETING:
+            with suppress(ServiceError):  # the problems of the instance show what stays undone
+                is_backing_up = await self._maintain(step)
+        is_settled = record.applied_generation == record.generation
+        if is_settled and step.status is None:
+            return None
+        try:
+            await self._change(step, is_settled)
+            self._failure_count = 0
+        except Waiting as waiting:
+            if not is_settled:
+                await step.conclude(stage=waiting.stage, fault=waiting.fault)
+            return waiting
+        except (ServiceError, SchedulerError) as error:
+            if not is_settled:
+                return await self._fail(step, error)
+            log.info("a database instance differs from its record", instance=self._id, reason=describe(error))
+        return Waiting("") if is_backing_up else None
+
+    async def _change(self, step: Step, is_settled: bool) -> None:
+        record = step.record
+        if record.state is DatabaseState.DELETING:
+            await delete(step, self._grants)
+            return
+        if record.tested_id:
+            restore_tests.check_time(step)
+        await converge(step, self._grants)
+        if record.tested_id:
+            await restore_tests.check_data(step)
+        elif not is_settled:
+            await step.conclude(state=DatabaseState.ACTIVE, applied_generation=record.generation, stage="", fault="")
+
+    async def _fail(self, step: Step, error: Exception) -> Waiting | None:
+        """Repeat the step later, or end the change."""
+        record, fault = step.record, str(error)
+        if record.state is DatabaseState.DELETING or (isinstance(error, ServiceError) and not is_final(error)):
+            self._failure_count += 1
+            await step.conclude(fault=fault if self._failure_count > 2 else record.fault)
+            return Waiting(record.stage, pause_s=min(POLL_S, 2.0 ** (min(self._failure_count, 9) - 2)))
+        if record.tested_id:
+            has_no_room = isinstance(error, ServiceError) and error.kind in (ErrorKind.QUOTA, ErrorKind.CAPACITY)
+            await restore_tests.end(step, None if has_no_room or step.instance.server is None else False, fault)
+        elif record.has_data:
+            ended = {"state": DatabaseState.ACTIVE, "applied_generation": record.generation, "stage": ""}
+            await step.conclude(fault=fault, **ended, **parts.as_it_is(step))
+        else:
+            await step.conclude(state=DatabaseState.ERROR, stage="", fault=fault)
+        return None
+
+    async def _observe(self, step: Step, fresh: Status | None) -> None:
+        tools, server, error = self._tenure.tools, step.instance.server, ""
+        is_new, self._generation = step.record.generation != self._generation, step.record.generation
+        if is_new or server is None or server.state is ServerState.BUILDING:
+            self._heard_s = trio.current_time()
+        if server is None:
+            return
+        try:
+            question = ReadStatus(now_s=tools.now_s() if tools.is_time_agreed() else 0.0)
+            step.status = (not is_new and fresh) or await call_guest(tools.pools, server, question)
+            self._heard_s = trio.current_time()
+        except ServiceError as failure:
+            error = str(failure)
+        step.silent_s = trio.current_time() - self._heard_s
+        before, has_data = step.record.report, step.record.has_data or bool(step.status and step.status.has_data)
+        report = report_of(before, step.status, error, tools.now_s())
+        if _essence(report) != _essence(before) or not 0 <= report.at_s - before.at_s < RECORD_S:
+            await step.note(report=report, has_data=has_data)
+        else:
+            await step.note(has_data=has_data)
+
+    async def _maintain(self, step: Step) -> bool:
+        """What goes on beside changes. Returns whether a named backup is being taken."""
+        record, status, repository = step.record, step.status, step.instance.repository
+        latest_s = repository.latest_s if repository else 0.0
+        try:
+            if status and (size_bytes := grown_bytes(record, status)) > record.size_bytes:
+                await self._grow(step, size_bytes)
+            if repository and (not latest_s or trio.current_time() - self._recorded_s >= RECORD_S):
+                latest_s, self._recorded_s = await backups.read_moments(self._tenure, repository), trio.current_time()
+        finally:
+            if status:
+                self._on_status(record, status, max(0.0, self._tenure.tools.now_s() - latest_s) if latest_s else None)
+        await restore_tests.start_if_due(step)
+        has_no_backup = status is not None and not latest_s and not status.backup_error
+        return await backups.take_backups(step) or has_no_backup
+
+    async def _grow(self, step: Step, size_bytes: int) -> None:
+        def work(transaction: TransactionContext) -> None:
+            now = store.get(transaction.connection, DatabaseRecord, self._id, lock=True)
+            if now.generation == now.applied_generation == step.record.generation:
+                ask_for(transaction, now, state=DatabaseState.RESIZING, size_bytes=size_bytes)
+
+        if not step.record.fault or trio.current_time() - self._grown_s >= GROW_RETRY_S:
+            self._grown_s = trio.current_time()
+            await self._tenure.commit(work)
+
+    async def _wait(self, step: Step, waiting: Waiting | None, began_s: float) -> Status | None:
+        """Until there may be something to do. Returns the guest's status if that is what has changed."""
+        status = None
+
+        async def news() -> None:
+            nonlocal status
+            if waiting is None or waiting.pause_s is not None:
+                is_down = step.record.has_data and step.status is None
+                await trio.sleep((POLL_S / 6 if is_down else POLL_S) if waiting is None else waiting.pause_s or 0)
+            elif waiting.task_id:
+                await step.ask(WaitForTask(waiting.task_id, WAIT_S, step.record.project))
+            else:
+                if step.status is not None:
+                    question = ReadStatus(step.status.token, WAIT_S)
+                    with suppress(ServiceError):
+                        status = await call_guest(self._tenure.tools.pools, step.instance.server, question)
+                await trio.sleep_until(began_s + min(max(PAUSE_S_MIN, step.silent_s / 100), WAIT_S))
+            nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(news)
+            await self._woken.wait()
+            nursery.cancel_scope.cancel()
+        return status

@@ -1,0 +1,85 @@
+"""Calls an instance's guest.
+
+Invariant: an answer has its declared type and is bounded, whatever the guest sends. Its text is printable, and its
+numbers are finite and not negative.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, is_dataclass
+from enum import Enum
+from functools import cache
+from types import NoneType
+from typing import Any, Final, cast, get_args, get_origin, get_type_hints
+
+from scheduler.drivers.capabilities import program_verbs
+from scheduler.drivers.hypervisor import HypervisorError, Refused
+from scheduler.errors import ErrorKind, ServiceError
+from scheduler.managed_databases.guest_protocol import A, GuestCall, ReadLog
+from scheduler.pools.links import Pools
+from scheduler.records.types import ServerRecord, ServerState
+
+CALL_S_MAX: Final = 60.0
+TEXT_CHARACTERS_MAX: Final = 400
+ITEMS_MAX: Final = 5000
+NUMBER_MAX: Final = {int: 2**62, float: 1e11}
+"""A float is a time, and must be one that can be printed."""
+_KINDS: Final = {"invalid": ErrorKind.INVALID, "missing": ErrorKind.NOT_FOUND, "exists": ErrorKind.CONFLICT}
+_fields_of = cache(get_type_hints)
+
+
+async def call_guest(pools: Pools, server: ServerRecord | None, call: GuestCall[A]) -> A:
+    """ServiceError, which names no host. It is UNAVAILABLE unless the guest itself has refused."""
+    if server is None or server.state is not ServerState.ACTIVE:
+        raise ServiceError(
+            ErrorKind.UNAVAILABLE, f"the instance's server is {server.state.value if server else 'gone'}"
+        )
+    given = json.dumps({"verb": type(call).__name__, **asdict(cast("Any", call))}).encode()
+    try:
+        if (programs := program_verbs(pools.hypervisor(server.pool_id))) is None:
+            raise ServiceError(ErrorKind.UNAVAILABLE, "the instance's server is not on a libvirt host")
+        output = await programs.run(server.id, given, CALL_S_MAX)
+    except HypervisorError as error:
+        problem = "can't run its program" if isinstance(error, Refused) else "does not answer"
+        raise ServiceError(ErrorKind.UNAVAILABLE, f"the instance's guest {problem}") from error
+    return read_answer(call, output)
+
+
+def read_answer(call: GuestCall[A], output: bytes) -> A:
+    """ServiceError. Pure."""
+    try:
+        message = json.loads(output)
+        if "error" in message:
+            kind = _KINDS.get(message.get("kind"), ErrorKind.UNAVAILABLE)
+            raise ServiceError(kind, _checked(message["error"], str))
+        if isinstance(call, ReadLog):
+            return cast(
+                "A", "\n".join(map(_printable, message["answer"].expandtabs(4).splitlines()[-call.line_count :]))
+            )
+        return cast("A", _checked(message["answer"], get_args(cast("Any", call).__orig_bases__[0])[0]))
+    except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
+        raise ServiceError(ErrorKind.UNAVAILABLE, "the instance's guest gave an answer that makes no sense") from None
+
+
+def _printable(text: str) -> str:
+    return text if text.isprintable() else "".join(each if each.isprintable() else "?" for each in text)
+
+
+def _checked(value: Any, hint: Any) -> Any:
+    """Raises ValueError or TypeError."""
+    if hint is NoneType:
+        return None
+    if hint is str and isinstance(value, str):
+        return _printable(value[:TEXT_CHARACTERS_MAX].replace("\n", " ").replace("\t", " "))
+    if hint is bool and isinstance(value, bool):
+        return value
+    if hint in NUMBER_MAX and type(value) in (int, float) and 0 <= value <= NUMBER_MAX[hint]:
+        return hint(value)
+    if get_origin(hint) is tuple and isinstance(value, list):
+        return tuple(_checked(each, get_args(hint)[0]) for each in value[:ITEMS_MAX])
+    if isinstance(hint, type) and issubclass(hint, Enum):
+        return hint(value)
+    if isinstance(hint, type) and is_dataclass(hint) and isinstance(value, dict):
+        return hint(**{name: _checked(value[name], each) for name, each in _fields_of(hint).items() if name in value})
+    raise TypeError(hint)

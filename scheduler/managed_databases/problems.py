@@ -1,0 +1,81 @@
+"""What is wrong with an instance, for `database show`, `status` and alerts. Pure.
+
+The archive is judged by what the store has, not by what the guest says.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from scheduler.managed_databases.guest_protocol import Phase
+from scheduler.records.databases import DatabaseRecord, DatabaseState, RepositoryRecord
+from scheduler.requests.answers.databases import DatabaseProblem
+
+DOWN_AFTER_S: Final = 120.0
+"""Longer than a restart or a failover."""
+REPORT_AGE_S_MAX: Final = 300.0
+STUCK_AFTER_S: Final = 900.0
+ARCHIVE_LAG_S_MAX: Final = 300.0
+"""The guest archives every minute, and the controller looks as often."""
+FIRST_BACKUP_S_MAX: Final = 6 * 3600.0
+FULL_SHARE: Final = 0.85
+
+
+def is_healthy(record: DatabaseRecord, now_s: float) -> bool:
+    return record.report.phase == Phase.RUNNING and now_s - record.report.at_s < REPORT_AGE_S_MAX
+
+
+def used_share(record: DatabaseRecord) -> float:
+    return min(1.0, record.report.used_bytes / record.report.capacity_bytes) if record.report.capacity_bytes else 0.0
+
+
+def problems_of(record: DatabaseRecord, repository: RepositoryRecord | None, now_s: float) -> Iterator[DatabaseProblem]:
+    report = record.report
+    is_changing = record.state is not DatabaseState.ERROR and record.applied_generation != record.generation
+    if is_changing and record.fault and now_s - record.changed_s > STUCK_AFTER_S:
+        yield DatabaseProblem("stuck", f"its last change can't be finished: {record.fault}")
+    if not record.has_data or record.state in (DatabaseState.DELETING, DatabaseState.ERROR):
+        return
+    if is_healthy(record, now_s):
+        yield from _backup_problems(record, repository.latest_s if repository else 0.0, now_s)
+    elif report.phase == Phase.RUNNING:
+        yield DatabaseProblem("down", f"no controller has looked at it for {_span(now_s - report.at_s)}; see its log")
+    elif now_s - report.since_s > DOWN_AFTER_S:
+        reason = report.error or f"it is {report.phase}"
+        advice = "see `ringstead database log`, or restart it"
+        yield DatabaseProblem("down", f"it has been down for {_span(now_s - report.since_s)}: {reason}; {advice}")
+    if (share := used_share(record)) >= FULL_SHARE:
+        yield DatabaseProblem(
+            "disk", f"its disk is {int(share * 100)} % full; grow it with `ringstead database resize`"
+        )
+    if record.last_test.at_s and not record.last_test.passed:
+        result = "could not run" if record.last_test.passed is None else "failed"
+        advice = "`ringstead database test` tries again"
+        yield DatabaseProblem("test", f"its last test restore {result}: {record.last_test.text}; {advice}")
+
+
+def _backup_problems(record: DatabaseRecord, latest_s: float, now_s: float) -> Iterator[DatabaseProblem]:
+    report = record.report
+    running_s = now_s - report.since_s
+    if not latest_s:
+        error = report.archive_error or report.backup_error
+        if running_s > (ARCHIVE_LAG_S_MAX if error else FIRST_BACKUP_S_MAX):
+            yield DatabaseProblem("archive", f"it has no backup yet: {error or 'the first one has not ended'}")
+        return
+    if min(now_s - latest_s, running_s * 2) > ARCHIVE_LAG_S_MAX:  # after an outage it has some time to catch up
+        reason = report.archive_error or "check that the object store takes writes"
+        yield DatabaseProblem(
+            "archive", f"the last {_span(now_s - latest_s)} are not archived, and fill its disk: {reason}"
+        )
+    age_s = now_s - max((each.ended_s for each in report.base_backups), default=report.since_s)
+    if age_s > (2 * record.backup_every_hours + 1) * 3600:
+        reason = report.backup_error or "try `ringstead database backup`"
+        yield DatabaseProblem("backup", f"it has had no base backup for {_span(age_s)}: {reason}")
+
+
+def _span(seconds: float) -> str:
+    for unit, length_s in (("days", 86400), ("hours", 3600), ("minutes", 60)):
+        if seconds >= 2 * length_s:
+            return f"{int(seconds // length_s)} {unit}"
+    return f"{int(seconds)} seconds"

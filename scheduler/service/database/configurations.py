@@ -1,0 +1,94 @@
+"""Configurations: settings that several instances share."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from sqlalchemy import Connection
+
+from scheduler import references
+from scheduler.lifecycle.servers.labels import check_description
+from scheduler.managed_databases.datastores import ENGINES, find_datastore
+from scheduler.managed_databases.instances import ask_for
+from scheduler.records import store
+from scheduler.records.databases import DatabaseConfigurationRecord as Configuration
+from scheduler.records.databases import DatabaseRecord
+from scheduler.requests import databases as requests
+from scheduler.requests.answers.databases import ConfigurationDetails
+from scheduler.service.database.checks import checked_settings
+from scheduler.service.repeats import repeatable
+from scheduler.service.service import Context, handles
+from scheduler.transactions.display_names import displayed, names_for
+from scheduler.transactions.new_records import add_record
+from scheduler.transactions.operations import InUse, TransactionContext, check_name
+
+
+def _details(connection: Connection, record: Configuration) -> ConfigurationDetails:
+    users = store.all_of(connection, DatabaseRecord, configuration_id=record.id)
+    return ConfigurationDetails(record, tuple((each.id, displayed(each)) for each in users))
+
+
+@handles(requests.CreateDatabaseConfiguration)
+@repeatable(Configuration, lambda transaction, record: _details(transaction.connection, record))
+async def create_configuration(request: requests.CreateDatabaseConfiguration, context: Context) -> ConfigurationDetails:
+    def create(transaction: TransactionContext) -> ConfigurationDetails:
+        datastore, now_s = find_datastore(transaction.connection, request.engine, request.version), transaction.now_s
+        record = Configuration(
+            request.id, request.name, request.project, datastore.engine, datastore.version, now_s, now_s
+        )
+        settings = checked_settings(ENGINES[datastore.engine], {}, request.settings)
+        record = replace(record, description=check_description(request.description), settings=settings)
+        return ConfigurationDetails(add_record(transaction, record, any_name=request.any_name))
+
+    return await context.request(create)
+
+
+@handles(requests.ListDatabaseConfigurations)
+async def list_configurations(
+    request: requests.ListDatabaseConfigurations, context: Context
+) -> tuple[ConfigurationDetails, ...]:
+    def read(connection: Connection) -> tuple[ConfigurationDetails, ...]:
+        found = store.of_project(connection, Configuration, request.project, request.id)
+        return tuple(_details(connection, each) for each in context.visible("database-configuration", found))
+
+    return await context.read(read)
+
+
+@handles(requests.UpdateDatabaseConfiguration)
+async def update_configuration(request: requests.UpdateDatabaseConfiguration, context: Context) -> ConfigurationDetails:
+    def update(transaction: TransactionContext) -> ConfigurationDetails:
+        connection = transaction.connection
+        record = references.owned(connection, Configuration, request.name, request.project, lock=True)
+        settings = checked_settings(
+            ENGINES[record.engine], {} if request.replaces else record.settings, request.settings
+        )
+        changes: dict[str, Any] = {"settings": settings, "changed_s": transaction.now_s}
+        if request.description is not None:
+            changes["description"] = check_description(request.description)
+        if request.new_name is not None:
+            name = request.new_name if request.any_name else check_name("configuration", request.new_name)
+            changes |= names_for(connection, Configuration, record.id, name, project=record.project)
+        store.change(connection, Configuration, record.id, **changes)
+        details = _details(connection, replace(record, **changes))
+        for key, _ in details.instances if settings != record.settings else ():
+            instance = store.get(connection, DatabaseRecord, key, lock=True)
+            ask_for(transaction, instance, fault=instance.fault)
+        return details
+
+    answer = await context.request(update)
+    context.service.databases.wake()
+    return answer
+
+
+@handles(requests.DeleteDatabaseConfiguration)
+async def delete_configuration(request: requests.DeleteDatabaseConfiguration, context: Context) -> ConfigurationDetails:
+    def delete(transaction: TransactionContext) -> ConfigurationDetails:
+        record = references.owned(transaction.connection, Configuration, request.name, request.project, lock=True)
+        details = _details(transaction.connection, record)
+        for _, name in details.instances:
+            raise InUse(f"database instance {name} uses configuration {record.name}; detach it first")
+        store.remove(transaction.connection, Configuration, record.id)
+        return details
+
+    return await context.request(delete)

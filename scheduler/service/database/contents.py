@@ -1,0 +1,107 @@
+"""Passes requests about an instance's users, databases and log to its guest. The controller keeps no copy of them."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any, Final
+
+from scheduler import references
+from scheduler.errors import RequestError
+from scheduler.managed_databases import guest_protocol as guest
+from scheduler.managed_databases.datastores import ENGINES, DatabaseEngine
+from scheduler.managed_databases.guest import call_guest
+from scheduler.managed_databases.guest_protocol import A
+from scheduler.records import store
+from scheduler.records.databases import DatabaseRecord
+from scheduler.records.types import ServerRecord
+from scheduler.requests import database_contents as requests
+from scheduler.requests.answers.databases import DatabaseUser, LogicalDatabase
+from scheduler.requests.base import InProject
+from scheduler.requests.databases import ShowDatabaseLog
+from scheduler.service.database import checks
+from scheduler.service.database.changes import built_instance
+from scheduler.service.service import Context, handles
+from scheduler.transactions.operations import TransactionContext
+
+LOG_LINES_MAX: Final = 5000
+
+
+async def _open(request: InProject[Any], context: Context) -> tuple[DatabaseRecord, DatabaseEngine]:
+    record = await context.read(lambda connection: built_instance(connection, request.name, request.project))
+    return record, ENGINES[record.engine]
+
+
+async def _call(context: Context, record: DatabaseRecord, call: guest.GuestCall[A]) -> A:
+    server = await context.read(lambda connection: store.find(connection, ServerRecord, record.server_id))
+    return await call_guest(context.pools, server, call)
+
+
+@handles(ShowDatabaseLog)
+async def show_log(request: ShowDatabaseLog, context: Context) -> str:
+    if not 1 <= request.line_count <= LOG_LINES_MAX:
+        raise RequestError(f"ask for 1 to {LOG_LINES_MAX} lines of the log")
+    record = await context.read(lambda c: references.owned(c, DatabaseRecord, request.name, request.project))
+    return await _call(context, record, guest.ReadLog(request.line_count))
+
+
+@handles(requests.ListDatabaseUsers)
+async def list_users(request: requests.ListDatabaseUsers, context: Context) -> tuple[DatabaseUser, ...]:
+    record, _ = await _open(request, context)
+    return await _call(context, record, guest.ListUsers())
+
+
+@handles(requests.AddDatabaseUsers)
+async def add_users(request: requests.AddDatabaseUsers, context: Context) -> None:
+    record, engine = await _open(request, context)
+    await _call(context, record, await checks.additions(engine, (), request.users))
+
+
+@handles(requests.UpdateDatabaseUser)
+async def update_user(request: requests.UpdateDatabaseUser, context: Context) -> None:
+    record, engine = await _open(request, context)
+    for name in (request.user, request.new_user or request.user):
+        engine.check_name("user", name)
+    checks.check_databases(engine, (*request.granted, *request.revoked))
+    verifier = request.password and checks.new_verifier(engine, request.password)
+    await _call(
+        context, record, guest.ChangeUser(request.user, verifier, request.new_user, request.granted, request.revoked)
+    )
+
+
+@handles(requests.DeleteDatabaseUser)
+async def delete_user(request: requests.DeleteDatabaseUser, context: Context) -> None:
+    record, engine = await _open(request, context)
+    engine.check_name("user", request.user)
+    await _call(context, record, guest.DeleteUser(request.user))
+
+
+@handles(requests.ListLogicalDatabases)
+async def list_logical(request: requests.ListLogicalDatabases, context: Context) -> tuple[LogicalDatabase, ...]:
+    record, _ = await _open(request, context)
+    return await _call(context, record, guest.ListDatabases())
+
+
+@handles(requests.AddLogicalDatabases)
+async def add_logical(request: requests.AddLogicalDatabases, context: Context) -> None:
+    record, engine = await _open(request, context)
+    await _call(context, record, await checks.additions(engine, request.databases, ()))
+
+
+@handles(requests.DeleteLogicalDatabase)
+async def delete_logical(request: requests.DeleteLogicalDatabase, context: Context) -> None:
+    record, engine = await _open(request, context)
+    engine.check_name("database", request.database)
+    await _call(context, record, guest.DeleteDatabase(request.database))
+
+
+@handles(requests.SetDatabaseRoot)
+async def set_root(request: requests.SetDatabaseRoot, context: Context) -> None:
+    record, engine = await _open(request, context)
+    await _call(context, record, guest.SetRoot(request.password and checks.new_verifier(engine, request.password)))
+
+    def note(transaction: TransactionContext) -> None:
+        if now := store.find(transaction.connection, DatabaseRecord, record.id, lock=True):
+            report = replace(now.report, has_root=bool(request.password))
+            store.change(transaction.connection, DatabaseRecord, record.id, report=report)
+
+    await context.request(note)

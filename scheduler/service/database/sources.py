@@ -1,0 +1,101 @@
+"""Finds the repository, the moment and the view that a restore reads."""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import Final
+
+import trio
+from sqlalchemy import Connection
+
+from scheduler import references
+from scheduler.errors import RequestError, ServiceError
+from scheduler.managed_databases.engine.backups import note_moments
+from scheduler.managed_databases.guest import call_guest
+from scheduler.managed_databases.guest_protocol import JobKind, ReadStatus, StartJob
+from scheduler.managed_databases.instances import read_instance
+from scheduler.managed_databases.problems import is_healthy
+from scheduler.records import store
+from scheduler.records.databases import (
+    DatabaseBackupRecord,
+    DatabaseBackupState,
+    DatabaseRecord,
+    DatabaseSource,
+    RepositoryRecord,
+)
+from scheduler.requests.databases import CreateDatabase
+from scheduler.service.database.checks import repositories_of
+from scheduler.service.service import Context
+from scheduler.transactions.operations import WrongStateForThis
+
+ARCHIVE_S_MAX: Final = 25.0
+"""How long a restore waits for a running instance to archive its newest log."""
+MOMENT_S_MAX: Final = 1e11
+
+
+async def find_source(request: CreateDatabase, context: Context) -> tuple[RepositoryRecord, DatabaseSource]:
+    """RequestError with the range, for a moment outside it."""
+    repository, moment_s = await context.read(lambda connection: _named(connection, request))
+    repositories = repositories_of(context)
+    earliest_s, latest_s = await repositories.moments(repository)
+    if moment_s is None or latest_s < moment_s <= context.tools.now_s() + ARCHIVE_S_MAX:
+        await _archive_now(context, repository.id)
+        earliest_s, latest_s = await repositories.moments(repository)
+    await context.read(lambda connection: note_moments(connection, repository.id, earliest_s, latest_s))
+    if not latest_s:
+        raise WrongStateForThis(
+            f"{repository.name} has no backup yet; wait until `ringstead database show` gives a range"
+        )
+    moment_s = latest_s if moment_s is None else moment_s
+    if not earliest_s <= moment_s <= latest_s:
+        first_s, last_s = math.ceil(earliest_s), math.floor(latest_s)
+        first, last = map(_text, (first_s, last_s) if first_s <= last_s else (earliest_s, latest_s))
+        raise RequestError(
+            f"{repository.name} can't be restored to {_text(moment_s)}; choose a moment from {first} to {last}"
+        )
+    view = await repositories.view(repository, moment_s)
+    return repository, DatabaseSource(
+        repository_id=repository.id, name=repository.name, moment_s=moment_s, bucket=repository.bucket, view=view
+    )
+
+
+def _text(time_s: float) -> str:
+    return f"{datetime.fromtimestamp(time_s, UTC).replace(tzinfo=None).isoformat(' ')} UTC"
+
+
+def _named(connection: Connection, request: CreateDatabase) -> tuple[RepositoryRecord, float | None]:
+    name, moment_s = request.source, request.moment_s
+    if request.backup:
+        if name or moment_s is not None:
+            raise RequestError("a restore takes a backup, or an instance and a moment, but not both")
+        backup = references.owned(connection, DatabaseBackupRecord, request.backup, request.project)
+        if backup.state is not DatabaseBackupState.COMPLETED:
+            raise WrongStateForThis(f"backup {backup.name} is {backup.state.value}, so it can't be restored")
+        name, moment_s = backup.instance_id, backup.moment_s
+    if moment_s is not None and not 0 <= moment_s < MOMENT_S_MAX:
+        raise RequestError("the moment is not a time between 1970 and 5000")
+    if not (found := references.find_repositories(connection, name, request.project)):
+        raise store.NoSuchName(RepositoryRecord, name, request.project, "`ringstead database list` shows the backups")
+    # A name is used again after a deletion, so the moment says which instance is meant.
+    had_it = (each for each in found if moment_s is None or each.description.created_s <= moment_s)
+    return next(had_it, found[-1]), moment_s
+
+
+async def _archive_now(context: Context, instance_id: str) -> None:
+    """Without an answer in time, the restore goes on with what the store has."""
+    instance = await context.read(
+        lambda c: (found := store.find(c, DatabaseRecord, instance_id)) and read_instance(c, found)
+    )
+    if instance is None or not is_healthy(instance.record, context.tools.now_s()):
+        return
+    job_id, token = context.tools.new_id(), ""
+    with trio.move_on_after(ARCHIVE_S_MAX), suppress(ServiceError):
+        await call_guest(context.pools, instance.server, StartJob(job_id, JobKind.ARCHIVE))
+        while True:
+            status = await call_guest(context.pools, instance.server, ReadStatus(token, ARCHIVE_S_MAX / 2))
+            if not any(job.id == job_id and job.state == "running" for job in status.jobs):
+                return
+            token = status.token
+            await trio.sleep(0.1)
