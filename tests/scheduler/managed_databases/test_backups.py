@@ -1,0 +1,110 @@
+"""Restores, named backups, test restores and retention, with model guests."""
+
+import pytest
+import trio
+
+from scheduler.errors import ServiceError
+from scheduler.records.databases import DatabaseBackupState, DatabaseRecord, DatabaseState
+from scheduler.requests import databases as requests
+from tests.support.databases import database_cloud
+
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+DAY_S = 86400
+
+
+def leap(cloud, seconds):
+    """The time of day jumps, so that no poll runs meanwhile."""
+    now_s = cloud.world.now_s
+    cloud.world.now_s = lambda: now_s() + seconds
+    vars(cloud.service.tools)["now_s"] = cloud.world.now_s
+
+
+async def test_a_restore_has_what_was_committed_before_its_moment():
+    """The moment may be newer than the archive, and the new instance has the old one's properties."""
+    async with database_cloud() as cloud:
+        shop = await cloud.create("shop", flavor="medium", settings={"work_mem": "9MB"}, retention_days=3)
+        await trio.sleep(2)
+        moment_s = cloud.guest(shop).commit("before")
+        await trio.sleep(1)
+        cloud.guest(shop).commit("after")
+        before = await cloud.create("before", source="shop", moment_s=moment_s)
+        assert cloud.guest(before).values == ["before"]
+        record = before.record
+        assert (record.flavor, record.settings, record.retention_days) == ("medium", {"work_mem": "9MB"}, 3)
+        assert before.repository.bucket != shop.repository.bucket
+        assert cloud.guest(await cloud.create("latest", source="shop")).values == ["before", "after"]
+
+
+@pytest.mark.parametrize("offset_s", [-3600, 3600])
+async def test_a_moment_outside_the_range_is_refused_with_the_range(offset_s):
+    """The range is rounded inward."""
+    async with database_cloud() as cloud:
+        await cloud.create("shop")
+        await trio.sleep(70)
+        request = requests.CreateDatabase("x", "demo", source="shop", moment_s=cloud.world.now_s() + offset_s)
+        with pytest.raises(ServiceError, match=r"from 2023-11-14 22:13:\d\d UTC to 2023-11-14 22:14:\d\d UTC"):
+            await cloud.ask(request)
+
+
+async def test_backups_outlive_their_instance_until_their_retention_ends():
+    """They have its last transaction, also when its name is used again."""
+    async with database_cloud() as cloud:
+        shop = await cloud.create("shop", retention_days=2, test_every_days=0)
+        await trio.sleep(2)
+        moment_s = cloud.guest(shop).commit("last")
+        await cloud.delete("shop")
+        await trio.sleep(2)
+        await cloud.create("shop", test_every_days=0)
+        leap(cloud, DAY_S)
+        await trio.sleep(310)
+        assert cloud.guest(await cloud.create("old", source="shop", moment_s=moment_s)).values == ["last"]
+        leap(cloud, DAY_S)
+        await trio.sleep(310)
+        assert shop.repository.bucket not in cloud.repositories.buckets
+        assert shop.record.id not in {each.id for each in await cloud.ask(requests.ListDatabaseRepositories("demo"))}
+
+
+async def test_a_named_backup_restores_its_moment_and_expires_with_it():
+    """An incremental one has the last as its parent."""
+    async with database_cloud() as cloud:
+        shop = await cloud.create("shop", retention_days=1, test_every_days=0)
+        for name in ("first", "second"):
+            cloud.guest(shop).commit(name)
+            await cloud.ask(requests.CreateDatabaseBackup(name, "demo", "shop", is_incremental=True))
+            await trio.sleep(5)
+        second, first = await cloud.ask(requests.ListDatabaseBackups("demo"))
+        assert (first.parent_id, second.parent_id, second.state) == ("", first.id, DatabaseBackupState.COMPLETED)
+        assert cloud.guest(await cloud.create("old", backup="first", test_every_days=0)).values == ["first"]
+        leap(cloud, DAY_S + 60)
+        await trio.sleep(90)
+        assert await cloud.ask(requests.ListDatabaseBackups("demo")) == ()
+
+
+async def test_a_lagging_archive_is_a_problem_until_it_has_caught_up():
+    """It is judged by the store."""
+    async with database_cloud() as cloud:
+        await cloud.create("shop")
+        cloud.repositories.is_up = False
+        await trio.sleep(330)
+        (problem,) = (await cloud.show("shop")).problems
+        assert (problem.kind, "503" in problem.text) == ("archive", True)
+        cloud.repositories.is_up = True
+        await trio.sleep(65)
+        assert (await cloud.show("shop")).problems == ()
+
+
+async def test_test_restores_follow_their_schedule_and_leave_nothing():
+    """One that fails is a problem of the tested instance."""
+    async with database_cloud() as cloud:
+        await cloud.create("shop")
+        leap(cloud, DAY_S)
+        await trio.sleep(90)
+        assert (await cloud.show("shop")).record.last_test.passed
+        grant = cloud.repositories.grant
+        cloud.repositories.grant = lambda project, key, bucket, _: grant(project, key, bucket, None)
+        await cloud.ask(requests.TestDatabaseRestore("shop", "demo"))
+        await trio.sleep(60)
+        (problem,) = (await cloud.show("shop")).problems
+        assert "test restore failed: pgBackRest can't read" in problem.text
+        assert [each.state for each in cloud.world.records(DatabaseRecord)] == [DatabaseState.ACTIVE]
+        assert (len(cloud.pool.vms), len(cloud.repositories.buckets), len(cloud.repositories.keys)) == (1, 1, 1)
