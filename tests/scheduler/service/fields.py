@@ -20,7 +20,7 @@ REFERENCES = {
     "image": "image drivers_iso",
     "backup": "backup",
     "template": "template",
-    "network": "network external pool_network ListPorts.network_id",
+    "network": "network external pool_network ListPorts.network_id CreateDatabase.allowed UpdateDatabase.allowed",
     "router": "ListFloatingIps.router_id",
     "subnet": "subnet subnets subnet_id external_subnet_id",
     "port": "port RemoveCard.card",
@@ -59,7 +59,7 @@ PLAIN = """
     Disk.key Disk.label Disk.bus Nic.network Nic.model
     mark settings_json buckets ShowBucket.name CheckBucket.name PutBucket.name DeleteBucket.name
     ShowBucketKey.name PutBucketKey.name DeleteBucketKey.name
-    disk disks TraceConnection.target
+    BlockDevice.id disk disks TraceConnection.target
     Notes.name ImageSettings.name NewServer.name SnapshotServer.snapshot SnapshotVolume.snapshot RestoreNewServer.server
     RestoreNewVolume.volume QueueImage.name CaptureImage.name NewClone.name
     PreviewVolume.name AdoptVm.name AdoptServer.name AdoptVolume.name

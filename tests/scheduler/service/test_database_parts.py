@@ -17,7 +17,7 @@ from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.backups.schedules import ScheduleSettings, sources_of
 from scheduler.lifecycle.observed.repair import compare
 from scheduler.lifecycle.self_service import SelfService
-from scheduler.lifecycle.servers.new_server import NewServer
+from scheduler.lifecycle.servers.new_server import BlockDevice, NewServer
 from scheduler.networks.operations.security_groups import NewRule
 from scheduler.networks.operations.subnets import SubnetChange
 from scheduler.networks.ports import NewNic
@@ -173,6 +173,9 @@ async def test_a_reserved_id_is_nobodys_id_or_name(site: Site) -> None:
         assert "is part of database instance shop; " in await refusal(site, BOB, request)
         with pytest.raises(ServiceError, match=r"^the id \S+ is in use"):
             await site.service.ask(Caller("ann", "ann"), replace(request, project="ann"))
+    inside = NewServer("web", "bob", "small", "debian", block_devices=(BlockDevice(size_bytes=MIB, id=VOLUME),))
+    with pytest.raises(ServiceError, match="can't have chosen ids"):
+        await as_bob(site, servers.CreateServer(inside))
 
 
 @pytest.mark.slow

@@ -89,6 +89,7 @@ from tests.scheduler.service.test_service import REQUESTS
 from tests.scheduler.site import MIB, Site, running_site
 from tests.support.balancers import allow_balancers
 from tests.support.resources import samples
+from tests.support.resources.database_instances import allow_databases
 
 pytestmark = pytest.mark.slow
 
@@ -121,6 +122,7 @@ FILLED: dict[str, dict[str, Any]] = {
     "CheckRoom": {"needs.flavor": "small", "needs.image": "debian"},
     "CreateBackup.id": {"server": "bob-server"},
     "CreateBalancer": {"vip.subnet": "bob-subnet"},
+    "CreateDatabase": {"flavor": "small", "size_bytes": 1 << 30, "network": "bob-network"},
     "CreateFloatingIp": {"name": "", "network": "public"},
     "CreateRouter": {"external": "public"},
     "CreateVolume": {"size_bytes": MIB},
@@ -280,6 +282,7 @@ async def outcome(
 async def test_no_field_of_any_request_reaches_another_project(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """The refusal is about that field and is the one for a name that nothing has; a list is empty; nothing changes."""
     allow_balancers(monkeypatch)
+    allow_databases(monkeypatch)
     monkeypatch.setattr(servers, "hosts_without_hardware", lambda *_: {})  # or no request gets as far as its drivers CD
     await add_network(site, "public", "admin", 9, external=True)
     await furnish(site, "ann", 1)

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import fields, replace
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
@@ -48,6 +49,7 @@ from tests.scheduler.records.conftest import engine as engine
 from tests.scheduler.service.test_service import REQUESTS, sample
 from tests.scheduler.site import MIB, running_site
 from tests.support.balancers import certificate_pem
+from tests.support.databases import OPERATOR, database_cloud
 from tests.support.model_hosts import model_cloud, model_hosts
 from tests.support.resources import samples
 
@@ -57,6 +59,7 @@ WITHOUT_ID = {
     "AddRouterPort": "the port exists",
     "AddStorage": "the hosts give storage its id, or find one on it",
     "CreateConsoleToken": "the id is the hash of a secret",
+    **dict.fromkeys(("AddDatabaseUsers", "AddLogicalDatabases"), "the guest keeps them, by their names"),
     **dict.fromkeys(("AdoptServer", "AdoptVm", "AdoptVolume"), "the VM or disk exists, and may bring its id"),
     **dict.fromkeys(("ExercisePool", "PreviewVolume", "RevertVolume"), "the new id is for scratch use"),
 }
@@ -128,6 +131,14 @@ def on_pools() -> Iterator[Any]:
     )
 
 
+def for_databases() -> Iterator[Any]:
+    """The same for a cloud with a database image."""
+    yield R.CreateDatabaseConfiguration("tuned", "demo")
+    yield R.CreateDatabase("shop", "demo", "small", 1 << 30, "app")
+    yield R.CreateDatabaseBackup("night", "demo", "shop")
+    yield R.CreateDatabase("shop-before", "demo", backup="night")
+
+
 def with_id(request: Any, chosen: str) -> Any:
     """The request with this id, wherever it takes one."""
     names = {each.name for each in fields(request)}
@@ -195,7 +206,7 @@ async def test_every_other_create_request_repeats(cloud):
     sampled = {
         type(request): request for request in (each.create("sample", "demo") for each in samples() if each.create)
     }
-    listed = {*map(type, on_hosts()), *map(type, on_pools())}
+    listed = {*map(type, on_hosts()), *map(type, on_pools()), *map(type, for_databases())}
     for kind in REQUESTS:
         if kind not in listed and kind.__name__ not in WITHOUT_ID and creates(kind):
             request = sampled.get(kind) or sample(kind)
@@ -210,6 +221,15 @@ async def test_requests_for_hosts_repeat(cloud):
     await cloud.ask(R.RemovePool("hosts"))
     for request in on_hosts():
         await check_repeats(cloud, request, cloud.idle)
+
+
+@pytest.mark.slow
+async def test_requests_for_databases_repeat(autojump_clock):
+    """An instance, a restored one, a backup and a configuration are created once."""
+    async with database_cloud() as cloud:
+        operator = SimpleNamespace(ask=partial(cloud.ask, caller=OPERATOR), controller=cloud.controller)
+        for request in for_databases():
+            await check_repeats(operator, request, partial(trio.sleep, 20))
 
 
 @pytest.mark.slow

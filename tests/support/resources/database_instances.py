@@ -2,7 +2,11 @@
 
 import uuid
 
+import pytest
+
 from scheduler.records.databases import DatabaseRecord, DatabaseState, RepositoryDescription, RepositoryRecord
+from scheduler.requests.answers.databases import Datastore
+from scheduler.service.database import checks, creation
 from tests.support.resources import Sample
 
 
@@ -17,12 +21,20 @@ def instance_records(name: str, project: str) -> tuple[DatabaseRecord, Repositor
     )
 
 
+def allow_databases(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a request for an instance get as far as its references, in a cloud with neither libvirt hosts nor their image."""
+    monkeypatch.setattr(checks, "repositories_of", lambda _: None)
+    monkeypatch.setattr(checks, "MEMORY_MIB_MIN", 0)
+    monkeypatch.setattr(creation, "store_endpoint", lambda *_: True)
+    monkeypatch.setattr(creation, "find_datastore", lambda *_: Datastore("postgresql", "15", "15.18", "", "", ()))
+
+
 SAMPLE = Sample(
     "database",
     None,
     parameter="instance",
     references="instance instance_id CreateDatabase.source",
-    plain="engine version volume_type CreateDatabase.allowed UpdateDatabase.allowed LogicalDatabase.name encoding"
+    plain="engine version volume_type LogicalDatabase.name encoding"
     " collation NewUser.name NewUser.databases UpdateDatabaseUser.user DeleteDatabaseUser.user new_user granted revoked"
     " DeleteLogicalDatabase.database",
     records=instance_records,
