@@ -53,6 +53,22 @@ BALANCER_FIELDS: Final = tuple(each.name for each in fields(BalancerLoad))
 
 
 @dataclass(frozen=True, slots=True)
+class DatabaseLoad:
+    """The load of a database instance."""
+
+    connections: float | None = None
+    transactions_per_s: float | None = None
+    data_bytes: float | None = None
+    used_bytes: float | None = None
+    """Of its disk, which also holds the log."""
+    archive_lag_s: float | None = None
+    """The age of the newest restorable moment."""
+
+
+DATABASE_FIELDS: Final = tuple(each.name for each in fields(DatabaseLoad))
+
+
+@dataclass(frozen=True, slots=True)
 class Sample:
     """Averages over the last `span_s` seconds. `vms` is by uuid, and may have VMs that are not this cluster's."""
 

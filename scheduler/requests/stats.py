@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import Request, deferred
 
 if TYPE_CHECKING:
-    from scheduler.drivers.metrics import BalancerLoad, Load
+    from scheduler.drivers.metrics import BalancerLoad, DatabaseLoad, Load
     from scheduler.lifecycle.health.report import CloudHealth, CloudLoss
     from scheduler.lifecycle.metrics.history import Period, Series
     from scheduler.requests.answers.hosts import HostStats, ResourceStats, ServerStats, StorageUsage
@@ -63,6 +63,16 @@ class ShowBalancerStats(
     Request["tuple[ResourceStats[BalancerLoad], Series[BalancerLoad]]"], action="load-balancer.stats-show"
 ):
     """The statistics of one load balancer, with its history."""
+
+    name: str
+    project: str = ""
+    period: Period = deferred(lambda: Period.HOUR)
+
+
+class ShowDatabaseStats(
+    Request["tuple[ResourceStats[DatabaseLoad], Series[DatabaseLoad]]"], action="database.stats-show"
+):
+    """The statistics of one database instance, with its history."""
 
     name: str
     project: str = ""

@@ -264,13 +264,16 @@ class CloudService:
     def databases(self) -> DatabaseRunner:
         """Managed databases are built and watched only while somebody runs it."""
         from scheduler.managed_databases.engine.runner import DatabaseRunner
+        from scheduler.managed_databases.load import measure
 
         async def ask(record: DatabaseRecord, guard: Guard, request: Request[A]) -> A:
             user = f"database {record.name}"
             caller = Caller(user, record.project, request_id=record.operation_id, database_id=record.id)
             return await self.ask(caller, request, guard=guard)
 
-        return DatabaseRunner(self._parts[0].name, self.tools, self._parts[2], ask)
+        runner = DatabaseRunner(self._parts[0].name, self.tools, self._parts[2], ask)
+        runner.on_status = partial(measure, self._parts[0].monitor.database_reports)
+        return runner
 
     async def _log_in(self, stack: StackRecord, guard: Guard | None) -> Ask:
         actor = stack.actor if stack.status == IN_PROGRESS else stack.author

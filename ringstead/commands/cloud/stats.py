@@ -1,4 +1,4 @@
-"""The `stats` commands of servers, hosts, volumes and load balancers: the present load, or that of a period."""
+"""The `stats` commands of servers, hosts, volumes, load balancers and databases: the present load, or that of a period."""
 
 from __future__ import annotations
 
@@ -21,19 +21,21 @@ from scheduler.requests.stats import (
     ListServerStats,
     ListVolumeStats,
     ShowBalancerStats,
+    ShowDatabaseStats,
     ShowHostStats,
     ShowServerStats,
     ShowVolumeStats,
 )
 
 if TYPE_CHECKING:
-    from scheduler.drivers.metrics import BalancerLoad, Load
+    from scheduler.drivers.metrics import BalancerLoad, DatabaseLoad, Load
     from scheduler.lifecycle.metrics.history import L, Series
     from scheduler.requests.answers.hosts import ResourceStats
 
 _FIGURES: Final = ("CPU", "MEMORY", "READ/S", "WRITE/S", "IN/S", "OUT/S")
 _VOLUME_FIGURES: Final = ("READ/S", "WRITE/S")
 _BALANCER_FIGURES: Final = ("REQUESTS/S", "CONNECTIONS/S", "OPEN", "IN/S", "OUT/S")
+_DATABASE_FIGURES: Final = ("CONNECTIONS", "TRANSACTIONS/S", "DATA", "DISK USED", "ARCHIVE LAG")
 
 _period_option = click.option(
     "--period",
@@ -136,6 +138,20 @@ def balancer_stats(session: Session, name: str | None, period: str | None, proje
         _print_present(session, session.send(ListBalancerStats(**where), typed=True), *columns)
 
 
+@click.command(name="stats")
+@click.argument("name")
+@_period_option
+@project_option
+@pass_session
+def database_stats(session: Session, name: str, period: str | None, project: str | None) -> None:
+    """Show an instance's connections, transactions, size and archive lag."""
+    stats, series = session.send(ShowDatabaseStats(name, **given(project=project, period=period)), typed=True)
+    if period:
+        _print_history(session, series, _DATABASE_FIGURES, _database_cells)
+    else:
+        _print_present(session, [stats], _DATABASE_FIGURES, _database_cells)
+
+
 def _history_of(name: str | None, period: str) -> dict[str, Any]:
     if not name:
         raise click.UsageError("--period shows the history of one resource: add its NAME")
@@ -178,6 +194,12 @@ def _balancer_cells(load: BalancerLoad) -> list[str]:
     counts = (load.requests_per_s, load.connections_per_s, load.open_connections)
     traffic = (load.received_bytes_per_s, load.sent_bytes_per_s)
     return [*("-" if each is None else f"{each:.1f}" for each in counts), *map(_size, traffic)]
+
+
+def _database_cells(load: DatabaseLoad) -> list[str]:
+    counts = ("-" if each is None else f"{each:.1f}" for each in (load.connections, load.transactions_per_s))
+    lag = "-" if load.archive_lag_s is None else f"{load.archive_lag_s:.0f}s"
+    return [*counts, _size(load.data_bytes), _size(load.used_bytes), lag]
 
 
 def _cells(load: Load | None, cpu_count: int) -> list[str]:

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final, Generic, TypeVar
 
-from scheduler.drivers.metrics import BalancerLoad, Load
+from scheduler.drivers.metrics import BalancerLoad, DatabaseLoad, Load
 
-L = TypeVar("L", bound=Load | BalancerLoad)
+L = TypeVar("L", bound=Load | BalancerLoad | DatabaseLoad)
 
 
 class Period(Enum):

@@ -1,4 +1,4 @@
-"""Samples every live host, and keeps the histories of hosts, servers, volumes and load balancers.
+"""Samples every live host, and keeps the histories of hosts, servers, volumes, load balancers and databases.
 
 Problem: a host can take minutes to fail a request, and scrapes and pages must not wait for it.
 
@@ -23,15 +23,18 @@ from scheduler.drivers.fabric import FabricStatus
 from scheduler.drivers.hypervisor import HostFacts, HypervisorError, VmFacts
 from scheduler.drivers.metrics import (
     BALANCER_FIELDS,
+    DATABASE_FIELDS,
     LOAD_FIELDS,
     VOLUME_FIELDS,
     BalancerLoad,
+    DatabaseLoad,
     Load,
     MetricVerbs,
     Sample,
     metric_verbs,
 )
 from scheduler.lifecycle.metrics.balancers import Reading, load_between
+from scheduler.lifecycle.metrics.databases import DatabaseReports
 from scheduler.lifecycle.metrics.histories import INTERVAL_S, Histories
 from scheduler.lifecycle.metrics.points import Subject
 from scheduler.lifecycle.metrics.recorder import Recorder
@@ -71,7 +74,9 @@ class Monitor:
         self.servers = Histories(b"s", Load, LOAD_FIELDS, tools.now_s)
         self.volumes = Histories(b"v", Load, VOLUME_FIELDS, tools.now_s)
         self.balancers = Histories(b"b", BalancerLoad, BALANCER_FIELDS, tools.now_s)
-        self._kinds: tuple[Histories[Any], ...] = (self.hosts, self.servers, self.volumes, self.balancers)
+        self.databases = Histories(b"d", DatabaseLoad, DATABASE_FIELDS, tools.now_s)
+        self.database_reports = DatabaseReports(self.databases)
+        self._kinds: list[Histories[Any]] = [self.hosts, self.servers, self.volumes, self.balancers, self.databases]
         self.recorder = Recorder(tools, self._kinds)
         self.problems: dict[str, str] = {}
         """By host id: why its last sample failed."""
@@ -95,6 +100,7 @@ class Monitor:
         if self._pools.links:
             self._subjects = await self._database.read_cached(_read_subjects)
         self._take_balancers(fabric_status(self._pools))
+        self.database_reports.repeat()
         async with trio.open_nursery() as nursery:
             for link in self._pools.links.values():
                 verbs = metric_verbs(link.hypervisor)

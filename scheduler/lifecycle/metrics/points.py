@@ -26,7 +26,7 @@ NO_POINTS: Final[Points] = np.empty(0, POINT)
 
 
 class Measured(Protocol):
-    """The record of a server, volume or load balancer."""
+    """The record of a server, volume, load balancer or database instance."""
 
     @property
     def id(self) -> str: ...

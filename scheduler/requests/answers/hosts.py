@@ -276,7 +276,7 @@ class StorageUsage:
 
 @dataclass(frozen=True, slots=True)
 class ResourceStats(Generic[L]):
-    """A volume or load balancer. `load` is None unless it was measured just now."""
+    """A volume, load balancer or database instance. `load` is None unless it was measured just now."""
 
     id: str
     name: str

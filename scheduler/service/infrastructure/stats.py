@@ -1,14 +1,18 @@
-"""The measured load of servers, hosts, volumes and load balancers, and how full storage is. No answer waits for a host."""
+"""The measured load of servers, hosts, volumes, load balancers and databases, and how full storage is.
+
+No answer waits for a host.
+"""
 
 from __future__ import annotations
 
 from scheduler import references
-from scheduler.drivers.metrics import BalancerLoad, Load
+from scheduler.drivers.metrics import BalancerLoad, DatabaseLoad, Load
 from scheduler.lifecycle.metrics.histories import Histories
 from scheduler.lifecycle.metrics.history import L, Series
 from scheduler.lifecycle.metrics.points import Subject
 from scheduler.records import store
 from scheduler.records.balancers import BalancerRecord
+from scheduler.records.databases import DatabaseRecord
 from scheduler.records.types import HostRecord, ServerRecord, ServerState, VolumeRecord
 from scheduler.requests.answers.hosts import HostDetails, HostStats, ResourceStats, ServerStats, StorageUsage
 from scheduler.requests.hosts import ListHosts
@@ -20,6 +24,7 @@ from scheduler.requests.stats import (
     ListStorageUsage,
     ListVolumeStats,
     ShowBalancerStats,
+    ShowDatabaseStats,
     ShowHostStats,
     ShowServerStats,
     ShowVolumeStats,
@@ -83,7 +88,7 @@ async def show_host_stats(request: ShowHostStats, context: Context) -> tuple[Hos
     raise store.NoSuchRecord(f"no pool reports host {record.name} now; see `ringstead pool list`")
 
 
-def _resource_stats(kind: Histories[L], record: VolumeRecord | BalancerRecord) -> ResourceStats[L]:
+def _resource_stats(kind: Histories[L], record: VolumeRecord | BalancerRecord | DatabaseRecord) -> ResourceStats[L]:
     return ResourceStats(record.id, record.name, record.project, kind.current(record)[0])
 
 
@@ -119,6 +124,17 @@ async def show_balancer_stats(
     context.require("load-balancer", record.name, record.project)
     series = await monitor.recorder.series(monitor.balancers, record, request.period)
     return _resource_stats(monitor.balancers, record), series
+
+
+@handles(ShowDatabaseStats)
+async def show_database_stats(
+    request: ShowDatabaseStats, context: Context
+) -> tuple[ResourceStats[DatabaseLoad], Series[DatabaseLoad]]:
+    monitor, project = context.controller.monitor, context.searched(request.project)
+    record = await context.read(lambda c: references.owned(c, DatabaseRecord, request.name, project))
+    context.require("database", record.name, record.project)
+    series = await monitor.recorder.series(monitor.databases, record, request.period)
+    return _resource_stats(monitor.databases, record), series
 
 
 @handles(ListStorageUsage)

@@ -33,7 +33,7 @@ _MODULES: Final = ("creation", "changes", "contents", "backups")
 """The modules of this folder that have further commands, each in its `COMMANDS`. `list` and `show` start without them."""
 _SECTIONS: Final = {
     "Instances": "create list show set restart resize upgrade delete",
-    "Inside an instance": "user db root settings certificate log",
+    "Inside an instance": "user db root settings certificate log stats",
     "Backups": "restore backup test",
 }
 _COLUMNS: Final[Columns] = {
@@ -55,7 +55,10 @@ _DELETED_COLUMNS: Final[Columns] = {
 
 
 def _more() -> list[click.Command]:
-    return [command for name in _MODULES for command in import_module(f"{__package__}.{name}").COMMANDS]
+    from ringstead.commands.cloud.stats import database_stats
+
+    modules = (import_module(f"{__package__}.{name}") for name in _MODULES)
+    return [database_stats, *(command for module in modules for command in module.COMMANDS)]
 
 
 @click.group(cls=Group, sections=_SECTIONS, more=_more)

@@ -1,0 +1,18 @@
+"""Gives the guests' answers to the monitor, which keeps the history for graphs."""
+
+from __future__ import annotations
+
+from scheduler.drivers.metrics import DatabaseLoad
+from scheduler.lifecycle.metrics.databases import DatabaseReports
+from scheduler.managed_databases.guest_protocol import Phase, Status
+from scheduler.records.databases import DatabaseRecord
+
+
+def measure(reports: DatabaseReports, record: DatabaseRecord, status: Status, archive_lag_s: float | None) -> None:
+    """While PostgreSQL does not run, its own figures are unknown."""
+    used_bytes = status.used_bytes if status.capacity_bytes else None
+    if status.phase is Phase.RUNNING:
+        load = DatabaseLoad(status.connection_count, None, status.data_bytes, used_bytes, archive_lag_s)
+        reports.take(record, load, status.transaction_count)
+    else:
+        reports.take(record, DatabaseLoad(used_bytes=used_bytes, archive_lag_s=archive_lag_s), None)
