@@ -192,6 +192,20 @@ groups:
         annotations:
           summary: No host runs some load balancers
           description: "`ringstead status` names them."
+      - alert: RingsteadDatabasesDown
+        expr: max(ringstead_cloud_databases_down) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Some database instances accept no connections
+          description: "`ringstead status` names them, and says why."
+      - alert: RingsteadDatabasesAtRisk
+        expr: max(ringstead_cloud_databases_at_risk) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Some database instances have late or failed backups, a nearly full disk, or a stuck change
+          description: "`ringstead status` names them, and says why."
       - alert: RingsteadServersFailedOver
         expr: max(ringstead_cloud_recent_failovers) > 0
         labels: {severity: warning}

@@ -22,7 +22,7 @@ MAINTENANCE_S_MAX: Final = 6 * HOUR_S
 """After this time somebody may have forgotten to end it."""
 SLOW_FACTOR: Final = 15
 
-_EVENTS: Final = frozenset({"failover", CONTROLLER_FAILOVER, "backup-failed"})
+_EVENTS: Final = frozenset({"failover", CONTROLLER_FAILOVER, "backup-failed", "database-test"})
 """These have happened, so waiting tells nothing more."""
 _SLOW: Final = frozenset({"objects", "ring-disks", "pending", "move", "replication"})
 """At the level ATTENTION these usually pass: a repair runs, or an operator is adding nodes."""

@@ -59,6 +59,7 @@ _OF_CONTROLLER: Final = (
     "balancers-down", "storage-full", "storage-low", "backup-failed", "failover", "no-room", "tasks-held", "ring-disks",
     "chains-growing", "servers-importing",
     "single-copy-volumes", "servers-left-off", "address-conflict", "node-ports",
+    "database-down", "database-stuck", "database-archive", "database-backup", "database-disk", "database-test",
 )  # fmt: skip
 _OF_NODES: Final = (
     "node-down",

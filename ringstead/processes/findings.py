@@ -24,6 +24,7 @@ _OUTAGES: Final = {
     "servers-paused": "Some servers are paused",
     "routers-down": "Some routers are down",
     "balancers-down": "Some load balancers are down",
+    "database-down": "Some databases are down",
     "storage-full": "VM storage is full",
     "no-controller": "No controller is active",
     "servers-unknown": "The state of the servers is unknown",
@@ -33,6 +34,7 @@ _OUTAGES: Final = {
 """The headline of each kind that means that something is down, the worst first."""
 _HEADLINES: Final = {
     **_OUTAGES,
+    "database-archive": "The backups of some databases are behind",
     "single-copy": "Some servers have a single copy",
     "single-copy-volumes": "Some volumes have a single copy",
     "one-controller": "No other controller would take over",

@@ -33,8 +33,15 @@ OF_SEVERAL_MACHINES = {"ClockWrong", "DeletionWaitsForClocks"}
 
 OF_POLICIES = {"ObjectsUnreadable", "NoFragmentToSpare", "PolicyDiverted"}
 OF_RING_DISKS = {"DisksStalled", "DisksDamaged", "DisksDegraded", "DiskCopiesFailed", "DisksUnknown"}
-OF_OUTAGES = {"ServersDown", "ServersPaused", "RoutersDown", "LoadBalancersDown"}
-OF_SERVERS = {*OF_OUTAGES, "ServersFailedOver", "BackupsFail", "NoRoomForFailover", "ServersUnprotected"}
+OF_OUTAGES = {"ServersDown", "ServersPaused", "RoutersDown", "LoadBalancersDown", "DatabasesDown"}
+OF_SERVERS = {
+    *OF_OUTAGES,
+    "ServersFailedOver",
+    "BackupsFail",
+    "NoRoomForFailover",
+    "ServersUnprotected",
+    "DatabasesAtRisk",
+}
 OF_POOLS = {"HostSilent", "StorageFull"}
 """Tried on given series too."""
 
@@ -105,6 +112,7 @@ def test_the_alerts_on_servers_fire_for_the_controllers_series(tmp_path: Path, c
     """Running servers and those with a backup fire nothing."""
     counts = {"running": 5, "single_copy": 2, **dict.fromkeys(("down", "paused", "unknown", "no_backup"), count)}
     totals = dict.fromkeys(("routers_down", "balancers_down", "backups_failing", "recent_failovers"), count)
+    totals |= dict.fromkeys(("databases_down", "databases_at_risk"), count)
     series = {
         f'{family.name}{{state="{labels.get("state")}"}}': f"{value}x20"
         for family in health_families(CloudHealth(counts=counts, totals=totals, without_room={"zone": count}), "c")

@@ -41,7 +41,7 @@ STALLED_PROBES_MAX: Final = 10
 """In a row, with a disk that has no majority."""
 RECOVERY_S_MAX: Final = 600.0
 RECOVERY_POLL_S: Final = 3.0
-_PAST_EVENTS: Final = ("failover", "backup-failed")
+_PAST_EVENTS: Final = ("failover", "backup-failed", "database-test")
 
 
 class ZoneDrill:

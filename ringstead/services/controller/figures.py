@@ -37,6 +37,8 @@ _TOTALS: Final = {
     "routers_down": ("routers_down", "Routers that no host runs."),
     "balancers_down": ("load_balancers_down", "Load balancers that no host runs."),
     "backups_failing": ("failing_backups", "Servers and volumes whose backups fail or are late."),
+    "databases_down": ("databases_down", "Database instances that should accept connections, and don't."),
+    "databases_at_risk": ("databases_at_risk", "Database instances with a problem of backups, disk or a change."),
     "recent_failovers": ("recent_failovers", "Failovers of servers in the last hour."),
 }
 _COUNTERS: Final = (
@@ -155,7 +157,7 @@ def health_families(health: CloudHealth, controller: str) -> list[Family]:
         short.add(count, loss=loss, controller=controller)
     totals = {key: Family(f"ringstead_cloud_{name}", text, GAUGE) for key, (name, text) in _TOTALS.items()}
     for key, family in totals.items():
-        family.add({**health.counts, **health.totals}[key], controller=controller)
+        family.add({**health.counts, **health.totals}.get(key, 0), controller=controller)
     return [servers, short, *totals.values()]
 
 

@@ -59,7 +59,7 @@ def cloud_health(
     routers = [r for r in facts.other.routers if (_has_no_host(facts, r) if r.on_hosts else r.id in not_running)]
     balancers = [each for each in facts.other.balancers if _has_no_host(facts, each)]
     storages = tuple(_storages(facts))
-    concerns, unknown = _bounded(
+    concerns, unknown = bounded(
         [
             *_of_servers(facts, troubled),
             *_of_servers_left_off(facts),
@@ -272,7 +272,7 @@ def _of_imports(facts: CloudFacts) -> Iterator[Concern]:
         yield Concern("servers-importing", "", text, remedy, is_advice=True)
 
 
-def _bounded(concerns: Iterable[Concern]) -> tuple[list[Concern], list[str]]:
+def bounded(concerns: Iterable[Concern]) -> tuple[list[Concern], list[str]]:
     """The first of each kind, and the kinds that have more."""
     by_kind: dict[str, list[Concern]] = defaultdict(list)
     for concern in concerns:

@@ -25,6 +25,7 @@ from scheduler.pools.links import PoolLink
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord
 from scheduler.records.balancers import BalancerRecord
+from scheduler.records.databases import DatabaseRecord
 from scheduler.records.host_failures import HostFailuresRecord
 from scheduler.records.networks import PortRecord, RouterRecord
 from scheduler.records.server_cache import ServerCache
@@ -61,6 +62,7 @@ class OtherRecords:
     """The ids of the hosts that were disabled because they failed repeatedly."""
     address_conflicts: Sequence[nodes.Conflict] = ()
     restricts_node_ports: bool = False
+    has_databases: bool = False
 
 
 @dataclass(frozen=True)
@@ -165,6 +167,7 @@ def _read_other(connection: Connection) -> OtherRecords:
         frozenset(each.id for each in store.all_of(connection, HostFailuresRecord, is_kept_out=True)),
         nodes.conflicts(connection),
         nodes.read_policy(connection).restricted,
+        connection.scalar(select(store.TABLES[DatabaseRecord].c.id).limit(1)) is not None,
     )
 
 

@@ -32,7 +32,7 @@ class StorageSpace:
 
 @dataclass(frozen=True, slots=True)
 class CloudHealth:
-    """The state of hosts, servers, routers, load balancers, VM storage and backups."""
+    """The state of hosts, servers, routers, load balancers, VM storage, backups and databases."""
 
     concerns: tuple[Concern, ...] = ()
     unknown: tuple[str, ...] = ()
@@ -40,7 +40,7 @@ class CloudHealth:
     counts: Mapping[str, int] = field(default_factory=dict)
     """Counts of servers: `running`, `down`, `paused`, `unknown`, `single_copy`, and of the latter `no_backup`."""
     totals: Mapping[str, int] = field(default_factory=dict)
-    """Counts of other things, for metrics: `routers_down`, `balancers_down`, `backups_failing`, `recent_failovers`."""
+    """Counts of other things, for metrics, such as `routers_down` and `backups_failing`."""
     room: str = ""
     """Which loss the remaining hosts have room for; empty if no server would restart."""
     without_room: Mapping[str, int] = field(default_factory=dict)

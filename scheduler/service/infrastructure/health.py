@@ -19,8 +19,10 @@ from scheduler.lifecycle.health.loss import routers_without, servers_without
 from scheduler.lifecycle.health.report import CloudHealth, CloudLoss
 from scheduler.lifecycle.health.room import with_room
 from scheduler.networks.operations.fabric import cluster_fabric
+from scheduler.requests.databases import ListDatabases
 from scheduler.requests.stats import ShowCloudHealth, ShowCloudLoss
 from scheduler.service.disk_safety import ring_without
+from scheduler.service.infrastructure.database_health import with_databases
 from scheduler.service.service import Context, handles
 
 POLL_S_MAX: Final = 2.0
@@ -34,7 +36,8 @@ async def show_cloud_health(request: ShowCloudHealth, context: Context) -> Cloud
         return None
     facts = await read_facts(tools, controller.servers)
     health = cloud_health(facts, await backup_problems(tools, facts), controller.failover.stranded)
-    return with_room(health, await controller.room.shortfalls(facts, controller.chooser.hosts()))
+    health = with_room(health, await controller.room.shortfalls(facts, controller.chooser.hosts()))
+    return with_databases(health, await ListDatabases().perform(context) if facts.other.has_databases else ())
 
 
 @handles(ShowCloudLoss)
