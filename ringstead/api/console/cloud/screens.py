@@ -80,7 +80,8 @@ async def console_log(visit: Visit) -> Page:
         block = Notice("There is no log to show", "plain", [str(error)])
     else:
         empty = Notice("The server has written nothing to its serial port")
-        block = Custom("console_log.html", {"text": text}) if text else empty
+        label = "What the server wrote to its serial port"
+        block = Custom("console_log.html", {"text": text, "label": label}) if text else empty
     return replace(server_page(visit, server, [block]), styles=["screen.css"])
 
 

@@ -11,7 +11,20 @@ from enum import Enum
 from typing import Any, Final, Protocol, TypeVar
 
 from old_imports import renamed_in
-from ringstead.api.console.frame.view import Badge, Block, Button, Cell, Field, Link, Meter, Refused, Table, Time, Tone
+from ringstead.api.console.frame.view import (
+    Badge,
+    Block,
+    Button,
+    Cell,
+    Field,
+    Link,
+    Meter,
+    Notice,
+    Refused,
+    Table,
+    Time,
+    Tone,
+)
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
 from scheduler.networks.operations.fabric import cluster_fabric
@@ -19,6 +32,7 @@ from scheduler.pools.links import Pools
 from scheduler.public_names import zone_label
 from scheduler.records.types import Firmware, ImageState, TaskRecord, TaskState, VolumeState
 from scheduler.requests.base import Request
+from scheduler.requests.databases import ListDatabases
 from scheduler.requests.hosts import ListZones
 from scheduler.requests.images import ListFlavors, ListImages
 from scheduler.requests.networks import ListNetworks
@@ -155,6 +169,13 @@ async def history(visit: Visit, record: Owned) -> Block:
     )
 
 
+async def database_notices(visit: Visit, record: Owned) -> list[Block]:
+    """Says which database instance a server or volume is a part of, if any."""
+    owners = [one.record for one in await visit.ask(ListDatabases(record.project)) if record.id in one.record.part_ids]
+    text = "It is a part of a database instance, so change it there"
+    return [Notice(text, details=[link(owner, "/databases/show")]) for owner in owners]
+
+
 # ---------------------------------------------------------------------------------------------------------------- forms
 
 
@@ -192,11 +213,12 @@ def hardware(vcpus: int, memory_mib: int) -> str:
     return f"{vcpus} vCPU{'s' * (vcpus != 1)}, {size_text(memory_mib << 20)}"
 
 
-async def flavor_choices(visit: Visit) -> Choices:
+async def flavor_choices(visit: Visit, *, with_disk: bool = True) -> Choices:
     """The flavors by name, the smallest first."""
     flavors = sorted(await visit.ask(ListFlavors()), key=lambda one: (one.memory_mib, one.vcpus))
     return {
-        one.name: f"{one.name}: {hardware(one.vcpus, one.memory_mib)}, {size_text(one.disk_bytes)} disk"
+        one.name: f"{one.name}: {hardware(one.vcpus, one.memory_mib)}"
+        + f", {size_text(one.disk_bytes)} disk" * with_disk
         for one in flavors
     }
 

@@ -114,6 +114,7 @@ async def show(visit: Visit) -> Page:
         actions=["/volumes/copy", "/volumes/snapshot/delete"],
     )
     blocks: list[Block] = [Notice("Something went wrong", "bad", [record.fault])] if record.fault else []
+    blocks += await things.database_notices(visit, record)
     blocks += [*safety_notices(volume.safety), Facts("", facts), *copy_tables([volume.safety] if volume.safety else [])]
     blocks += [snapshots, await backups_of(visit, record, "/volumes/backup")]
     return volume_page(volume, [*blocks, await things.history(visit, record)])

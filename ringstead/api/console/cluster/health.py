@@ -37,6 +37,7 @@ _PAGES: Final = {
     ),
     "/networks/routers": ("routers-down",),
     "/networks/load-balancers": ("balancers-down",),
+    "/databases": tuple(f"database-{kind}" for kind in ("down", "stuck", "archive", "backup", "disk", "test")),
     "/hosts": ("host-down", "host-maintenance", "failover", "no-room"),
     "/pools": ("pool-down",),
     "/storage": ("storage-full", "storage-low", "chains-growing"),
@@ -110,6 +111,8 @@ def health_facts(health: Health, objects: HealthVerdict) -> Facts:
     counts = [f"{count:,} {word}" for name, word in words.items() if cloud and (count := cloud.counts.get(name))]
     facts["Servers"] = state("servers-down", "servers-paused", "servers-left-off", "single-copy"), ", ".join(counts)
     facts["Routers"] = state("routers-down", "balancers-down")
+    if any(one.kind.startswith("database-") for one in health.findings):
+        facts["Databases"] = state(*_PAGES["/databases"])
     roles = ", ".join(map(str, health.controllers))
     control = state("controller-down", "no-controller", "one-controller", "controller-job")
     is_degraded = control is _UNKNOWN and not all(one.answers for one in health.controllers)

@@ -1,4 +1,4 @@
-"""The load of a host, server, volume or load balancer, as graphs."""
+"""The load of a host, server, volume, load balancer or database instance, as graphs."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ringstead.api.console.frame.view import Beside, Block, Custom, Notice
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
-from scheduler.drivers.metrics import BalancerLoad, Load
+from scheduler.drivers.metrics import BalancerLoad, DatabaseLoad, Load
 from scheduler.lifecycle.metrics.history import Period, Series
 
 STYLES: Final = ("cluster.css",)
@@ -68,6 +68,9 @@ class _Graphs:
             title, fields, lambda count: f"{count:,.1f}".removesuffix(".0") + unit, self._scale(fields, 2)
         )
 
+    def sizes(self, title: str, fields: Mapping[str, str]) -> Block:
+        return self.graph(title, fields, size_text, self._scale(fields, 1 << 20))
+
     def _scale(self, fields: Mapping[str, str], least: int) -> int:
         peak = max(getattr(load, field) or 0 for load in self.series.loads for field in fields.values())
         return 1 << math.ceil(math.log2(max(peak, least)))
@@ -93,3 +96,13 @@ def balancer_charts(period: Period, series: Series[BalancerLoad]) -> list[Block]
     new = graphs.counts("New connections", {"TCP": "connections_per_s"}, "/s")
     held = graphs.counts("Open connections", {"TCP": "open_connections"})
     return [*graphs.heading(), Beside([requests, graphs.traffic("Traffic", _NETWORK)]), Beside([new, held])]
+
+
+def database_charts(period: Period, series: Series[DatabaseLoad]) -> list[Block]:
+    graphs = _Graphs(period, series)
+    connections = graphs.counts("Connections", {"Open": "connections"})
+    transactions = graphs.counts("Transactions", {"All": "transactions_per_s"}, "/s")
+    size = graphs.sizes("Size", {"Data": "data_bytes", "Used on disk": "used_bytes"})
+    scale_s = 120 * math.ceil(max(each.archive_lag_s or 1 for each in series.loads) / 120)
+    lag = graphs.graph("Archive lag", {"Lag": "archive_lag_s"}, age_text, scale_s, "age of the last restorable moment")
+    return [*graphs.heading(), Beside([connections, transactions]), Beside([size, lag])]

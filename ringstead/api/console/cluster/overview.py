@@ -49,6 +49,7 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.site_links import visible_links
+from ringstead.health.findings import of_concern
 from ringstead.health.survey import Health
 from ringstead.processes.findings import Finding, worst_first
 from ringstead.processes.ring_disks import of_objects_only, ring_findings
@@ -59,10 +60,12 @@ from scheduler.pools.safety.ring import RingHealth
 from scheduler.records.types import ServerRecord, TaskRecord
 from scheduler.requests.answers.projects import QuotaDetails
 from scheduler.requests.backups import ShowProtection
+from scheduler.requests.databases import ListDatabases
 from scheduler.requests.projects import ShowQuota
 from scheduler.requests.servers import SummarizeServers
 from scheduler.requests.stats import ListHostStats, ListStorageUsage
 from scheduler.requests.tasks import ListFailed, ListTasks, WaitForTask
+from scheduler.service.infrastructure.database_health import database_concerns
 from scheduler.tasks.holds import is_held
 from scheduler.tasks.task_names import stage_text, task_text
 
@@ -112,6 +115,7 @@ async def overview(visit: Visit) -> Page:
     await _health(visit, parts)
     if visit.may("server.list"):
         await _add("The state of servers", _server_health, visit, parts)
+        await _add("The state of databases", _database_health, visit, parts)
         await _add("Servers", _hosts if visit.admin else _project_servers, visit, parts)
         await _add("Failures", _failures, visit, parts)
         await _add("Tasks", _tasks, visit, parts)
@@ -326,6 +330,11 @@ async def _server_health(visit: Visit, parts: _Parts) -> None:
     if parts.health is None or parts.health.cloud is None:
         servers = await visit.ask(SummarizeServers(parts.project))
         parts.findings += project_findings((one.record for one in servers), pools_of(visit).links)
+
+
+async def _database_health(visit: Visit, parts: _Parts) -> None:
+    if parts.health is None or parts.health.cloud is None:
+        parts.findings += map(of_concern, database_concerns(await visit.ask(ListDatabases(parts.project))))
 
 
 async def _ring_disks(visit: Visit, parts: _Parts) -> None:

@@ -109,12 +109,14 @@ async def served_sample(folder: Path) -> AsyncIterator[Sample]:
 
 
 @contextmanager
-def sample_for_browser(folder: Path, fill: Callable[[Sample], Awaitable[None]]) -> Iterator[SimpleNamespace]:
+def sample_for_browser(
+    folder: Path, fill: Callable[[Any], Awaitable], served=served_sample
+) -> Iterator[SimpleNamespace]:
     """What a `Tab` needs of a cluster. It is served in a thread, because Playwright has an event loop of its own."""
     started, ended = queue.Queue(), threading.Event()
 
     async def serve() -> None:
-        async with served_sample(folder) as sample:
+        async with served(folder) as sample:
             await sample.api.backend.identity.add_user("demo", "ada", password=PASSWORD, admin=True)
             await fill(sample)
             started.put(sample.api.url)

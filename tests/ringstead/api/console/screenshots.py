@@ -3,6 +3,7 @@
     python -m tests.ringstead.api.console.screenshots docs             those in docs/images
     python -m tests.ringstead.api.console.screenshots diagram          only that of the networks
     python -m tests.ringstead.api.console.screenshots matrix FOLDER    every page, and the console's speed
+    python -m tests.ringstead.api.console.screenshots databases FOLDER only the pages of database instances
     python -m tests.ringstead.api.console.screenshots speed            the speed alone
 
 The matrix follows links from the first page, with zero, ten and ten thousand items, at three widths, light and dark. It
@@ -29,6 +30,7 @@ from PIL import Image
 from ringstead.api.console.cluster.survey import FRESH_S
 from tests.ringstead.api.console import sample_data
 from tests.ringstead.api.console.browser import CHROMIUM, TIMEOUT_MS, Tab, chromium
+from tests.ringstead.api.console.database_sample import DatabaseSample, served_databases
 from tests.ringstead.api.console.network_sample import Sample, sample_for_browser
 from tests.support.cluster import TestCluster
 
@@ -150,6 +152,23 @@ def inspect(tab: Tab, folder: Path, name: str, *, axe: bool) -> int:
     return len(faults)
 
 
+def inspect_databases(folder: Path) -> int:
+    """They need libvirt hosts, so they have a cloud of their own; -> the number of faults."""
+    tabs = {f"shop-{tab}": f"/{tab}?name=shop" for tab in ("show", "backups", "contents", "settings", "metrics", "log")}
+    paths = {"list": "", **tabs, "troubled": "/show?name=reports", "deleted": "/backups?name=wiki"}
+    with (
+        tempfile.TemporaryDirectory() as data,
+        sample_for_browser(Path(data), DatabaseSample.add_shop, served_databases) as cluster,
+        chromium() as browser,
+    ):
+        tab, fault_count = Tab(browser, cluster), 0
+        tab.sign_in()
+        for name, path in paths.items():
+            tab.open(f"/databases{path}")
+            fault_count += inspect(tab, folder, f"databases-{name}", axe=True)
+    return fault_count
+
+
 def measure_first_page(tab: Tab) -> None:
     times_ms = []
     for _ in range(7):
@@ -224,7 +243,16 @@ def matrix(folder: Path, items: str | None) -> None:
             if count == sample_data.MANY:
                 measure_lists(tab, LONG_LISTS)
             fault_count += sum(inspect(tab, folder / str(count), name, axe=count == 10) for name in pages(tab))
+    fault_count += inspect_databases(folder / "10") if 10 in stages else 0
     if fault_count:
+        raise click.ClickException(f"{fault_count} faults")
+
+
+@main.command()
+@click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
+def databases(folder: Path) -> None:
+    """Photograph and check the pages of database instances."""
+    if fault_count := inspect_databases(folder):
         raise click.ClickException(f"{fault_count} faults")
 
 

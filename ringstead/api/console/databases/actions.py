@@ -1,0 +1,169 @@
+"""Creates, changes and deletes database instances. A password that is made here is shown once and stored nowhere."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from ringstead.api.console.cloud import things
+from ringstead.api.console.cloud.things import key_of, select, target
+from ringstead.api.console.databases.contents import login_blocks, new_password
+from ringstead.api.console.databases.instance import engine_text, named_instance
+from ringstead.api.console.databases.pages import obstacle
+from ringstead.api.console.frame.routes import Routes, cloud
+from ringstead.api.console.frame.tables import natural
+from ringstead.api.console.frame.view import Done, Field, Form, Refused, url
+from ringstead.api.console.frame.visit import Visit
+from ringstead.api.console.text_lists import words
+from ringstead.settings.sizes import exact_size
+from scheduler.errors import ServiceError
+from scheduler.requests import databases
+from scheduler.requests.answers.databases import LogicalDatabase, NewUser
+from scheduler.transactions.display_names import displayed
+
+routes = Routes()
+
+ADDRESS_S_MAX: Final = 5.0
+_ALLOWED: Final = "One address, CIDR or network on each line."
+_PUBLIC: Final = "Give it a floating IP, from the router of its network"
+_GROWTH: Final = "A nearly full disk grows by itself up to this size. Leave it empty to keep the size."
+_RESTART: Final = Form(intro="All connections are closed.")
+_DELETE: Final = Form(
+    [Field("force", "Don't wait for the archive, and lose what it lacks", "checkbox", advanced=True)],
+    "Its server and its disk are deleted. Its backups stay until their retention ends, and can be restored until then.",
+)
+
+
+async def _create_form(visit: Visit) -> Form:
+    if notice := await obstacle(visit):
+        raise Refused(f"{notice.text}.", 409)
+    versions = {
+        one.version: engine_text(one.engine, one.version) for one in await visit.ask(databases.ListDatastores())
+    }
+    taken = (one.record.name for one in await visit.ask(databases.ListDatabases(visit.project)))
+    return Form(
+        [
+            things.name_field(things.free_name("db", taken)),
+            select("version", "Version", versions, advanced=len(versions) == 1),
+            select("flavor", "Flavor", await things.flavor_choices(visit, with_disk=False)),
+            Field("size", "Disk", value="10 GiB", required=True),
+            select("network", "Network", await things.network_choices(visit)),
+            Field("database", "First database", value="app", required=True),
+            Field("user", "Its user", value="app", required=True, help="The password is generated, and shown once."),
+            Field(
+                "allowed", "Allowed clients", "textarea", help=f"{_ALLOWED} By default its own network.", advanced=True
+            ),
+            Field("public", _PUBLIC, "checkbox", advanced=True),
+            Field("size_max", "Largest disk", help=_GROWTH, advanced=True),
+            select("zone", "Zone", await things.zone_choices(visit), advanced=True),
+        ],
+        "Backups are on from the start.",
+    )
+
+
+@routes.action("/databases/create", "Create instance", cloud("database.create"), form=_create_form)
+async def create(visit: Visit) -> Done:
+    database = visit.text("database")
+    user = NewUser(visit.text("user"), new_password(), (database,))
+    made = await visit.ask(
+        databases.CreateDatabase(
+            visit.text("new_name"),
+            visit.project,
+            flavor=visit.exact("flavor"),
+            size_bytes=visit.size_bytes("size"),
+            network=visit.exact("network"),
+            allowed=words(visit, "allowed") or None,
+            is_public=visit.flag("public"),
+            version=visit.text("version", ""),
+            zone=visit.text("zone", ""),
+            size_bytes_max=visit.size_bytes("size_max", 0),
+            databases=(LogicalDatabase(database),),
+            users=(user,),
+        )
+    )
+    # Its address follows within moments. No failure may keep the password from being shown.
+    with trio.move_on_after(ADDRESS_S_MAX), suppress(ServiceError):
+        while not made.address and not made.is_settled:
+            made = await visit.ask(databases.ShowDatabase(made.record.id, visit.project, ADDRESS_S_MAX / 10))
+    go = url("/databases/show", key_of(made.record))
+    return Done(f"Creating {displayed(made.record)}", go=go, show=login_blocks(made, user))
+
+
+async def _access_form(visit: Visit) -> Form:
+    record = (await named_instance(visit)).record
+    allowed = "\n".join(record.allowed)
+    return Form(
+        [
+            Field("allowed", "Allowed clients", "textarea", value=allowed, help=f"{_ALLOWED} Nobody else gets in."),
+            Field("public", _PUBLIC, "checkbox", value=bool(record.public_network_id)),
+        ]
+    )
+
+
+@routes.action("/databases/access", "Change access", cloud("database.set"), form=_access_form)
+async def access(visit: Visit) -> Done:
+    request = databases.UpdateDatabase(*target(visit), allowed=words(visit, "allowed"), is_public=visit.flag("public"))
+    return Done(f"Changing who can connect to {displayed((await visit.ask(request)).record)}")
+
+
+@routes.action("/databases/restart", "Restart", cloud("database.restart"), form=_RESTART, bulk=True)
+async def restart(visit: Visit) -> Done:
+    return Done(f"Restarting {displayed((await visit.ask(databases.RestartDatabase(*target(visit)))).record)}")
+
+
+async def _resize_form(visit: Visit) -> Form:
+    record = (await named_instance(visit)).record
+    flavors = {record.flavor: record.flavor} | await things.flavor_choices(visit, with_disk=False)
+    return Form(
+        [
+            Field("flavor", "Flavor", "select", choices=flavors, value=record.flavor, help="Another one restarts it."),
+            Field("size", "Disk", value=exact_size(record.size_bytes), required=True, help="It can only grow."),
+            Field("size_max", "Largest disk", value=exact_size(record.size_bytes_max or None), help=_GROWTH),
+        ]
+    )
+
+
+@routes.action("/databases/resize", "Resize", cloud("database.resize"), form=_resize_form)
+async def resize(visit: Visit) -> Done:
+    record = (await named_instance(visit)).record
+    flavor, size_bytes, size_bytes_max = (
+        visit.exact("flavor"),
+        visit.size_bytes("size"),
+        visit.size_bytes("size_max", 0),
+    )
+    if size_bytes_max != record.size_bytes_max:
+        await visit.ask(databases.UpdateDatabase(*target(visit), size_bytes_max=size_bytes_max))
+    if (flavor, size_bytes) == (record.flavor, record.size_bytes):
+        return Done(f"Saved the largest disk of {displayed(record)}")
+    wanted = flavor * (flavor != record.flavor), size_bytes * (size_bytes != record.size_bytes)
+    await visit.ask(databases.ResizeDatabase(*target(visit), *wanted))
+    return Done(f"Resizing {displayed(record)}")
+
+
+async def _upgrade_form(visit: Visit) -> Form:
+    instance = await named_instance(visit)
+    record, stores = instance.record, await visit.ask(databases.ListDatastores())
+    versions = {record.version: f"The image {instance.newer_image}, with a restart"} if instance.newer_image else {}
+    newer = [one for one in stores if one.engine == record.engine and natural(one.version) > natural(record.version)]
+    versions |= {one.version: f"{engine_text(one.engine, one.version)}, as a new instance" for one in newer}
+    if not versions:
+        raise Refused("It has the newest image. `ringstead database image` builds another.", 409)
+    copied = "For a new major version. It gets a copy of the data, and the old instance stays until you delete it."
+    name = Field("new_name", "Name of the new instance", value=f"{record.name}-new", help=copied)
+    return Form([select("version", "Upgrade to", versions), *[name] * bool(newer)])
+
+
+@routes.action("/databases/upgrade", "Upgrade", cloud("database.upgrade"), form=_upgrade_form)
+async def upgrade(visit: Visit) -> Done:
+    old, version = (await named_instance(visit)).record, visit.text("version")
+    new_name = "" if version == old.version else visit.text("new_name")
+    new = (await visit.ask(databases.UpgradeDatabase(*target(visit), version, new_name))).record
+    return Done(f"Upgrading {displayed(old)}", go=url("/databases/show", key_of(new)))
+
+
+@routes.action("/databases/delete", "Delete", cloud("database.delete"), form=_DELETE, danger=True, bulk=True)
+async def delete(visit: Visit) -> Done:
+    record = (await visit.ask(databases.DeleteDatabase(*target(visit), visit.flag("force")))).record
+    return Done(f"Deleting {displayed(record)}", go=url("/databases") * visit.flag("leave"))

@@ -1,0 +1,229 @@
+"""The backups of a database instance, which may be deleted, and their restore into a new instance."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from ringstead.api.console.cloud import things
+from ringstead.api.console.cloud.things import key_of, select, target
+from ringstead.api.console.databases.instance import CRUMBS, as_sentence, engine_text, instance_page, named_instance
+from ringstead.api.console.databases.pages import obstacle
+from ringstead.api.console.databases.timeline import chosen_moment, moment_text, timeline, whole_seconds
+from ringstead.api.console.frame.routes import Routes, cloud
+from ringstead.api.console.frame.view import (
+    Badge,
+    Beside,
+    Block,
+    Button,
+    Cell,
+    Done,
+    Facts,
+    Field,
+    Form,
+    Notice,
+    Page,
+    Refused,
+    Size,
+    Table,
+    url,
+)
+from ringstead.api.console.frame.visit import Visit
+from ringstead.settings.figures import age_text
+from ringstead.settings.sizes import exact_size
+from scheduler.records.databases import DatabaseBackupRecord, DatabaseBackupState, DatabaseRecord, RepositoryRecord
+from scheduler.requests import databases
+from scheduler.transactions.display_names import displayed
+
+routes = Routes()
+
+_POLICY: Final = {
+    "retention_days": ("Retention in days", "A shorter time deletes the older backups for good."),
+    "backup_every_hours": ("Hours between base backups", "The log is archived all the time."),
+    "test_every_days": ("Days between test restores", "0 for none."),
+}
+_STATES: Final = {
+    DatabaseBackupState.BUILDING: Badge("running", "busy"),
+    DatabaseBackupState.COMPLETED: Badge("completed", "good"),
+    DatabaseBackupState.FAILED: Badge("failed", "bad"),
+}
+_TEST: Final = Form(
+    intro="It restores the backups into a scratch instance, reads every table, and deletes that instance."
+)
+_FORGET: Final = Form(intro="Only its name is deleted. Its moment can be restored until the retention ends.")
+
+
+async def _repository(visit: Visit) -> RepositoryRecord:
+    name, project = things.shown(visit)
+    if found := await visit.ask(databases.ListDatabaseRepositories(project, name)):
+        return found[0]
+    raise Refused("These backups no longer exist.", 404)
+
+
+@routes.page("/databases/backups", "Backups", cloud(databases.ListDatabaseRepositories.action))
+async def show_backups(visit: Visit) -> Page:
+    repository = await _repository(visit)
+    instance = next(iter(await visit.ask(databases.ListDatabases(repository.project, repository.id))), None)
+    named = await visit.ask(databases.ListDatabaseBackups(repository.project, repository.id))
+    bases = instance.record.report.base_backups if instance else ()
+    none = Notice("No moment can be restored", details=["That needs a base backup in the object store."])
+    blocks: list[Block] = [timeline(repository, bases, named, visit) if repository.latest_s else none]
+    if instance:
+        page = instance_page(instance, [*blocks, _policy(instance.record), _named(named, key_of(repository), True)])
+    else:
+        page = _without_instance(repository, [*blocks, *[_named(named, key_of(repository), False)] * bool(named)])
+    return replace(page, scripts=["timeline.js"], styles=["timeline.css"])
+
+
+def _without_instance(repository: RepositoryRecord, blocks: Sequence[Block]) -> Page:
+    old = repository.description
+    if repository.is_replica:
+        state, notice = "at another site", Notice("These backups are a copy from another site")
+    else:
+        end = moment_text(old.deleted_s + old.retention_days * 86_400)
+        state, notice = "deleted", Notice(f"The instance is deleted. The last of its backups stay until {end}.")
+    subtitle = (Badge(state), engine_text(old.engine, old.version))
+    return Page(repository.name, [notice, *blocks], subtitle=subtitle, crumbs=CRUMBS)
+
+
+def _policy(record: DatabaseRecord) -> Block:
+    key, test, bases = key_of(record), record.last_test, record.report.base_backups
+    policy: dict[str, Cell] = {
+        "Retention": age_text(record.retention_days * 86_400),
+        "Base backups": f"every {age_text(record.backup_every_hours * 3600)}",
+        "Last base backup": moment_text(max((each.ended_s for each in bases), default=0)),
+    }
+    results = {True: Badge("passed", "good"), False: Badge("failed", "bad"), None: Badge("not tried", "warn")}
+    tests: dict[str, Cell] = {
+        "Schedule": f"every {age_text(record.test_every_days * 86_400)}" if record.test_every_days else "none",
+        "Last test": (results[test.passed], moment_text(test.at_s)) if test.at_s else "",
+        "Result": Badge("running", "busy") if record.test_asked_s > test.at_s else as_sentence(test.text),
+    }
+    return Beside(
+        [
+            Facts("Policy", policy, [Button("/databases/backups/policy", key)]),
+            Facts("Test restores", tests, [Button("/databases/backups/test", key)] * record.has_data),
+        ]
+    )
+
+
+def _named(backups: Sequence[DatabaseBackupRecord], key: dict[str, str], has_instance: bool) -> Block:
+    return Table(
+        backups,
+        {
+            "Name": displayed,
+            "State": lambda one: (_STATES[one.state], one.fault),
+            "Moment": lambda one: moment_text(one.moment_s),
+            "Stored": lambda one: Size(one.stored_bytes),
+            "Description": lambda one: one.description,
+        },
+        title="Named backups",
+        empty="None. A named backup marks a moment, such as the one before a migration.",
+        key=lambda one: {**key, "backup": one.id},
+        actions=["/databases/restore", "/databases/backups/delete"],
+        offers=lambda one, path: one.state is DatabaseBackupState.COMPLETED or path.endswith("/delete"),
+        buttons=[Button("/databases/backups/create", key)] * has_instance,
+        name="backup-",
+    )
+
+
+async def _moment_words(visit: Visit, repository: RepositoryRecord) -> str:
+    """How the choice was read. A living instance archives its log first, so its range ends now."""
+    if backup := visit.exact("backup", ""):
+        for each in await visit.ask(databases.ListDatabaseBackups(repository.project, id=backup)):
+            return f"the backup {displayed(each)}"
+        raise Refused("This backup no longer exists.", 404)
+    if (moment_s := chosen_moment(visit)) is None:
+        return "the latest moment"
+    is_growing = not repository.is_replica and not repository.description.deleted_s
+    if not repository.earliest_s <= moment_s <= max(repository.latest_s, visit.backend.clock() * is_growing):
+        first, last = map(moment_text, whole_seconds(repository))
+        raise Refused(f"Choose a moment from {first} to {last}." if first else "No moment can be restored.")
+    return moment_text(moment_s).replace(" UTC", f"{moment_s % 1:.6f}"[1:].rstrip("0").rstrip(".") + " UTC")
+
+
+async def _restore_form(visit: Visit) -> Form:
+    repository = await _repository(visit)
+    if notice := await obstacle(visit):
+        raise Refused(f"{notice.text}.", 409)
+    old, networks = repository.description, await things.network_choices(visit)
+    flavors = await things.flavor_choices(visit, with_disk=False)
+    taken = (one.record.name for one in await visit.ask(databases.ListDatabases(repository.project)))
+    return Form(
+        [
+            Field("new_name", "Name of the new instance", value=things.free_name(old.name, taken), required=True),
+            select("network", "Network", networks, old.network_id, advanced=old.network_id in networks),
+            select("flavor", "Flavor", flavors, old.flavor, advanced=old.flavor in flavors),
+            Field("size", "Disk", value=exact_size(old.size_bytes), advanced=True),
+            things.new_id_field(),
+        ],
+        f"The new instance gets the data, users and passwords of {repository.name} as of "
+        f"{await _moment_words(visit, repository)}. Nothing else changes.",
+    )
+
+
+@routes.action("/databases/restore", "Restore", cloud("database.create"), form=_restore_form)
+async def restore(visit: Visit) -> Done:
+    repository, backup = await _repository(visit), visit.exact("backup", "")
+    words = await _moment_words(visit, repository)
+    request = databases.CreateDatabase(
+        visit.text("new_name"),
+        repository.project,
+        flavor=visit.exact("flavor", ""),
+        size_bytes=visit.size_bytes("size", 0),
+        network=visit.exact("network", ""),
+        source="" if backup else repository.id,
+        moment_s=chosen_moment(visit),
+        backup=backup,
+        id=visit.text("id", ""),
+    )
+    made = (await visit.ask(request)).record
+    message = f"Restoring {repository.name} to {words}, as {displayed(made)}"
+    return Done(message, go=url("/databases/show", key_of(made)))
+
+
+async def _policy_form(visit: Visit) -> Form:
+    record = (await named_instance(visit)).record
+    fields = [
+        Field(name, label, "number", value=str(getattr(record, name)), help=text, required=True)
+        for name, (label, text) in _POLICY.items()
+    ]
+    return Form(fields, submit="Save")
+
+
+@routes.action("/databases/backups/policy", "Change policy", cloud("database.set"), form=_policy_form)
+async def change_policy(visit: Visit) -> Done:
+    days, hours, test_days = map(visit.integer, _POLICY)
+    request = databases.UpdateDatabase(
+        *target(visit), retention_days=days, backup_every_hours=hours, test_every_days=test_days
+    )
+    return Done(f"Changed the backup policy of {displayed((await visit.ask(request)).record)}")
+
+
+@routes.action("/databases/backups/test", "Test now", cloud("database.test"), form=_TEST)
+async def start_test(visit: Visit) -> Done:
+    record = (await visit.ask(databases.TestDatabaseRestore(*target(visit)))).record
+    return Done(f"Testing the backups of {displayed(record)}")
+
+
+async def _backup_form(visit: Visit) -> Form:
+    record = (await named_instance(visit)).record
+    taken = (one.name for one in await visit.ask(databases.ListDatabaseBackups(record.project)))
+    name = things.name_field(things.free_name(record.name, taken))
+    return Form([name, Field("description", "Description"), things.new_id_field()], "It expires with the retention.")
+
+
+@routes.action("/databases/backups/create", "Back up now", cloud("database-backup.create"), form=_backup_form)
+async def create_backup(visit: Visit) -> Done:
+    instance, project = target(visit)
+    request = databases.CreateDatabaseBackup(
+        visit.text("new_name"), project, instance, visit.text("description", ""), id=visit.text("id", "")
+    )
+    return Done(f"Taking the backup {displayed(await visit.ask(request))}")
+
+
+@routes.action("/databases/backups/delete", "Delete", cloud("database-backup.delete"), form=_FORGET, danger=True)
+async def delete_backup(visit: Visit) -> Done:
+    record = await visit.ask(databases.DeleteDatabaseBackup(visit.exact("backup"), things.project_of(visit)))
+    return Done(f"Deleted the backup {displayed(record)}")

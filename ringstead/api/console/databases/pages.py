@@ -1,0 +1,203 @@
+"""The list of database instances, and an instance's overview, graphs and log."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import replace
+from typing import Final
+
+from starlette.responses import Response
+
+from ringstead.api.console.cloud import things
+from ringstead.api.console.cloud.meters import size_meter
+from ringstead.api.console.cloud.other_projects import with_hint
+from ringstead.api.console.cloud.things import key_of
+from ringstead.api.console.cluster.load import SHORT_PERIODS, STYLES, database_charts, period_of
+from ringstead.api.console.databases import instance as shared
+from ringstead.api.console.databases.instance import as_sentence, engine_text, instance_page, named_instance
+from ringstead.api.console.databases.timeline import moment_text
+from ringstead.api.console.frame.routes import Menu, Routes, cloud
+from ringstead.api.console.frame.view import (
+    Badge,
+    Beside,
+    Block,
+    Button,
+    Cell,
+    Code,
+    Custom,
+    Facts,
+    Link,
+    Notice,
+    Page,
+    Size,
+    Table,
+    Tile,
+    Time,
+)
+from ringstead.api.console.frame.visit import Visit
+from ringstead.settings.figures import age_text
+from ringstead.settings.sizes import size_text
+from scheduler.errors import ServiceError
+from scheduler.public_names import zone_label
+from scheduler.records.databases import RepositoryRecord
+from scheduler.requests.answers.databases import DatabaseDetails
+from scheduler.requests.databases import ListDatabaseRepositories, ListDatabases, ListDatastores, ShowDatabaseLog
+from scheduler.requests.stats import ShowDatabaseStats
+
+routes = Routes()
+
+LOG_LINES: Final = 500
+_DASH: Final = "\N{EN DASH}"
+
+
+async def obstacle(visit: Visit) -> Notice | None:
+    """Why no instance can be created."""
+    if not things.has_libvirt(visit):
+        return Notice("Managed databases need libvirt hosts", details=["This cloud has none."])
+    if not await visit.ask(ListDatastores()):
+        remedy = ("An administrator builds it with", Code("ringstead database image", copy=True))
+        return Notice("There is no database image yet", details=[remedy])
+    return None
+
+
+@routes.page("/databases", "Databases", cloud("database.list"), menu=Menu("Compute", "table-cells", 55))
+async def all_instances(visit: Visit) -> Page:
+    instances, notice = await visit.ask(ListDatabases(things.scope(visit))), await obstacle(visit)
+    table = Table(
+        instances,
+        {
+            "Name": lambda one: things.link(one.record, "/databases/show"),
+            **things.project_column(visit),
+            "State": _state,
+            "Version": lambda one: engine_text(one.record.engine, one.record.version),
+            "Addresses": lambda one: tuple(Code(each) for each in (one.address, one.public_address) if each),
+            "Flavor": lambda one: one.record.flavor,
+            "Disk": _disk,
+        },
+        empty="No instances. An instance is a PostgreSQL server that can be restored to any moment.",
+        key=lambda one: key_of(one.record),
+        actions=shared.ACTIONS,
+        offers=shared.offers,
+    )
+    blocks = [*filter(None, [notice]), *await with_hint(visit, table, ListDatabases, "databases")]
+    present = {one.record.id for one in instances}
+    if left := [one for one in await visit.ask(ListDatabaseRepositories(things.scope(visit))) if one.id not in present]:
+        blocks.append(_without_instance(visit, left))
+    return Page("Databases", blocks, buttons=things.list_buttons(visit, "/databases/create")[bool(notice) :])
+
+
+def _state(instance: DatabaseDetails) -> Cell:
+    kinds = (problem.kind for problem in instance.problems if problem.kind != "down")
+    return shared.state_badge(instance), *(Badge(shared.PROBLEMS[kind][1], "warn") for kind in kinds)
+
+
+def _disk(instance: DatabaseDetails) -> Cell:
+    report = instance.record.report
+    if report.capacity_bytes:
+        return size_meter(report.used_bytes, report.capacity_bytes)
+    return Size(instance.record.size_bytes)
+
+
+def _without_instance(visit: Visit, repositories: list[RepositoryRecord]) -> Block:
+    return Table(
+        repositories,
+        {
+            "Name": lambda one: things.link(one, "/databases/backups"),
+            **things.project_column(visit),
+            "Version": lambda one: engine_text(one.description.engine, one.description.version),
+            "Restorable from": lambda one: moment_text(math.ceil(one.earliest_s)),
+            "Restorable to": lambda one: moment_text(one.latest_s),
+            "Deleted": lambda one: Badge("at another site") if one.is_replica else Time(one.description.deleted_s),
+        },
+        title="Backups without an instance",
+        key=key_of,
+        name="left-",
+    )
+
+
+@routes.page("/databases/show", "Database", cloud("database.show"))
+async def show(visit: Visit) -> Page:
+    instance = await named_instance(visit)
+    return instance_page(instance, [_tiles(visit, instance), Beside([_connection(instance), _facts(instance)])])
+
+
+def _tiles(visit: Visit, instance: DatabaseDetails) -> Block:
+    report, key = instance.record.report, key_of(instance.record)
+    latest_s = instance.repository.latest_s if instance.repository else 0
+    age = f"{age_text(max(0.0, visit.backend.clock() - latest_s))} ago" if latest_s else _DASH
+    connections, data = (f"{report.connection_count:,}", size_text(report.data_bytes))
+    return Beside(
+        [
+            Tile("Connections", Link(connections if instance.is_healthy else _DASH, "/databases/metrics", key)),
+            Tile("Data", data if instance.is_healthy else _DASH, _disk(instance) if report.capacity_bytes else ""),
+            Tile("Last restorable moment", Link(age, "/databases/backups", key), moment_text(latest_s)),
+        ]
+    )
+
+
+def _connection(instance: DatabaseDetails) -> Block:
+    record, key = instance.record, key_of(instance.record)
+    facts: dict[str, Cell] = {
+        "Host": instance.host_name and Code(instance.host_name, copy=True),
+        "Address": instance.address and Code(instance.address, copy=True),
+        "Floating IP": instance.public_address and Code(instance.public_address, copy=True),
+        "Port": str(instance.port),
+        "Network": Link(instance.network, "/networks/show", {"name": record.network_id}),
+        "Allowed clients": tuple(map(Code, record.allowed)) or "nobody",
+        "CA certificate": Link(shared.certificate_file(record), "/databases/download", key, "arrow-down-tray"),
+        "Command": shared.connect_command(instance),
+    }
+    return Facts("Connection", facts, [Button("/databases/access", key)])
+
+
+def _facts(instance: DatabaseDetails) -> Block:
+    record, source = instance.record, instance.record.source
+    limit = f", grows up to {size_text(record.size_bytes_max)}" * (record.size_bytes_max > record.size_bytes)
+    survival = {True: Badge("survives its host", "good"), False: Badge("one copy", "warn"), None: ""}
+    origin = f"A copy of {source.name}" if source.is_copy else f"{source.name} at {moment_text(source.moment_s)}"
+    parts = {"Server": ("/servers/show", record.server_id), "Volume": ("/volumes/show", record.volume_id)}
+    facts: dict[str, Cell] = {
+        "Flavor": record.flavor,
+        "Disk": size_text(record.size_bytes) + limit,
+        "Copies": instance.copies and (survival[instance.survives_host], as_sentence(instance.copies)),
+        "Zone": zone_label(instance.zone),
+        **({"Newer image": instance.newer_image} if instance.newer_image else {}),
+        **({"Origin": origin} if source.repository_id else {}),
+        "Parts": tuple(
+            Link(text, path, {**key_of(record), "name": key}) for text, (path, key) in parts.items() if record.has_data
+        ),
+        "Created": Time(record.created_s),
+        "ID": Code(record.id),
+    }
+    return Facts("Instance", facts)
+
+
+@routes.page("/databases/download", "CA certificate", cloud("database.show"))
+async def download_certificate(visit: Visit) -> Response:
+    record = (await named_instance(visit)).record
+    headers = {"Content-Disposition": f'attachment; filename="{shared.certificate_file(record)}"'}
+    return Response(record.certificate, headers=headers, media_type="application/x-pem-file")
+
+
+@routes.page("/databases/metrics", "Metrics", cloud(ShowDatabaseStats.action))
+async def metrics(visit: Visit) -> Page:
+    instance, period = await named_instance(visit), period_of(visit)
+    stats, series = await visit.ask(ShowDatabaseStats(instance.record.id, instance.record.project, period))
+    idle = Notice("No current measurements", details=["An instance is measured while its guest answers."])
+    blocks = [*[idle] * (stats.load is None), *database_charts(period, series)]
+    return replace(instance_page(instance, blocks), styles=STYLES, live=period in SHORT_PERIODS)
+
+
+@routes.page("/databases/log", "Log", cloud(ShowDatabaseLog.action))
+async def log(visit: Visit) -> Page:
+    """It is not live, because each view runs a program in the guest."""
+    instance = await named_instance(visit)
+    block: Block
+    try:
+        text = await visit.ask(ShowDatabaseLog(instance.record.id, instance.record.project, LOG_LINES))
+    except ServiceError as error:
+        block = Notice("There is no log to show", details=[as_sentence(str(error))])
+    else:
+        values = {"text": text, "label": f"The last {LOG_LINES} lines of the log"}
+        block = Custom("console_log.html", values) if text else Notice("The log is empty")
+    return replace(instance_page(instance, [block]), styles=["screen.css"], live=False)

@@ -1,0 +1,78 @@
+"""The settings of a database instance that users may change."""
+
+from __future__ import annotations
+
+from ringstead.api.console.cloud.things import key_of, target
+from ringstead.api.console.databases.instance import instance_page, named_instance
+from ringstead.api.console.frame.routes import Routes, cloud
+from ringstead.api.console.frame.view import Cell, Code, Done, Field, Form, Page, Refused, Table
+from ringstead.api.console.frame.visit import Visit
+from scheduler.records.databases import DatabaseRecord
+from scheduler.requests.answers.databases import Setting
+from scheduler.requests.databases import ListDatabaseConfigurations, ListDatastores, UpdateDatabase
+
+routes = Routes()
+
+
+async def _checked_list(visit: Visit, record: DatabaseRecord) -> dict[str, Setting]:
+    """Once the images of its version are deleted, only the names of its own settings are known."""
+    stores = [one for one in await visit.ask(ListDatastores()) if one.version == record.version]
+    own = {name: Setting(name, "string") for name in record.settings}
+    return own | {each.name: each for store in stores if store.engine == record.engine for each in store.settings}
+
+
+def _choices(setting: Setting) -> tuple[str, ...]:
+    return ("on", "off") if setting.type == "boolean" else setting.choices
+
+
+def _range_text(setting: Setting) -> str:
+    if setting.type in ("integer", "float"):
+        return f"{setting.low:,.15g} to {setting.high:,.15g} {setting.unit}".rstrip()
+    return ", ".join(_choices(setting))
+
+
+@routes.page("/databases/settings", "Settings", cloud("database.show"))
+async def show_settings(visit: Visit) -> Page:
+    instance = await named_instance(visit)
+    record, key = instance.record, key_of(instance.record)
+    listing = ListDatabaseConfigurations(record.project, record.configuration_id)
+    configurations = await visit.ask(listing) if record.configuration_id else ()
+    shared = {name: value for each in configurations for name, value in each.record.settings.items()}
+
+    def value(setting: Setting) -> Cell:
+        if setting.name in record.settings:
+            return Code(record.settings[setting.name])
+        return (Code(shared[setting.name]), f"from {instance.configuration}") if setting.name in shared else "default"
+
+    table = Table(
+        sorted((await _checked_list(visit, record)).values(), key=lambda one: (value(one) == "default", one.name)),
+        {
+            "Setting": lambda one: one.name,
+            "Value": value,
+            "Allowed": _range_text,
+            "Takes effect": lambda one: "after a restart" if one.needs_restart else "at once",
+        },
+        key=lambda one: {**key, "setting": one.name},
+        actions=["/databases/settings/change"],
+        empty="Its version has no image, so its settings are not known.",
+    )
+    return instance_page(instance, [table])
+
+
+async def _form(visit: Visit) -> Form:
+    record, name = (await named_instance(visit)).record, visit.exact("setting")
+    if (setting := (await _checked_list(visit, record)).get(name)) is None:
+        raise Refused("This setting can't be changed.", 404)
+    value, choices = record.settings.get(name, ""), {each: each for each in _choices(setting)}
+    if choices:
+        field = Field("value", name, "select", value=value, choices={value: value, "": "Default", **choices})
+    else:
+        field = Field("value", name, value=value, help=f"{_range_text(setting) or 'Text'}; empty for the default.")
+    return Form([field], "It takes effect after a restart." * setting.needs_restart, submit="Save")
+
+
+@routes.action("/databases/settings/change", "Change", cloud("database.set"), form=_form)
+async def change(visit: Visit) -> Done:
+    name, value = visit.exact("setting"), visit.text("value", "") or None
+    await visit.ask(UpdateDatabase(*target(visit), settings={name: value}))
+    return Done(f"Changed {name}" if value else f"Reset {name}")
