@@ -59,7 +59,7 @@ def authority_pem(seed: bytes) -> str:
     from cryptography import x509
     from cryptography.hazmat.primitives.serialization import Encoding
 
-    usage = x509.KeyUsage(*[False] * 5, key_cert_sign=True, crl_sign=False, encipher_only=False, decipher_only=False)
+    usage = x509.KeyUsage(False, False, False, False, False, True, False, False, False)  # only signs certificates
     builder = _builder(seed, _AUTHORITY, 1).add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
     certificate = builder.add_extension(usage, critical=True).sign(_key(seed, _AUTHORITY), None)
     return certificate.public_bytes(Encoding.PEM).decode()

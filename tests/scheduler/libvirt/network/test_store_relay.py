@@ -73,6 +73,9 @@ def test_only_a_database_gets_through_and_only_to_s3(
         assert b"<Code>" in get(db, key, path)
     assert b"<Code>" in get(db, key, "/", "fd00::2", STORE_NAME)
     assert b"<Code>" in get(db, key, "/", "fd00::2")
+    with db.connect("tcp", ADDRESS, RELAY_PORT) as plain:
+        plain.sendall(b"GET /metrics HTTP/1.0\r\n\r\n")
+        assert b"plain HTTP is not served" in plain.makefile("rb").read()
     assert get(web, key, "/") == b""
     hosts.apply(hosts.plan(network))
     assert get(db, key, "/") == b""
