@@ -70,7 +70,7 @@ def _backup_problems(record: DatabaseRecord, latest_s: float, now_s: float) -> I
         )
     age_s = now_s - max((each.ended_s for each in report.base_backups), default=report.since_s)
     if age_s > (2 * record.backup_every_hours + 1) * 3600:
-        reason = report.backup_error or "try `ringstead database backup`"
+        reason = report.backup_error or "try `ringstead database backup create`"
         yield DatabaseProblem("backup", f"it has had no base backup for {_span(age_s)}: {reason}")
 
 

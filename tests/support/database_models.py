@@ -85,7 +85,9 @@ class ModelRepositories:
         earliest_s, latest_s = await self.moments(repository)
         if moment_s is None:
             return "as-of/now/repo"
-        if not (latest_s and earliest_s <= moment_s <= latest_s):
+        if not (
+            latest_s and max(earliest_s - 3600, self.buckets[repository.bucket].moments[0][0]) <= moment_s <= latest_s
+        ):
             raise ServiceError(ErrorKind.NOT_FOUND, "that moment can't be restored")
         moments = self.buckets[repository.bucket].moments
         return f"as-of/{next(index for index, each in enumerate(moments) if each[0] >= moment_s)}/repo"

@@ -11,7 +11,7 @@ import trio
 from sqlalchemy import Connection
 
 from scheduler import references
-from scheduler.errors import RequestError, ServiceError
+from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.managed_databases.engine.backups import note_moments
 from scheduler.managed_databases.guest import call_guest
 from scheduler.managed_databases.guest_protocol import JobKind, ReadStatus, StartJob
@@ -49,13 +49,16 @@ async def find_source(request: CreateDatabase, context: Context) -> tuple[Reposi
             f"{repository.name} has no backup yet; wait until `ringstead database show` gives a range"
         )
     moment_s = latest_s if moment_s is None else moment_s
-    if not earliest_s <= moment_s <= latest_s:
+    try:  # the start of the range moves with the clock, so the store also takes one that it has lately shown
+        view = await repositories.view(repository, moment_s)
+    except ServiceError as error:
+        if error.kind is not ErrorKind.NOT_FOUND:
+            raise
         first_s, last_s = math.ceil(earliest_s), math.floor(latest_s)
         first, last = map(_text, (first_s, last_s) if first_s <= last_s else (earliest_s, latest_s))
         raise RequestError(
             f"{repository.name} can't be restored to {_text(moment_s)}; choose a moment from {first} to {last}"
-        )
-    view = await repositories.view(repository, moment_s)
+        ) from None
     return repository, DatabaseSource(
         repository_id=repository.id, name=repository.name, moment_s=moment_s, bucket=repository.bucket, view=view
     )
