@@ -9,13 +9,14 @@ from typing import Final
 
 import click
 
+from ringstead.commands.cloud.client import WAIT_STEP_S
 from ringstead.commands.cloud.database.following import waiting
 from ringstead.commands.cloud.database.options import change_command, instance_argument
-from ringstead.commands.cloud.database.text import command_text, test_text
+from ringstead.commands.cloud.database.text import command_text, last_test_text
 from ringstead.commands.cloud.narrow_table import narrow_table
 from ringstead.commands.cloud.options import project_option
-from ringstead.commands.cloud.printing import note_if_empty, short
-from ringstead.commands.cloud.resources import delete_command
+from ringstead.commands.cloud.printing import note_if_empty
+from ringstead.commands.cloud.resources import Fields, delete_command
 from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.groups import Group
@@ -23,6 +24,17 @@ from ringstead.commands.output import safe_text
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import size_text
 from scheduler.requests import databases
+
+
+def named_backups(session: Session, project: str, instance: str) -> list[Fields]:
+    """Those of all instances that have had this name or id, or with "" all. Each has its `instance`. Raises UsageError."""
+    repositories = session.send(databases.ListDatabaseRepositories(project))["answer"]
+    names = {each["id"]: each["name"] for each in repositories if each["name"] == instance}
+    names = names or {each["id"]: each["name"] for each in repositories if each["id"].startswith(instance)}
+    if instance and not names:
+        raise UsageError(f"there is no database instance {instance!r}")
+    found = session.send(databases.ListDatabaseBackups(project))["answer"]
+    return [each | {"instance": names[each["instance_id"]]} for each in found if each["instance_id"] in names]
 
 
 @click.group(cls=Group)
@@ -48,7 +60,7 @@ def create(
     record = session.send(request)["answer"]
     with waiting(session) as pause:
         while session.wait and record["state"] == "building":
-            pause(f"{instance}: taking the backup")
+            pause(f"{instance}: taking the backup", "")
             if not (found := session.send(databases.ListDatabaseBackups(project, id=record["id"]))["answer"]):
                 raise RingsteadError(f"backup {name} was deleted meanwhile")
             record = found[0]
@@ -63,11 +75,7 @@ def create(
 @pass_session
 def list_(session: Session, instance: str, project: str | None) -> None:
     """List named backups, of all instances or of one."""
-    repositories = session.send(databases.ListDatabaseRepositories(project or "", instance))["answer"]
-    if instance and not repositories:
-        raise UsageError(f"there is no database {instance!r}")
-    names = {each["id"]: each["name"] for each in repositories}
-    found = session.send(databases.ListDatabaseBackups(project or "", min(names) if instance else ""))["answer"]
+    found = named_backups(session, project or "", instance)
     if session.as_json:
         click.echo(json.dumps(found))
         return
@@ -75,7 +83,7 @@ def list_(session: Session, instance: str, project: str | None) -> None:
         [
             each["name"],
             each["project"],
-            names.get(each["instance_id"], short(each["instance_id"])),
+            each["instance"],
             each["state"],
             when_text(each["moment_s"]) if each["moment_s"] else "",
             size_text(each["stored_bytes"]) if each["stored_bytes"] else "",
@@ -111,10 +119,10 @@ def test(session: Session, instance: str, project: str) -> None:
         return
     with waiting(session) as pause:
         while record["last_test"].get("at_s", 0) < record["test_asked_s"]:
-            pause(f"{record['name']}: restoring and checking a scratch instance")
-            details = session.send(databases.ShowDatabase(record["id"], project))["answer"]
+            pause(f"{record['name']}: restoring and checking a scratch instance", "")
+            details = session.send(databases.ShowDatabase(record["id"], project, WAIT_STEP_S))["answer"]
             record = details["record"]
-    result = safe_text(f"the test restore of {record['name']} {test_text(record)}")
+    result = safe_text(f"the test restore of {record['name']} {last_test_text(record)}")
     if not record["last_test"].get("passed"):
         raise RingsteadError(result)
     session.say(details, result)

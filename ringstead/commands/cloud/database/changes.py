@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import click
 
-from ringstead.commands.cloud.database.following import follow, follow_deletion, note, outcome_text
+from ringstead.commands.cloud.database.following import follow, follow_deletion, outcome_text
 from ringstead.commands.cloud.database.options import (
     change_command,
     confirm,
@@ -16,9 +16,10 @@ from ringstead.commands.cloud.database.options import (
     upkeep_options,
     yes_option,
 )
-from ringstead.commands.cloud.database.text import allowed_text, command_text, print_pairs
+from ringstead.commands.cloud.database.text import allowed_text, command_text, note, print_pairs
 from ringstead.commands.cloud.narrow_table import narrow_table
 from ringstead.commands.cloud.options import disk_size, project_option
+from ringstead.commands.cloud.printing import Columns, rows_of
 from ringstead.commands.cloud.resources import Fields
 from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.output import count_text
@@ -26,6 +27,7 @@ from ringstead.commands.sizes import SIZE
 from ringstead.errors import RingsteadError, UsageError
 from scheduler.requests import databases
 from scheduler.requests.base import Request
+from scheduler.requests.images import ListFlavors
 
 
 def _change(session: Session, request: Request[Any]) -> Fields:
@@ -107,28 +109,48 @@ def delete(session: Session, instance: str, force: bool, yes: bool, project: str
 def settings(session: Session, instance: str | None, project: str | None) -> None:
     """List the settings that can be changed.
 
-    With NAME, it also has the values that were set for that instance. A bare number is in the unit of its range.
+    With NAME, it also has that instance's values. An empty one is PostgreSQL's default. A bare number is in the unit of
+    its range.
     """
     stores, values = session.send(databases.ListDatastores())["answer"], {}
     if instance:
         record = session.send(databases.ShowDatabase(instance, project or ""))["answer"]["record"]
         stores.sort(key=lambda each: (each["engine"], each["version"]) != (record["engine"], record["version"]))
-        if record["configuration_id"]:
-            shared = databases.ListDatabaseConfigurations(record["project"], record["configuration_id"])
-            for each in session.send(shared)["answer"]:
-                values |= each["record"]["settings"]
-        values |= record["settings"]
+        values = _values(session, record)
     if not stores:
         raise RingsteadError("there is no database image; `ringstead database image` builds one")
-    found = [each | {"value": values.get(each["name"])} for each in stores[0]["settings"]]
+    found = [each | values.get(each["name"], {"value": "", "origin": ""}) for each in stores[0]["settings"]]
     if session.as_json:
         click.echo(json.dumps(found))
         return
-    rows = [
-        [each["name"], *[each["value"] or ""] * bool(instance), _range_text(each), "yes" * each["needs_restart"]]
-        for each in found
-    ]
-    narrow_table(["NAME", *["VALUE"] * bool(instance), "RANGE", "RESTART"], rows, ["RESTART", "RANGE"])
+    columns: Columns = {"NAME": "name", **({"VALUE": _value_text} if instance else {}), "RANGE": _range_text}
+    columns = {**columns, "RESTART": lambda each: "yes" * each["needs_restart"]}
+    narrow_table(list(columns), rows_of(found, columns), ["RANGE"] * bool(instance) + ["RESTART"])
+
+
+def _values(session: Session, record: Fields) -> dict[str, Fields]:
+    """By name, the value of each setting that has one, and its origin."""
+    from scheduler.managed_databases.datastores import ENGINES
+
+    layers: Fields = {}
+    for flavor in session.send(ListFlavors())["flavors"]:
+        if flavor["name"] == record["flavor"]:
+            layers["tuned"] = ENGINES[record["engine"]].tuned(
+                flavor["memory_mib"], flavor["vcpus"], record["size_bytes"]
+            )
+    if record["configuration_id"]:
+        for each in session.send(databases.ListDatabaseConfigurations(record["project"], record["configuration_id"]))[
+            "answer"
+        ]:
+            layers["shared"] = each["record"]["settings"]
+    layers["set"] = record["settings"]
+    return {
+        name: {"value": value, "origin": origin} for origin, layer in layers.items() for name, value in layer.items()
+    }
+
+
+def _value_text(setting: Fields) -> str:
+    return f"{setting['value']} ({setting['origin']})" if setting["origin"] else ""
 
 
 def _range_text(setting: Fields) -> str:

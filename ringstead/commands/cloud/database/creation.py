@@ -12,7 +12,8 @@ from typing import Any, BinaryIO, Final
 
 import click
 
-from ringstead.commands.cloud.database.following import follow, is_settled, note, outcome_text
+from ringstead.commands.cloud.database.backups import named_backups
+from ringstead.commands.cloud.database.following import follow, is_settled, outcome_text
 from ringstead.commands.cloud.database.options import (
     change_command,
     choose_password,
@@ -21,7 +22,7 @@ from ringstead.commands.cloud.database.options import (
     upkeep_fields,
     upkeep_options,
 )
-from ringstead.commands.cloud.database.text import address_pairs, command_text, print_connection, print_pairs
+from ringstead.commands.cloud.database.text import address_pairs, command_text, note, print_connection, print_pairs
 from ringstead.commands.cloud.options import Decorator, combined, disk_size, storage_option
 from ringstead.commands.cloud.resources import Fields
 from ringstead.commands.cloud.session import Session
@@ -32,8 +33,6 @@ from ringstead.errors import UsageError
 from scheduler.requests.answers.databases import LogicalDatabase, NewUser
 from scheduler.requests.databases import (
     CreateDatabase,
-    ListDatabaseBackups,
-    ListDatabaseRepositories,
     UpgradeDatabase,
 )
 
@@ -131,10 +130,9 @@ def restore(session: Session, instance: str, new_name: str, backup: str | None, 
 
 
 def _backup_id(session: Session, project: str, instance: str, backup: str) -> str:
-    for repository in session.send(ListDatabaseRepositories(project, instance))["answer"]:
-        for each in session.send(ListDatabaseBackups(project, repository["id"]))["answer"]:
-            if backup in (each["name"], each["id"]):
-                return str(each["id"])
+    for each in named_backups(session, project, instance):
+        if backup in (each["name"], each["id"]):
+            return str(each["id"])
     raise UsageError(f"{instance} has no backup {backup!r}; see `ringstead database backup list`")
 
 
@@ -182,8 +180,11 @@ def _finish(session: Session, details: Fields, login: Fields) -> None:
             print_connection(details, *(login[key] for key in ("user", "database") if login))
         if login.get("password"):
             click.echo("\nThe password is not shown again.")
+    is_on_ring = details["record"]["storage"] == "ring"
     if details["survives_host"] is False:
-        note(f"it does not survive its host: {details['copies']}")
+        note(f"it {'has only one copy, and ' * (not is_on_ring)}does not survive its host: {details['copies']}")
+    elif details["survives_host"] is None and not is_on_ring:
+        note("it may have only one copy; `ringstead database show` will say whether it survives its host")
 
 
 COMMANDS: Final = (create, restore, upgrade)

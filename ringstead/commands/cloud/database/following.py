@@ -2,43 +2,44 @@
 
 from __future__ import annotations
 
+import shutil
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-import click
-
 from ringstead.commands.cloud.client import WAIT_STEP_S
-from ringstead.commands.cloud.database.text import command_text, state_text
+from ringstead.commands.cloud.database.text import command_text, note, state_text
 from ringstead.commands.cloud.following import Progress
-from ringstead.commands.cloud.narrow_table import terminal_width, wrapped
 from ringstead.commands.cloud.resources import Fields
 from ringstead.commands.cloud.session import Session
 from ringstead.commands.output import safe_text
 from ringstead.errors import RingsteadError
 from scheduler.requests.databases import ListDatabases, ShowDatabase
 
+Pause = Callable[[str, str], None]
+"""Takes a line of progress, and why a step is being repeated."""
 POLL_S: Final = 0.25
 _SECONDS_WIDTH: Final = 10
 """The room for what `Progress` adds to a line."""
 
 
-def note(text: str) -> None:
-    click.echo(wrapped(safe_text(f"note: {text}")), err=True)
-
-
 @contextmanager
-def waiting(session: Session) -> Iterator[Callable[[str], None]]:
-    """Gives a function that shows a line of progress, and returns when it is time to ask again."""
-    progress, asked_s = Progress(), time.monotonic()
+def waiting(session: Session) -> Iterator[Pause]:
+    """Gives a function that shows progress, and returns when it is time to ask again."""
+    progress, asked_s, faults = Progress(), time.monotonic(), {""}
 
-    def pause(line: str) -> None:
+    def pause(line: str, fault: str) -> None:
         nonlocal asked_s
+        if fault not in faults:  # it can end with a remedy, so it is not cut to the line
+            faults.add(fault)
+            progress.clear()
+            note(f"still trying: {fault}")
         if not session.as_json:
-            width = terminal_width()
-            progress.show(safe_text(line)[: width - _SECONDS_WIDTH if width else None])
+            width = shutil.get_terminal_size().columns - _SECONDS_WIDTH if sys.stderr.isatty() else None
+            progress.show(safe_text(line)[:width])
         threading.Event().wait(max(0.0, asked_s + POLL_S - time.monotonic()))
         asked_s = time.monotonic()
 
@@ -67,7 +68,7 @@ def follow(session: Session, details: Fields) -> Fields:
     record = details["record"]
     with waiting(session) as pause:
         while not is_settled(details):
-            pause(_progress_line(details))
+            pause(*_progress(details))
             details = session.send(ShowDatabase(record["id"], record["project"], WAIT_STEP_S))["answer"]
     if fault := details["record"]["fault"]:
         raise RingsteadError(f"database {record['name']} ({state_text(details)}): {fault}")
@@ -79,24 +80,21 @@ def follow_deletion(session: Session, details: Fields) -> None:
     request = ListDatabases(details["record"]["project"], details["record"]["id"])
     with waiting(session) as pause:
         while found := session.send(request)["answer"]:
-            pause(_progress_line(found[0]))
+            pause(*_progress(found[0]))
 
 
-def _progress_line(details: Fields) -> str:
-    """Raises RingsteadError if the change is stuck."""
+def _progress(details: Fields) -> tuple[str, str]:
+    """Its stage and its fault. Raises RingsteadError if the change is stuck."""
     record = details["record"]
     for problem in details["problems"]:
         if problem["kind"] == "stuck":
             raise RingsteadError(f"database {record['name']} is not done: {problem['text']}")
-    line = f"{record['name']}: {record['stage'] or 'waiting for the controller'}"
-    return line + f" (retrying: {record['fault']})" * bool(record["fault"])
+    return f"{record['name']}: {record['stage'] or 'in progress'}", record["fault"]
 
 
 def outcome_text(details: Fields) -> str:
     record = details["record"]
-    line = f"database {record['name']}: {state_text(details)}"
     if is_settled(details):
-        return line
-    if record["state"] == "active":
-        line = f"database {record['name']}: changing"
-    return f"{line}; follow it with `{command_text('show', record, '--wait')}`"
+        return f"database {record['name']}: {state_text(details)}"
+    state = "changing" if record["state"] == "active" else record["state"]
+    return f"database {record['name']}: {state}; follow it with `{command_text('show', record, '--wait')}`"

@@ -11,13 +11,15 @@ import click
 from ringstead.commands.cloud.database.following import follow
 from ringstead.commands.cloud.database.text import (
     instance_pairs,
+    is_without_instance,
     kept_text,
+    note,
     print_connection,
     print_pairs,
     repository_pairs,
     state_text,
 )
-from ringstead.commands.cloud.narrow_table import narrow_table, wrapped
+from ringstead.commands.cloud.narrow_table import narrow_table
 from ringstead.commands.cloud.options import project_option
 from ringstead.commands.cloud.printing import Columns, note_if_empty, rows_of, short
 from ringstead.commands.cloud.resources import Fields
@@ -78,7 +80,7 @@ def list_(session: Session, only_deleted: bool, project: str | None) -> None:
     repositories = session.send(ListDatabaseRepositories(project or ""))["answer"]
     found = session.send(ListDatabases(project or ""))["answer"]
     living = {each["record"]["id"] for each in found}
-    deleted = [each for each in repositories if each["id"] not in living]
+    deleted = [each for each in repositories if each["id"] not in living and is_without_instance(each)]
     if session.as_json:
         click.echo(json.dumps(deleted if only_deleted else found))
         return
@@ -87,8 +89,8 @@ def list_(session: Session, only_deleted: bool, project: str | None) -> None:
             list(_COLUMNS), rows_of(found, _COLUMNS), ["VERSION", "FLAVOR", "DISK", "PROJECT", "SURVIVES HOST"]
         )
         for each in found:
-            for problem in each["problems"]:
-                click.echo(wrapped(safe_text(f"{each['record']['name']}: {problem['text']}")), err=True)
+            for text in filter(None, [problem["text"] for problem in each["problems"]] or [each["record"]["fault"]]):
+                note(text, each["record"]["name"])
         if deleted:
             click.echo("\nOnly their backups are here:")
     if deleted or only_deleted:
@@ -110,7 +112,8 @@ def show(session: Session, name: str, project: str | None) -> None:
         details: Fields = session.send(ShowDatabase(name, project or ""))["answer"]
         details = follow(session, details)
     except UsageError:
-        if not name or not (found := session.send(ListDatabaseRepositories(project or "", name))["answer"]):
+        found = session.send(ListDatabaseRepositories(project or "", name))["answer"] if name else []
+        if not (found and is_without_instance(found[0])):
             raise
         details = {"record": None, "repository": found[0]}
     if session.as_json:

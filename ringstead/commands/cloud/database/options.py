@@ -43,8 +43,8 @@ def _settings(_context: click.Context, _option: click.Parameter, pairs: tuple[st
 def upkeep_options(*, defaults: bool) -> Decorator:
     """The options of `create`, `restore` and `set`. With `defaults`, their help names those of a new instance."""
 
-    def option(*names: str, text: str, default: str = "", **more: Any) -> Decorator:
-        return click.option(*names, help=text + f"  [{default}]" * bool(defaults and default), **more)
+    def option(*names: str, text: str, usual: str = "", **more: Any) -> Decorator:
+        return click.option(*names, help=text + f"  [{usual}]" * bool(defaults and usual), **more)
 
     return combined(
         option(
@@ -53,7 +53,7 @@ def upkeep_options(*, defaults: bool) -> Decorator:
             multiple=True,
             metavar="CIDR|NETWORK",
             text="Only these may connect; may be repeated. '' is nobody.",
-            default="its network",
+            usual="its network",
         ),
         option("--public/--no-public", "is_public", default=None, text="A floating IP. It also needs --allow."),
         option(
@@ -62,28 +62,28 @@ def upkeep_options(*, defaults: bool) -> Decorator:
             type=SIZE,
             metavar="SIZE",
             text="A nearly full disk grows up to this size; 0 for not at all.",
-            default="0",
+            usual="0",
         ),
         option(
             "--retention",
             "retention_days",
             type=WholeUnits("days"),
             text="How far back it can be restored.",
-            default="7d",
+            usual="7d",
         ),
         option(
             "--backup-every",
             "backup_every_hours",
             type=WholeUnits("hours"),
             text="Time between base backups.",
-            default="1d",
+            usual="1d",
         ),
         option(
             "--test-every",
             "test_every_days",
             type=WholeUnits("days"),
             text="Time between test restores, or never.",
-            default="7d",
+            usual="7d",
         ),
         option(
             "--set",

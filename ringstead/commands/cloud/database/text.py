@@ -8,6 +8,7 @@ Invariant: what this module prints has no control characters. Much of it comes f
 from __future__ import annotations
 
 import math
+import re
 import shlex
 import textwrap
 from typing import Final
@@ -27,14 +28,27 @@ DAY_S: Final = 86_400
 _TEST_RESULTS: Final = {True: "passed", False: "FAILED", None: "could not run"}
 
 
+def _lines(text: str, indent: int) -> str:
+    """The text, wrapped for a terminal. A command between backticks stays on one line, so that it can be pasted."""
+    text, room = safe_text(text), terminal_width() - indent
+    if room <= 0:
+        return text
+    joined = re.sub("`[^`]*`", lambda found: found[0].replace(" ", "\0"), text)
+    lines = textwrap.wrap(joined, room, break_long_words=False, break_on_hyphens=False)
+    return f"\n{' ' * indent}".join(lines).replace("\0", " ")
+
+
 def print_pairs(pairs: Pairs) -> None:
-    """As `show_pairs`. On a terminal, long values are wrapped."""
-    shown = [(label, safe_text(str(value))) for label, value in pairs if value]
+    """As `show_pairs`, with long values wrapped."""
+    shown = [(label, str(value)) for label, value in pairs if value]
     indent = max((len(label) + 2 for label, _ in shown), default=0)
-    room = max(terminal_width() - indent, 0)
     for label, value in shown:
-        lines = textwrap.wrap(value, room, break_long_words=False, break_on_hyphens=False) if room else [value]
-        click.echo(label.ljust(indent) + f"\n{' ' * indent}".join(lines))
+        click.echo(label.ljust(indent) + _lines(value, indent))
+
+
+def note(text: str, label: str = "note") -> None:
+    """A remark on standard error."""
+    click.echo(f"{safe_text(label)}: {_lines(text, len(label) + 2)}", err=True)
 
 
 def command_text(verb: str, record: Fields, options: str = "") -> str:
@@ -59,15 +73,19 @@ def range_text(repository: Fields | None) -> str:
     return f"{moment_text(first_s)} to {moment_text(last_s)}"
 
 
+def is_without_instance(repository: Fields) -> bool:
+    return bool(repository["is_replica"] or repository["description"].get("deleted_s"))
+
+
 def kept_text(repository: Fields) -> str:
     """How long the backups of a deleted instance stay."""
     description = repository["description"]
-    if repository["is_replica"] or not description.get("deleted_s"):
-        return "as the other site decides" if repository["is_replica"] else ""
-    return when_text(description["deleted_s"] + description.get("retention_days", 0) * DAY_S)
+    if repository["is_replica"]:
+        return "the other site ends them"
+    return when_text(description.get("deleted_s", 0) + description.get("retention_days", 0) * DAY_S)
 
 
-def test_text(record: Fields) -> str:
+def last_test_text(record: Fields) -> str:
     """The result of the last test restore."""
     test = record["last_test"]
     if not test.get("at_s"):
@@ -92,19 +110,15 @@ def address_pairs(details: Fields) -> Pairs:
 
 
 def print_connection(details: Fields, user: str = "USER", database: str = "DATABASE") -> None:
-    """The commands that connect with TLS. Each instance has its own authority, so `verify-ca` proves who answers."""
+    """The commands that connect with TLS, and verify the server."""
     record = details["record"]
-    file = f"{quote(record['name'], safe='')}-ca.pem"
-    places = [(f"the network {details['network']}", details["host_name"] or details["address"])]
-    places += [("outside", details["public_address"])]
-    for where, host in places:
-        if host:
-            mode = "verify-full" if host == details["host_name"] else "verify-ca"
-            server = f"[{host}]" if ":" in host else host
-            url = f"postgresql://{quote(user, safe='')}@{server}:{details['port']}/{quote(database, safe='')}"
-            click.echo(f"\nTo connect from {safe_text(where)}:")
-            click.echo(f"  {command_text('certificate', record)} > {shlex.quote(file)}")
-            click.echo(safe_text(f"  psql {shlex.quote(f'{url}?sslmode={mode}&sslrootcert={quote(file)}')}"))
+    file, user, database = (quote(each, safe="") for each in (f"{record['name']}-ca.pem", user, database))
+    hosts = {"To connect": details["host_name"], "From outside": details["public_address"]}
+    lines = ["", "To get its CA certificate:", f"  {command_text('certificate', record)} > {file}"]
+    for heading, host in hosts.items():
+        url = f"postgresql://{user}@{host}:{details['port']}/{database}?sslmode=verify-full&sslrootcert={file}"
+        lines += [f"{heading}:", f"  psql {shlex.quote(url)}"] * bool(host)
+    click.echo("\n".join(map(safe_text, lines)))
 
 
 def instance_pairs(details: Fields) -> Pairs:
@@ -148,7 +162,7 @@ def _backup_pairs(details: Fields) -> Pairs:
         ("retention", count_text(record["retention_days"], "day")),
         ("base backups", f"every {every}" + f"; the last at {when_text(ended_s)}" * bool(ended_s)),
         ("test restores", tested + "; one is running" * is_testing),
-        ("last test", test_text(record)),
+        ("last test", last_test_text(record)),
     ]
 
 
@@ -169,7 +183,7 @@ def settings_text(settings: Fields) -> str:
 def repository_pairs(repository: Fields) -> Pairs:
     """The backups of an instance that was deleted, or that runs at another site."""
     was = repository["description"]
-    deleted = f"deleted at {when_text(was['deleted_s'])}" if was.get("deleted_s") else "deleted"
+    deleted = f"deleted at {when_text(was.get('deleted_s', 0))}"
     return [
         ("name", repository["name"]),
         ("id", repository["id"]),
