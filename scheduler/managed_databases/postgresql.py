@@ -72,7 +72,7 @@ _BOOLEANS: Final = ("on", "off", "true", "false", "yes", "no", "1", "0")
 _NUMBER: Final = re.compile(r"(-?(?:0|[1-9][0-9]{0,14})(\.[0-9]{1,15})?) ?([A-Za-z]*)")
 """Without leading zeros, which PostgreSQL reads as octal."""
 _RESERVED: Final = {
-    "user": ("postgres", "public", "none"),
+    "user": ("postgres", "root", "public", "none"),
     "database": ("postgres", "template0", "template1"),
 }
 
@@ -139,7 +139,7 @@ def check_name(noun: str, name: str) -> None:
             f"a {noun}'s name has 1 to {NAME_BYTES_MAX} bytes, all printable, and no space at its ends; "
             f"{short(name)!r} does not"
         )
-    if name in _RESERVED[noun] or (noun == "user" and name.startswith("pg_")):
+    if name in _RESERVED[noun] or (noun == "user" and name.startswith(("pg_", "ringstead_owner_"))):
         raise RequestError(f"PostgreSQL reserves the name {name!r}; choose another for the {noun}")
 
 

@@ -37,7 +37,7 @@ from scheduler.requests.databases import (
 )
 
 IDENTIFIER_LENGTH_MAX: Final = 63
-_RESERVED: Final = re.compile(r"postgres$|template[01]$|public$|none$|pg_|[^a-z]")
+_RESERVED: Final = re.compile(r"postgres$|root$|ringstead_owner_|template[01]$|public$|none$|pg_|[^a-z]")
 
 
 def sql_name(instance: str) -> str:

@@ -109,7 +109,9 @@ def test_both_ends_of_a_printed_range_are_inside_it(first_s, last_s):
     assert NOON_S + first_s <= start_s <= end_s <= NOON_S + last_s
 
 
-@pytest.mark.parametrize("name", ["shop", "My.blog-2", "2048", "postgres", "template1", "pg-main", "public", "9" * 63])
+@pytest.mark.parametrize(
+    "name", ["shop", "My.blog-2", "2048", "postgres", "root", "template1", "pg-main", "public", "9" * 63]
+)
 def test_every_instance_gives_a_valid_user_and_database(name):
     """Names that PostgreSQL reserves get a prefix."""
     assert re.fullmatch("[a-z][a-z0-9_]*", sql_name(name))
