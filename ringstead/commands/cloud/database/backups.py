@@ -45,7 +45,9 @@ def backup() -> None:
 @backup.command()
 @instance_argument
 @click.option("--name", metavar="BACKUP", help="What to call it.  [NAME and the time]")
-@click.option("--incremental", "is_incremental", is_flag=True, help="Store only what has changed since the last one.")
+@click.option(
+    "--incremental", "is_incremental", is_flag=True, help="Store only changes, if it has a named backup already."
+)
 @click.option("--description", default="", metavar="TEXT", help="Stored with it.")
 @change_command
 def create(

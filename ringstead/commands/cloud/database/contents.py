@@ -152,7 +152,9 @@ def list_databases(session: Session, instance: str, project: str) -> None:
 @instance_argument
 @_databases_argument
 @click.option("--encoding", default="", metavar="NAME", help="Its character set.  [UTF8]")
-@click.option("--collation", default="", metavar="NAME", help="Its sort order, such as C.")
+@click.option(
+    "--collation", default="", metavar="NAME", help="Its sort order: C, or a language such as en-US.  [C.UTF-8]"
+)
 @owner_command
 def add_databases(session: Session, instance: str, databases: tuple[str, ...], project: str, **kind: Any) -> None:
     """Add databases. `database user grant` lets users in."""

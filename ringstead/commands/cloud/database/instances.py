@@ -11,7 +11,6 @@ import click
 from ringstead.commands.cloud.database.following import follow
 from ringstead.commands.cloud.database.text import (
     instance_pairs,
-    is_without_instance,
     kept_text,
     note,
     print_connection,
@@ -80,7 +79,7 @@ def list_(session: Session, only_deleted: bool, project: str | None) -> None:
     repositories = session.send(ListDatabaseRepositories(project or ""))["answer"]
     found = session.send(ListDatabases(project or ""))["answer"]
     living = {each["record"]["id"] for each in found}
-    deleted = [each for each in repositories if each["id"] not in living and is_without_instance(each)]
+    deleted = [each for each in repositories if each["id"] not in living]
     if session.as_json:
         click.echo(json.dumps(deleted if only_deleted else found))
         return
@@ -113,7 +112,7 @@ def show(session: Session, name: str, project: str | None) -> None:
         details = follow(session, details)
     except UsageError:
         found = session.send(ListDatabaseRepositories(project or "", name))["answer"] if name else []
-        if not (found and is_without_instance(found[0])):
+        if not found or session.send(ListDatabases(id=found[0]["id"]))["answer"]:  # the name is ambiguous
             raise
         details = {"record": None, "repository": found[0]}
     if session.as_json:

@@ -73,16 +73,14 @@ def range_text(repository: Fields | None) -> str:
     return f"{moment_text(first_s)} to {moment_text(last_s)}"
 
 
-def is_without_instance(repository: Fields) -> bool:
-    return bool(repository["is_replica"] or repository["description"].get("deleted_s"))
-
-
 def kept_text(repository: Fields) -> str:
-    """How long the backups of a deleted instance stay."""
+    """Until when the backups stay that have no instance here."""
     description = repository["description"]
     if repository["is_replica"]:
         return "the other site ends them"
-    return when_text(description.get("deleted_s", 0) + description.get("retention_days", 0) * DAY_S)
+    if not description.get("deleted_s"):
+        return "they are purged"
+    return when_text(description["deleted_s"] + description.get("retention_days", 0) * DAY_S)
 
 
 def last_test_text(record: Fields) -> str:
@@ -181,9 +179,9 @@ def settings_text(settings: Fields) -> str:
 
 
 def repository_pairs(repository: Fields) -> Pairs:
-    """The backups of an instance that was deleted, or that runs at another site."""
+    """The backups of an instance that was deleted or lost, or that runs at another site."""
     was = repository["description"]
-    deleted = f"deleted at {when_text(was.get('deleted_s', 0))}"
+    deleted = f"deleted at {when_text(was['deleted_s'])}" if was.get("deleted_s") else "only its backups were found"
     return [
         ("name", repository["name"]),
         ("id", repository["id"]),
