@@ -38,6 +38,7 @@ from proxy.identity.users import (
     with_keys,
     with_profile,
 )
+from proxy.store.bucket_settings.site_rules import DATABASES_REMOTE
 from proxy.store.listings.accounts import ACCOUNT_ACL
 from proxy.store.model import AccountDeleted, ListQuery, NoSuchAccount, Unavailable
 from proxy.store.names import SERVICE_PREFIX, accounts_of
@@ -205,7 +206,9 @@ class Projects:
         for account in accounts_of(project.name):
             with suppress(NoSuchAccount, AccountDeleted):
                 metadata = (await store.head_account(account)).metadata  # has the keys of temporary URLs
-                if cleared := {key: "" for key in metadata if key.startswith("meta:") or key == ACCOUNT_ACL}:
+                if cleared := {
+                    key: "" for key in metadata if key.startswith("meta:") or key in (ACCOUNT_ACL, DATABASES_REMOTE)
+                }:
                     await self.current(project)
                     await store.update_account(account, cleared)
 

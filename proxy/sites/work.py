@@ -130,7 +130,7 @@ class SiteWork:
         confirm = partial(self._confirm, active, ledger, target)
         run = LinkRun(active.link, ledger, target, self._settings, take, confirm)
         probed_s = trio.current_time()
-        target_digest = xxh3_64_hexdigest(target.client.address.url.encode() + pack_state(target.state))
+        target_digest = digest_of(target)
         if (progress := await ledger.progress()).problem:
             await ledger.save(progress._replace(problem=""))
 
@@ -239,6 +239,11 @@ class _Tasks:
 
         self.running.append(kind)
         self._nursery.start_soon(run)
+
+
+def digest_of(target: Target) -> str:
+    """The `Progress.target_digest` of a comparison with it."""
+    return xxh3_64_hexdigest(target.client.address.url.encode() + pack_state(target.state))
 
 
 def _essentials(active: ActiveLink) -> tuple[object, ...]:

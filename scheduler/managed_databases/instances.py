@@ -53,7 +53,7 @@ class Instance:
     def description(self, deleted_s: float = 0.0) -> RepositoryDescription:
         record = self.record
         copied = ("name", "engine", "version", "flavor", "size_bytes", "network_id", "allowed", "retention_days")
-        fields = {name: getattr(record, name) for name in (*copied, "created_s")}
+        fields = {name: getattr(record, name) for name in (*copied, "retention_set_s", "created_s")}
         return RepositoryDescription(instance_id=record.id, settings=self.settings, deleted_s=deleted_s, **fields)
 
 
@@ -114,6 +114,8 @@ def new_record(transaction: TransactionContext, instance_id: str, first: Add | N
 def ask_for(transaction: TransactionContext, record: DatabaseRecord, **changes: Any) -> DatabaseRecord:
     """Record a change for the engine to carry out. One with a `state` is a new operation. The record is locked."""
     changes = {"generation": record.generation + 1, "changed_s": transaction.now_s, "fault": ""} | changes
+    if "retention_days" in changes:
+        changes["retention_set_s"] = transaction.now_s
     if "state" in changes:
         changes |= {"operation_id": transaction.new_id(), "stage": ""}
     store.change(transaction.connection, DatabaseRecord, record.id, **changes)

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from scheduler.records.databases import RepositoryDescription, RepositoryRecord
+from scheduler.records.databases import RepositoryRecord
 
 CheckLease = Callable[[], Awaitable[None]]
 """Raises once another controller has taken over."""
@@ -62,6 +62,10 @@ class Repositories(Protocol):
         ended by the time of a majority. Returns whether the bucket is gone. CONFLICT if it has to stay."""
         ...
 
-    async def find(self, project: str) -> dict[str, RepositoryDescription]:
-        """The project's buckets that are repositories, or replicas of one, by their names."""
+    async def give_up(self, repository: RepositoryRecord) -> None:
+        """From now on it has no moments, and `purge` deletes it whatever its description says."""
+        ...
+
+    async def find(self, project: str) -> list[RepositoryRecord]:
+        """The repositories and replicas among the buckets of a project, or of all. A replica's content is untrusted."""
         ...

@@ -147,6 +147,8 @@ class DatabaseRecord:
     generation: int = 0
     """Each request that changes it adds one."""
     applied_generation: int = 0
+    retention_set_s: float = 0.0
+    """When a request last changed `retention_days`."""
 
     @property
     def is_reading_source(self) -> bool:
@@ -180,8 +182,8 @@ class RepositoryDescription(JsonFields):
     settings: dict[str, str] = field(default_factory=dict)
     retention_days: int = 0
     created_s: float = 0.0
-    changed_s: float = 0.0
-    """When a request last changed the instance. An older description does not shorten the retention in the store."""
+    retention_set_s: float = 0.0
+    """A description with an earlier value does not shorten the retention in the store."""
     deleted_s: float = 0.0
 
 

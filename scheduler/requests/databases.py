@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.requests.base import InProject, Request
+from scheduler.requests.base import InProject, Request, Resource
 
 if TYPE_CHECKING:
     from scheduler.records.databases import DatabaseBackupRecord, RepositoryRecord
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
         ConfigurationDetails,
         DatabaseDetails,
         Datastore,
+        FoundRepository,
         LogicalDatabase,
         NewUser,
     )
@@ -137,6 +138,27 @@ class ListDatabaseRepositories(Request["tuple[RepositoryRecord, ...]"], action="
 
     project: str = ""
     name: str = ""
+
+
+class RecoverDatabases(Request["tuple[FoundRepository, ...]"], action="database-repository.recover"):
+    """Record the repositories and replicas in the buckets of a project, or of all. For administrators only."""
+
+    project: str = ""
+
+    @property
+    def resource(self) -> Resource:
+        return Resource("database-repository")
+
+
+class PurgeDatabaseRepository(Request["RepositoryRecord"], action="database-repository.purge"):
+    """Delete the backups of an instance that is gone, whatever their retention. For administrators only."""
+
+    name: str
+    project: str
+
+    @property
+    def resource(self) -> Resource:
+        return Resource("database-repository", self.name)
 
 
 class CreateDatabaseBackup(InProject["DatabaseBackupRecord"], action="database-backup.create"):

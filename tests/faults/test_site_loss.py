@@ -11,8 +11,18 @@ from pathlib import Path
 
 import pytest
 
+from proxy.s3.settings import S3Settings
+from proxy.store.model import PutObjectRequest
+from proxy.store.streams import BytesBody
+from ringstead.commands.cluster.remotes import with_sites
+from ringstead.services.controller.buckets.client import Apis
+from ringstead.services.controller.buckets.service import StoreBuckets
+from ringstead.services.controller.repositories.service import StoreRepositories
+from scheduler.records.databases import RepositoryDescription, RepositoryRecord
 from tests.support.cluster import TestCluster
 from tests.support.operator import Operator
+from tests.support.repositories import BUCKET, ID, LEASE
+from tests.support.sizes import full_size_only
 from tests.support.two_sites import add_remote, destroy, s3_of
 from tests.support.waiting import until
 
@@ -192,3 +202,33 @@ def go_back(a: Operator, b: Operator) -> None:
     assert states(a, "recover --from from-b --same-projects --backup last") == {"last": "recovered"}
     a.do("backup restore last --new-server web --project shop")
     assert "the copies there stay" in a("backup replicate --stop")
+
+
+@full_size_only
+def test_the_backups_of_a_database_reach_the_other_site(sites: list[Operator]) -> None:
+    """`database replicate --wait` returns once the moments are restorable there."""
+    a, b = sites
+
+    def in_store(site: Operator, work):
+        async def run(found):
+            buckets = StoreBuckets(found.store, b"", pytest.fail, list)
+            buckets.apis = Apis(found.store, b"", S3Settings(), str, lambda _: None)
+            return await work(StoreRepositories(buckets), found.store)
+
+        return with_sites(site.cluster.data, None, run)
+
+    async def create(repositories, store) -> None:
+        description = RepositoryDescription(instance_id=ID, name="shop", retention_days=7)
+        await repositories.put(RepositoryRecord(ID, "shop", "default", BUCKET, description), LEASE)
+        await store.put_object("AUTH_default", BUCKET.encode(), b"repo/moment", BytesBody(b"5"), PutObjectRequest())
+
+    add_remote(a, "site-b", b)
+    assert "not replicated" in a("database replicate")
+    for line, problem in (("--to x", "no remote"), ("--to site-b/x", "only a remote"), ("--project x", "no project")):
+        assert problem in a.attempt(f"database replicate {line}").error
+    assert "will be replicated to site-b" in a("database replicate --to site-b")
+    in_store(a, create)
+    assert [link["state"] for link in a.json("database replicate --wait")] == ["in sync"]
+    (found,) = in_store(b, lambda repositories, _: repositories.find(""))
+    assert (found.is_replica, found.latest_s) == (True, 5)
+    assert "not replicated" in a("database replicate --stop")

@@ -102,9 +102,9 @@ class ModelRepositories:
             del self.buckets[repository.bucket]
         return True
 
-    async def find(self, project) -> dict[str, RepositoryDescription]:
+    async def give_up(self, repository) -> None:
         await self._reach()
-        return {name: each.description for name, each in self.buckets.items() if each.project == project}
+        self.buckets.pop(repository.bucket, None)
 
 
 class Refusal(Exception):

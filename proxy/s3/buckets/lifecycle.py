@@ -79,7 +79,7 @@ class Lifecycle:
         rules = unpack(info.metadata.get(LIFECYCLE, ""))
         if not rules:
             raise S3Error("NoSuchLifecycleConfiguration", fields=(("BucketName", call.bucket_text),))
-        return Response(200, [CONTENT_TYPE, _minimum_size(rules)], document(_ROOT, "".join(map(_render, rules))))
+        return Response(200, [CONTENT_TYPE, _minimum_size(rules)], rules_document(rules))
 
     async def put(self, call: Call) -> Response:
         """PutBucketLifecycleConfiguration: replaces all rules."""
@@ -321,6 +321,10 @@ def _malformed(message: str) -> S3Error:
 
 
 # ----------------------------------------------------------------------------------------------------------- rendering
+
+
+def rules_document(rules: Rules) -> bytes:
+    return document(_ROOT, "".join(map(_render, rules)))
 
 
 def _render(rule: Rule) -> str:

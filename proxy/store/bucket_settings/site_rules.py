@@ -22,6 +22,8 @@ from proxy.store.model import TAGGING, ObjectInfo
 
 REPLICATION: Final = "sys:replication"
 """The item of a container's metadata. Only in clusters of data format 3."""
+DATABASES_REMOTE: Final = "sys:databases-remote"
+"""In an account's metadata: the remote to which the buckets of its managed databases get a link."""
 NO_ACCOUNT: Final = "-"
 RULES_MAX: Final = 100
 LINKS_PER_BUCKET_MAX: Final = 8

@@ -24,7 +24,7 @@ _SHOWN: Final = frozenset({
     "hostnames", "hosts", "image", "ingress", "internal", "into_project", "into_server", "into_volume", "kms_key",
     "ldap_group", "limit", "listen", "listener", "members", "name", "names", "near", "network", "new_name", "new_server",
     "new_volume", "of_project", "place", "policy", "pool", "pool_network", "port", "portal", "prefix", "prefixes",
-    "project", "projects", "range", "rate", "reason", "region", "remote_cidr", "remote_group", "remove", "role",
+    "project", "projects", "range", "rate", "reason", "region", "remote", "remote_cidr", "remote_group", "remove", "role",
     "routes", "same_host_as", "security_group", "security_groups", "server", "servers", "source", "source_url",
     "sources", "sr", "srs", "storage_class", "subnet", "subnets", "tags", "target", "template", "type", "url", "user",
     "volume", "volume_type", "volumes", "wanted", "zone", "cluster_name", "from_address", "mute", "recipients",

@@ -59,7 +59,7 @@ from ringstead.services.controller.own_hosts import HostList, add_pool
 from ringstead.services.controller.present_rights import present_rights
 from ringstead.services.controller.relayed import relay_server
 from ringstead.services.controller.replica_buckets import open_for_recovery
-from ringstead.services.controller.repositories.service import StoreRepositories
+from ringstead.services.controller.repositories.wiring import LateRepositories, run_replication
 from ringstead.services.controller.watchdog import Watchdog
 from ringstead.settings.cluster_key import load_cluster_key
 from ringstead.settings.config import ApiConfig, ControllerConfig, ProxyConfig
@@ -268,8 +268,9 @@ async def _control(
         cloud.present_rights = partial(present_rights, Identity(objects, key, clock=cloud.tools.now_s))
         cloud.stacks.api_url = lambda: f"{_api_url(config)}/orchestration"
         nursery.start_soon(cloud.stacks.run)
-        cloud.databases.repositories = StoreRepositories(buckets)
+        cloud.databases.repositories = LateRepositories(buckets)
         nursery.start_soon(cloud.databases.run)
+        nursery.start_soon(run_replication, cloud.tools, Sites(objects, Sealer(key, SEALING_PURPOSE)))
         sender = AlarmSender(AlertRecords(objects).settings, key, controller.self_service.alarm_webhooks)
         nursery.start_soon(run_alarms, controller, cloud, PoolSecrets(key), sender.send)
         nursery.start_soon(leave_cloud_figures, cloud, config.socket_dir, config.title)

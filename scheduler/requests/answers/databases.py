@@ -106,3 +106,12 @@ class ConfigurationDetails:
 
     record: DatabaseConfigurationRecord
     instances: tuple[tuple[str, str], ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class FoundRepository:
+    """A repository in the store. `problem` says why it was skipped."""
+
+    repository: RepositoryRecord
+    state: Literal["recovered", "known", "skipped"]
+    problem: str = ""

@@ -100,6 +100,7 @@ OPERATORS = (
     "aggregate",
     "backup-replica",
     "cloud",
+    "database-repository",
     "flavor",
     "host",
     "pool",

@@ -16,6 +16,7 @@ import orjson
 
 from proxy.store.bucket_settings.lifecycle import Rule, Rules
 from proxy.store.exemptions import BEYOND_PROJECT_QUOTA, exempt
+from proxy.store.listings.views import TIME_US_MAX
 from proxy.store.model import (
     NO_CONDITIONS,
     Conditions,
@@ -66,11 +67,11 @@ def merged(stored: Described | None, wanted: RepositoryDescription, now_s: float
         return Described(wanted)
     old, kept_since_s = stored.description, stored.kept_since_s
     days = wanted.retention_days
-    if old.deleted_s or wanted.changed_s < old.changed_s:
+    if old.deleted_s or wanted.retention_set_s < old.retention_set_s:
         days = max(days, old.retention_days)
     if days > old.retention_days:
         kept_since_s = max(kept_since_s, now_s - old.retention_days * DAY_S)
-    latest = {name: max(getattr(old, name), getattr(wanted, name)) for name in ("deleted_s", "changed_s")}
+    latest = {name: max(getattr(old, name), getattr(wanted, name)) for name in ("deleted_s", "retention_set_s")}
     return Described(replace(wanted, retention_days=days, **latest), kept_since_s, stored.etag)
 
 
@@ -97,6 +98,15 @@ async def write_small(
     await exempt(BEYOND_PROJECT_QUOTA, store.put_object)(*name, BytesBody(data), request)
 
 
+def arrived_name(account: str, bucket: bytes, replica_id: str) -> ObjectName:
+    return ObjectName(account, bucket, f"{ARRIVED}{replica_id}".encode())
+
+
+async def read_arrived_us(store: ObjectStore, name: ObjectName) -> int:
+    text, _ = await read_small(store, name, 16)
+    return min(int(text), TIME_US_MAX) if text.isdigit() else 0
+
+
 async def read_description(store: ObjectStore, account: str, bucket: bytes) -> Described | None:
     """None unless it is valid for this bucket. That of a replica can be anything."""
     data, etag = await read_small(store, ObjectName(account, bucket, DESCRIPTION), _BYTES_MAX)
@@ -105,7 +115,7 @@ async def read_description(store: ObjectStore, account: str, bucket: bytes) -> D
         one, kept_since_s = RepositoryDescription.of(stored["instance"]), float(stored["kept_since_s"])
     except (ValueError, TypeError, KeyError, AttributeError, OverflowError):
         return None
-    has_times = all(map(math.isfinite, (kept_since_s, one.created_s, one.changed_s, one.deleted_s)))
+    has_times = all(map(math.isfinite, (kept_since_s, one.created_s, one.retention_set_s, one.deleted_s)))
     is_valid = has_times and 0 <= one.retention_days <= _DAYS_MAX and bucket_of(one.instance_id) == bucket.decode()
     return Described(one, kept_since_s, etag) if is_valid else None
 

@@ -28,6 +28,7 @@ CLOCK_ERROR_S: Final = 10.0
 LATE_US: Final = 120_000_000
 """A version is listed at most so long after its time."""
 OLDEST_TRIED_MAX: Final = 100
+MOMENT: Final = f"{REPOSITORY_PATH}/{MOMENT_OBJECT}".encode()
 _BYTES_MAX: Final = 40
 _DECIMAL: Final = re.compile(rb"\s*[0-9]{1,12}(\.[0-9]*)?\s*")
 
@@ -37,7 +38,7 @@ class Moments:
 
     def __init__(self, store: ObjectStore, account: str, bucket: bytes) -> None:
         self._store = store
-        self._name = ObjectName(account, bucket, f"{REPOSITORY_PATH}/{MOMENT_OBJECT}".encode())
+        self._name = ObjectName(account, bucket, MOMENT)
         self._best: ListedObject | None = None
         self._searched_us = 0
         """No version before this time has a later moment than `_best`."""

@@ -4,8 +4,8 @@ A repository is a marked bucket as a stack has it (`buckets/lifetime.py`), with 
 replica is an ordinary bucket of the project, and is only read.
 
 Invariants:
-- A purge begins only if the record and the bucket both say that the instance was deleted, and if by a majority's time the
-  retention has passed since that deletion and since the guest's last write of a moment.
+- Unless an administrator gives it up, a purge begins only if the record and the bucket both say that the instance was
+  deleted, and if by a majority's time the retention has passed since that deletion and since the last moment.
 - A purge that has begun is noted in the bucket's settings, because the description is among the first things to go.
 """
 
@@ -13,39 +13,38 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from typing import Final
 
 import trio
 
-from proxy.identity.project_buckets import list_buckets
+from proxy.identity.project_buckets import list_buckets, possible_owners
 from proxy.identity.users import RepositoryGrant
 from proxy.s3.views import view_path
 from proxy.store.bucket_settings.lifecycle import LIFECYCLE, pack
-from proxy.store.bucket_settings.settings import ENABLED, REPOSITORY, VERSIONING, versioning_of
+from proxy.store.bucket_settings.settings import ENABLED, REPOSITORY, VERSIONING
 from proxy.store.bucket_settings.site_rules import REPLICATION
 from proxy.store.cache import remember
 from proxy.store.listings.views import TIME_US_MAX
 from proxy.store.model import Metadata, NoSuchContainer
-from proxy.store.names import ObjectName
 from proxy.store.replica_marks import bucket_id
 from ringstead.services.controller.buckets import lifetime
 from ringstead.services.controller.buckets.client import Client, refusals
 from ringstead.services.controller.buckets.service import StoreBuckets
 from ringstead.services.controller.repositories.description import (
-    ARRIVED,
     DAY_S,
-    Described,
+    arrived_name,
     lifecycle_rules,
     merged,
+    read_arrived_us,
     read_description,
-    read_small,
     write_description,
 )
 from ringstead.services.controller.repositories.moments import Moments
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.managed_databases.guest_protocol import REPOSITORY_PATH
 from scheduler.managed_databases.repositories import AccessKey, CheckLease, bucket_of
-from scheduler.records.databases import RepositoryDescription, RepositoryRecord
+from scheduler.records.databases import RepositoryRecord
 from scheduler.requests.buckets import DeleteBucket, PutBucket
 
 PURGING: Final = "sys:repository-purging"
@@ -143,9 +142,15 @@ class StoreRepositories:
             if metadata is not None and PURGING not in metadata:
                 await self._check_due(client, repository)
                 await check_lease()
-                await client.store.update_container(client.account, name.encode(), {PURGING: "1", REPLICATION: ""})
+                await self.give_up(repository)
             self._moments.pop((client.account, name), None)
             return await lifetime.delete(client, DeleteBucket(name, repository.project, repository.id, purge=True))
+
+    async def give_up(self, repository: RepositoryRecord) -> None:
+        with self._client(repository.project) as client:
+            if _is_own(repository, await lifetime.find(client, repository.bucket) or {}):
+                changes = {PURGING: "1", REPLICATION: ""}
+                await client.store.update_container(client.account, repository.bucket.encode(), changes)
 
     async def _check_due(self, client: Client, repository: RepositoryRecord) -> None:
         ours, stored = (
@@ -163,18 +168,23 @@ class StoreRepositories:
         if reached_us / 1e6 < used_s + both.retention_days * DAY_S:
             raise ServiceError(ErrorKind.CONFLICT, f"the retention of the bucket {repository.bucket} has not ended")
 
-    async def find(self, project: str) -> dict[str, RepositoryDescription]:
-        with self._client(project) as client:
-            found = {}
-            for each in await list_buckets(client.store, [project], prefix=bucket_of("").encode()):
+    async def find(self, project: str) -> list[RepositoryRecord]:
+        store, found = self._buckets.apis.store, []
+        with refusals():
+            projects = [project] if project else await possible_owners(store)
+            for each in await list_buckets(store, projects, prefix=bucket_of("").encode()):
                 with suppress(NoSuchContainer):
-                    metadata = (
-                        await client.store.containers.confirmed_container(client.account, each.row.name)
-                    ).metadata
-                    described: Described | None = await read_description(client.store, client.account, each.row.name)
-                    if described is not None and versioning_of(metadata):
-                        found[each.name] = described.description
-            return found
+                    settings = await store.settings(f"AUTH_{each.project}", each.row.name)
+                    if settings.versioning and (
+                        stored := await read_description(store, settings.account, each.row.name)
+                    ):
+                        one, is_replica = stored.description, not settings.repository
+                        record = RepositoryRecord(
+                            one.instance_id, one.name, each.project, each.name, one, 0, 0, is_replica
+                        )
+                        earliest_s, latest_s = await self.moments(record)
+                        found.append(replace(record, earliest_s=earliest_s, latest_s=latest_s))
+        return found
 
 
 def _is_own(repository: RepositoryRecord, metadata: Metadata) -> bool:
@@ -184,5 +194,4 @@ def _is_own(repository: RepositoryRecord, metadata: Metadata) -> bool:
 async def _arrived_us(client: Client, bucket: bytes) -> int:
     """Keys are replicated in any order, so a moment can arrive before its log (see `replication`)."""
     own_id = bucket_id(client.account, bucket, client.store.container_timestamp(client.account, bucket))
-    text, _ = await read_small(client.store, ObjectName(client.account, bucket, f"{ARRIVED}{own_id}".encode()), 16)
-    return min(int(text), TIME_US_MAX) if text.isdigit() else 0
+    return await read_arrived_us(client.store, arrived_name(client.account, bucket, own_id))

@@ -90,10 +90,10 @@ async def test_hidden_versions_last_for_the_retention():
         assert {*versions.texts("Version/Key"), *versions.texts("DeleteMarker/Key")} == {
             *("description.json", "repo/archive/2", "repo/archive/3", "repo/moment")
         }
-        await it.put(retention_days=30, changed_s=2)
+        await it.put(retention_days=30, retention_set_s=2)
         assert await it.service.moments(it.record) == (pytest.approx(it.now_s - 7 * DAY_S, abs=60), latest)
-        for changed_s, kept_days in ((1, 31), (3, 4)):
-            await it.put(retention_days=3, changed_s=changed_s)
+        for retention_set_s, kept_days in ((1, 31), (3, 4)):
+            await it.put(retention_days=3, retention_set_s=retention_set_s)
             assert (await it.store.settings(*PLACE)).lifecycle[0].noncurrent_days == kept_days
 
 

@@ -1,0 +1,151 @@
+"""Replicates the repositories of a project to another Ringstead cluster, each to a bucket of the same name.
+
+Problem: a link copies keys in any order, so a moment can arrive before its log.
+
+Idea: once the link has nothing left from before some time, that time is written into the bucket, and so follows too. The
+other site counts only the moments up to it. The object is named by the target's bucket id, so a rebuilt target ignores it.
+
+Invariants:
+- No permanent deletion is replicated. The replica expires hidden versions by its own rules, two days after this site.
+- Every step can be repeated, so the command and any controller may run a round at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import aclosing, suppress
+from typing import Final
+
+from proxy.identity.project_buckets import list_buckets
+from proxy.s3.buckets.lifecycle import rules_document
+from proxy.sites.errors import RemoteError, SiteError, TargetMissing
+from proxy.sites.probe import create_target, probe
+from proxy.sites.service import Sites
+from proxy.sites.status import status_of
+from proxy.sites.target import Target
+from proxy.sites.work import digest_of
+from proxy.store.bucket_settings import lifecycle
+from proxy.store.bucket_settings.settings import ContainerSettings
+from proxy.store.bucket_settings.site_rules import DATABASES_REMOTE, Link, Rule
+from proxy.store.listings.views import history
+from proxy.store.model import NoSuchContainer, StoreError
+from proxy.store.names import ObjectName
+from proxy.store.store import ObjectStore
+from ringstead.services.controller.repositories.description import (
+    DAY_S,
+    arrived_name,
+    lifecycle_rules,
+    read_arrived_us,
+    read_description,
+    write_small,
+)
+from ringstead.services.controller.repositories.moments import MOMENT
+from scheduler.managed_databases.repositories import bucket_of
+from scheduler.records.databases import RepositoryDescription
+
+EXTRA_DAYS: Final = 2
+"""A link would send again what its target has expired first."""
+CLOCKS_US: Final = 5_000_000
+"""More than the clocks of two proxies differ."""
+
+
+async def remote_of(store: ObjectStore, project: str) -> str:
+    """Empty if the project's databases are not replicated."""
+    return (await store.account_metadata(f"AUTH_{project}") or {}).get(DATABASES_REMOTE, "")
+
+
+async def set_remote(sites: Sites, project: str, remote: str) -> None:
+    """An empty name stops replication, and the copies stay."""
+    store, account = sites.store, f"AUTH_{project}"
+    before = await remote_of(store, project)
+    if remote:
+        (await sites.registry.read()).remote(remote)
+        if before not in ("", remote):
+            raise SiteError(f"the databases of {project} are replicated to {before}; end that with --stop first")
+    await store.create_account(account, {})
+    await store.update_account(account, {DATABASES_REMOTE: remote})
+    for source in () if remote else await sources_of(store, project):
+        if source.links:
+            await sites.set_links(account, source.container, [], admin=True)
+
+
+async def sources_of(store: ObjectStore, project: str) -> list[ContainerSettings]:
+    """The project's repositories, without replicas."""
+    found = []
+    for each in await list_buckets(store, [project], prefix=bucket_of("").encode()):
+        with suppress(NoSuchContainer):
+            found.append(await store.settings(f"AUTH_{project}", each.row.name))
+    return [source for source in found if source.repository]
+
+
+async def replicate(sites: Sites, projects: Iterable[str]) -> list[str]:
+    """One round. Returns what has failed; one repository does not stop the others. Raises Unavailable."""
+    problems = []
+    for project in projects:
+        remote = await remote_of(sites.store, project)
+        for source in await sources_of(sites.store, project) if remote else ():
+            try:
+                await _replicate(sites, source, remote)
+            except (SiteError, StoreError) as error:
+                problems.append(f"{remote}/{source.container.decode()}: {error}")
+                if isinstance(error, RemoteError) and not error.status:  # each would wait for the same silent remote
+                    break
+    return problems
+
+
+async def _replicate(sites: Sites, source: ContainerSettings, remote: str) -> None:
+    store, account, bucket = sites.store, source.account, source.container
+    if (described := await read_description(store, account, bucket)) is None:  # it is being created or purged
+        return
+    wanted = Link(remote, bucket.decode(), (Rule(delete_markers=True),))
+    if not any(one.target == wanted.target for one in source.links):
+        await _create_target(sites, source, remote)
+        await sites.put_link(account, bucket, wanted, admin=True)
+        source = await store.settings(account, bucket)
+    if (link := next((one for one in source.links if one.target == wanted.target), None)) is None:
+        return
+    try:
+        target = await sites.open_target(source, link)
+    except TargetMissing:  # the other site was rebuilt
+        await _create_target(sites, source, remote)
+        target = await sites.open_target(source, link)
+    async with aclosing(target.client):
+        rules, query = rules_document(_replica_rules(described.description)), {"lifecycle": ""}
+        if (await target.client.request("GET", query=query, accept=(404,))).body != rules:
+            await target.client.request("PUT", query=query, body=rules)
+        await _note_arrival(store, source, link, target)
+
+
+async def _create_target(sites: Sites, source: ContainerSettings, remote: str) -> None:
+    async with aclosing(
+        sites.client((await sites.registry.read()).remote(remote), source.container.decode())
+    ) as client:
+        await create_target(client, source)
+        if not (await probe(client)).id:
+            raise SiteError("only another Ringstead cluster keeps the times of versions, which a restore needs")
+
+
+def _replica_rules(description: RepositoryDescription) -> lifecycle.Rules:
+    """That of a deleted instance empties itself."""
+    rules = lifecycle_rules(description.retention_days, EXTRA_DAYS)
+    end_s = (int(description.deleted_s // DAY_S) + 1 + description.retention_days + EXTRA_DAYS) * DAY_S
+    return (*rules, lifecycle.Rule("deleted", scope="Filter", date_s=end_s)) if description.deleted_s else rules
+
+
+async def _note_arrival(store: ObjectStore, source: ContainerSettings, link: Link, target: Target) -> None:
+    asked_us, status = store.now_us(), await status_of(store, source, link)
+    copies_all = link.rules[0].enabled and not any(rule.prefix or rule.tags or rule.since for rule in link.rules)
+    if (
+        not copies_all
+        or status.copies_existing
+        or status.failed_count
+        or status.progress.target_digest != digest_of(target)
+    ):
+        return
+    until_us = min(asked_us, status.oldest_us or asked_us) - CLOCKS_US
+    name = arrived_name(source.account, source.container, target.state.id)
+    since_us, moment = await read_arrived_us(store, name) + 1, ObjectName(source.account, source.container, MOMENT)
+    if since_us <= until_us:
+        async with aclosing(history(store.containers, moment, since_us=since_us, until_us=until_us)) as newer:
+            if await anext(newer, None):
+                await write_small(store, name, b"%d" % until_us)
