@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import Any
+from unittest.mock import patch
 
 import trio
 
@@ -30,6 +31,7 @@ from scheduler.records.types import PoolRecord
 from scheduler.requests import databases, images, networks, routers
 from scheduler.requests.answers.databases import DatabaseDetails
 from scheduler.requests.base import Request
+from scheduler.service.network import routers as router_handlers
 from scheduler.service.service import Caller
 from scheduler.tasks.executor import ExecutorSettings
 from scheduler.testing.hypervisor_memory import no_fault
@@ -93,7 +95,8 @@ class DatabaseCloud:
         await self.ask(networks.CreateNetwork("public", "default", public, NewSubnet("192.0.2.0/24")), OPERATOR)
         app = NewNetwork(overlay=True, protection=Protection.SECURITY_GROUPS)
         await self.ask(networks.CreateNetwork("app", "demo", app, NewSubnet("10.0.0.0/24")), OPERATOR)
-        await self.ask(routers.CreateRouter("edge", "demo", "public", "", "", ("app",)))
+        with patch.object(router_handlers, "START_S_MAX", 0):  # no model host says that it runs the router
+            await self.ask(routers.CreateRouter("edge", "demo", "public", "", "", ("app",)))
 
     async def add_image(self, version: str) -> str:
         """Returns its id."""
