@@ -240,6 +240,6 @@ class DeleteDatabase(GuestCall[None]):
 
 @dataclass(frozen=True)
 class SetRoot(GuestCall[None]):
-    """An empty verifier keeps the superuser out."""
+    """For the superusers `postgres` and `root`, as which Trove's clients log in. An empty verifier keeps both out."""
 
     verifier: str = field(repr=False)
