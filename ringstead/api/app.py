@@ -14,6 +14,7 @@ from ringstead.api.compute.placement import API as PLACEMENT
 from ringstead.api.console.app import console_routes
 from ringstead.api.core.backend import Backend
 from ringstead.api.core.router import IndexedRouter
+from ringstead.api.database.api import API as DATABASE
 from ringstead.api.ec2.api import ec2_routes
 from ringstead.api.identity.api import API as IDENTITY
 from ringstead.api.image.api import API as IMAGE
@@ -34,6 +35,7 @@ OPENSTACK_APIS: Final = (
     ORCHESTRATION,
     KEY_MANAGER,
     ALARMING,
+    DATABASE,
 )
 
 

@@ -25,7 +25,8 @@ from ringstead.processes.relay import Link, LinkBroken, open_link
 
 WAIT_S: Final = 20.0
 CLOUD_APIS: Final = frozenset(
-    {"compute", "volume", "image", "network", "placement", "balancer", "keymanager", "orchestration", "alarming", "ec2"}
+    {"compute", "volume", "image", "network", "placement", "balancer", "keymanager", "ec2"}
+    | {"orchestration", "alarming", "database"}
 )
 """The first segments of the paths that can't be served without a controller."""
 LOCAL_PAGES: Final = ("/console/buckets", "/console/devices", "/console/services")

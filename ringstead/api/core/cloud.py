@@ -47,6 +47,12 @@ async def availability_zones(call: Call) -> list[Json]:
     return [{"zoneName": zone_label(each.zone), "zoneState": {"available": each.hosts_up > 0}} for each in zones]
 
 
+def check_scope(call: Call) -> None:
+    """Refuse a path whose project is not the token's."""
+    if call.path("scope") != call.project:
+        raise ApiError(403, f"the URL names project {call.path('scope')!r}, and the token is for {call.project!r}")
+
+
 def searched_project(call: Call) -> str:
     """Where an ID is looked for: administrators find it in any project."""
     return "" if call.admin else call.project

@@ -41,6 +41,7 @@ def _services(call: Call) -> list[Service]:
         Service("orchestration", "heat", f"{call.url}/orchestration/v1/{project}", yields=True),
         Service("alarming", "aodh", f"{call.url}/alarming", yields=True),
         Service("metric", "gnocchi", f"{call.url}/alarming", yields=True),
+        Service("database", "trove", f"{call.url}/database/v1.0/{project}", yields=True),
     ]
     return [
         Service("identity", "keystone", f"{call.url}/identity"),

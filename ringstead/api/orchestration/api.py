@@ -13,6 +13,7 @@ from starlette.responses import Response
 
 from proxy.version import installed_version
 from ringstead.api.core.call import Call, Json
+from ringstead.api.core.cloud import check_scope
 from ringstead.api.core.discovery import routes_beside
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.routes import Api, Handler, Route, Routes, Rule
@@ -93,8 +94,7 @@ def _refusal(message: str) -> Handler:
 
 def _in_project(route: Route) -> Route:
     async def handle(call: Call) -> Json | Response | None:
-        if call.path("scope") != call.project:
-            raise ApiError(403, f"the URL names project {call.path('scope')!r}, and the token is for {call.project!r}")
+        check_scope(call)
         try:
             return await route.handler(call)
         except ServiceError as error:

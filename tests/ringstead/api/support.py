@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -20,6 +20,7 @@ from ringstead.services.controller.backup_store import StoreBackups
 from ringstead.settings.cluster_key import write_private
 from ringstead.settings.config import ApiConfig, ProxyConfig
 from tests.scheduler.served import ServedCloud, served_cloud
+from tests.support.databases import database_cloud
 from tests.support.small_cluster import small_cluster
 from tests.support.stacks import Stacks, running_stacks
 
@@ -78,3 +79,8 @@ async def served_api(folder: Path, *, with_cloud: bool = True, make_cloud=served
             async with AsyncExitStack() as clients:
                 yield ServedApi(f"http://127.0.0.1:{port}", backend, cloud, server, clients, stacks)
             nursery.cancel_scope.cancel()
+
+
+def served_database_api(folder: Path) -> AbstractAsyncContextManager[ServedApi]:
+    """Its `cloud` is a `DatabaseCloud`."""
+    return served_api(folder, make_cloud=lambda *_: database_cloud(real_time=True))

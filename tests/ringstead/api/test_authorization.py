@@ -210,6 +210,7 @@ async def test_every_route_with_two_projects_and_three_roles(tmp_path, monkeypat
                 is_answered = answer.is_success or (
                     path.startswith("/orchestration") and answer.status_code in (302, 501)
                 )
+                is_answered |= path.startswith("/database") and answer.status_code == 503  # the sample has no guest
                 expect(is_answered if exists else answer.status_code not in (401, 403), who, answer)
             else:  # about something that is not there, so that red's things stay for the others
                 answer = await send(client, method, path, {"scope": project, "user": "nobody:else"})

@@ -1,0 +1,1 @@
+"""The Database API (Trove)."""
