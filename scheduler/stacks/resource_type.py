@@ -109,6 +109,10 @@ class Resource(Cloud, Protocol):
     data: Values
     """What the type has saved."""
 
+    @property
+    def service_url(self) -> str:
+        """The root of the HTTP service, for links."""
+
     def part_id(self, key: str) -> str:
         """A UUID that follows from `id` and the key."""
 
@@ -193,6 +197,8 @@ class ResourceType(Schema):
     """Its members come and go, so removing one needs no consent."""
     is_link = False
     """Two with equal properties are the same thing in the cloud, so renaming one in the template keeps it."""
+    outlives_rollback = False
+    """Its data needs consent even if the same operation has created it."""
     changes_attributes: Mapping[str, tuple[str, ...]] = {}
     """By property: the attributes that its update in place can change, besides the one of its own name."""
 
@@ -223,6 +229,13 @@ class ResourceType(Schema):
 
     async def data_at_risk(self, resource: Resource) -> str:
         """The data that deleting it would destroy, such as `volume db of 20 GiB`. Empty if there is none."""
+        return ""
+
+    def data_dropped(self, old: Values, new: Values, secret: Collection[str]) -> str:
+        """The data that an update in place would destroy, which needs consent. A rollback must leave it.
+
+        The text shows nothing of the `secret` properties.
+        """
         return ""
 
     def refusal_to_destroy(self, properties: Values) -> str:

@@ -226,6 +226,10 @@ class RecordedResource:
             return any(each.state.deletion_policy != "Delete" for each in lineage if each not in own)
         return any(each.state.external_id == other_id for each in self.tree.nodes.values())
 
+    @property
+    def service_url(self) -> str:
+        return self.tree.stack.api_url.removesuffix("/orchestration")
+
     def signal_url(self) -> str:
         return f"{self.tree.stack.api_url}/signal/{self.node.id}/{signal_secret(self.tree.secrets, self.node.id)}"
 

@@ -20,7 +20,7 @@ from scheduler.stacks.engine.actions import inspect
 from scheduler.stacks.engine.graph import walk
 from scheduler.stacks.engine.members import template_digest
 from scheduler.stacks.engine.removal import clean_up, remove
-from scheduler.stacks.engine.run import Refused, Run
+from scheduler.stacks.engine.run import Refused, Run, consent_needed
 from scheduler.stacks.engine.scopes import Level, recorded_values
 from scheduler.stacks.engine.step import RunningStep
 from scheduler.stacks.hot.definition import Evaluated
@@ -184,6 +184,9 @@ class Change:
         is_reported = node.record.status in (FAILED, IN_PROGRESS) or state.metadata != self.wanted.metadata
         is_done = self.run.has_created(node) and node.record.source_id == self.source_id and not is_reported
         if changed or (node.is_nested and not is_done):
+            data = self._type.data_dropped(node.properties, self.wanted.properties, state.secret)
+            if data and not self.run.is_rollback and not self.run.may_destroy(node):
+                raise Refused(consent_needed(self.run.tree.path(node), data))
             is_reported = True
             self._journal.set_state(node, stale=sorted(changed), needs=sorted({*state.needs, *self._needs()}))
             if self._type is NESTED_TEMPLATE:

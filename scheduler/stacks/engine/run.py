@@ -155,7 +155,7 @@ class Run:
             if group.type.is_scaling_group and (is_removed or (self.is_unattended and member.state.phase != "created")):
                 return True
         is_agreed = stack.action == DELETE or has_consent(self.tree.path(node), stack.consent)
-        return not self.is_unattended and (is_agreed or self.has_created(node))
+        return not self.is_unattended and (is_agreed or (self.has_created(node) and not node.type.outlives_rollback))
 
     async def require_consent(self, node: Node) -> None:
         """Raises Refused if taking it out of the stack would destroy data without consent."""

@@ -149,7 +149,7 @@ class Planner:
             is_certain=entry.is_certain and (is_certain or bool(decision.reason)),
             data_at_risk=await self._data_at_risk(node, is_certain=is_certain and not doubt)
             if is_replaced or doubt
-            else "",
+            else kind.data_dropped(old, properties, node.state.secret),
             physical_id=shown_id(node),
         )
 

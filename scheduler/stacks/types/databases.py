@@ -1,0 +1,302 @@
+"""Managed database instances.
+
+Invariants:
+- An instance that has held data is deleted only with consent, also by the rollback of the update that created it.
+- An update drops only the databases that have left the template, and only with consent. A rollback drops none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Hashable, Iterable, Mapping, Set
+from dataclasses import replace
+from functools import partial
+from typing import Final
+from urllib.parse import quote
+
+from scheduler.lifecycle.servers.needs import Need
+from scheduler.lifecycle.servers.new_server import BlockDevice
+from scheduler.managed_databases.instances import ROOT_BYTES
+from scheduler.records.databases import DatabaseRecord, DatabaseState
+from scheduler.requests import database_contents as contents
+from scheduler.requests.answers.databases import DatabaseDetails, LogicalDatabase, NewUser
+from scheduler.requests.databases import (
+    CreateDatabase,
+    DeleteDatabase,
+    ListDatabases,
+    ListDatastores,
+    ResizeDatabase,
+    ShowDatabase,
+    UpdateDatabase,
+)
+from scheduler.stacks.hot.environment import MASK
+from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
+from scheduler.stacks.resource_type import Demand, Outcome, Preview, Resource, ResourceFailed, ResourceType, Step
+from scheduler.stacks.types.compute.steps import GIB, checked, entries, known
+from scheduler.stacks.types.lookups import TASK_WAIT_S, differences, or_none, resolve, shown_name
+
+_setting = partial(Property, on_change="update")
+_NETWORK: Final = {
+    "network": Property("string", "Its network.", refers_to="neutron.network"),
+    "port": Property("string", "Not supported: an instance makes its own port."),
+    "fixed_ip": Property("string", "Its IPv4 address."),
+}
+_DATABASE: Final = {
+    "name": Property("string", "Its name.", required=True),
+    "character_set": Property("string", "Its encoding, such as `UTF8`. It can't change."),
+    "collate": Property("string", "Its collation, such as `C`. It can't change."),
+}
+_USER: Final = {
+    "name": Property("string", "Its name.", required=True),
+    "password": Property("string", "Its password.", required=True, secret=True),
+    "host": Property("string", "The instance decides who may connect.", default="%", allowed=("%",)),
+    "databases": Property("list", "The databases that it may use.", required=True, items=Property("string")),
+}
+
+
+class Instance(ResourceType):
+    """A managed PostgreSQL that the subnets of its network can reach. Its backups outlive it."""
+
+    name = "OS::Trove::Instance"
+    outlives_rollback = True
+    properties = {
+        "name": _setting("string", "Its name."),
+        "flavor": _setting("string", "Its flavor. A change restarts it.", required=True, refers_to="nova.flavor"),
+        "size": _setting("integer", "Its disk in GiB. It can only grow.", required=True, minimum=1),
+        "datastore_type": Property("string", "Its engine.", allowed=("postgresql",)),
+        "datastore_version": Property("string", "Its major version. The default is the newest."),
+        "networks": Property(
+            "list",
+            "One network. A restore defaults to that of its backup.",
+            default=[],
+            items=Property("map", fields=_NETWORK),
+        ),
+        "databases": _setting(
+            "list", "Its databases. Removing one needs consent.", default=[], items=Property("map", fields=_DATABASE)
+        ),
+        "users": _setting("list", "Its users.", default=[], items=Property("map", fields=_USER)),
+        "availability_zone": Property("string", "Its zone."),
+        "restore_point": Property("string", "The named backup to restore."),
+        "replica_of": Property("string", "Not supported: there are no replicas."),
+        "replica_count": Property("integer", "Not supported: there are no replicas."),
+    }
+    attributes: Mapping[str, str] = {
+        "hostname": "Its name in the project's DNS, or else its address.",
+        "href": "Its URL in Trove's API.",
+    }
+    changes_attributes = {"name": ("hostname",)}
+
+    def validate(self, properties: Values) -> None:
+        for name in ("replica_of", "replica_count"):
+            if properties[name]:
+                raise BadProperty(f"there are no replicas: remove `{name}`", name)
+        if len(known(properties["networks"]) or ()) > 1 or not (properties["networks"] or properties["restore_point"]):
+            raise BadProperty("an instance is on one network: give `networks` one item", "networks")
+        for index, each in entries(properties, "networks"):
+            if each["port"] or not each["network"]:
+                raise BadProperty("an instance makes its own port: give `network`, and no `port`", "networks", index)
+        for name in ("databases", "users"):
+            names = [each["name"] for _, each in entries(properties, name) if known(each["name"])]
+            if len(set(names)) < len(names):
+                raise BadProperty(f"two {name} have the same name", name)
+        if not properties["restore_point"] and not first_unknown(properties["databases"]):
+            for index, user in entries(properties, "users"):
+                if set(filter(known, known(user["databases"]) or ())) - _by_name(properties, "databases").keys():
+                    raise BadProperty("each database of a user must be in `databases`", "users", index, "databases")
+
+    def waits_for(self, properties: Values) -> Iterable[Hashable]:
+        return [("subnet on", each["network"]) for _, each in entries(properties, "networks")]
+
+    def replacing(self, old: Values, new: Values, changed: Set[str]) -> Set[str]:
+        if causes := super().replacing(old, new, changed):
+            return causes
+        before = _by_name(old, "databases")
+        for index, each in entries(new, "databases"):
+            if not first_unknown(each) and before.get(each["name"], each) != each:
+                raise BadProperty("the encoding and collation of a database can't change", "databases", index)
+        return causes
+
+    def effect(self, new: Values, changed: Set[str], *, is_replaced: bool) -> str:
+        return "it restarts" if "flavor" in changed and not is_replaced else ""
+
+    def data_dropped(self, old: Values, new: Values, secret: Collection[str]) -> str:
+        return " and ".join(f"the database {MASK if 'databases' in secret else name}" for name in _dropped(old, new))
+
+    async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
+        given = {name: known(each) for name, each in properties.items()}
+        size_bytes = (given["size"] or 0) * GIB
+        if old is not None:
+            if (details := await _details(old)) and (refusal := _shrinking(details.record, old.properties, given)):
+                raise BadProperty(refusal, "size")
+            return Demand()
+        stores = await preview.ask(ListDatastores())
+        store = next((each for each in stores if given["datastore_version"] in (None, each.version)), None)
+        if not stores:
+            raise BadProperty("there is no database image; an administrator adds one with `ringstead database image`")
+        if store is None:
+            versions = ", ".join(each.version for each in stores)
+            raise BadProperty(f"this version has no image; use one of {versions}", "datastore_version")
+        need = Need(
+            await resolve(preview, "nova.flavor", given["flavor"]),
+            store.image_id,
+            given["availability_zone"] or "",
+            (BlockDevice(size_bytes=size_bytes or GIB),),
+            disk_bytes=ROOT_BYTES,
+        )
+        counts = dict.fromkeys(("databases", "ports", "security_groups"), 1)
+        return Demand(counts, await checked(preview, need) if need.flavor else ())
+
+    async def data_at_risk(self, resource: Resource) -> str:
+        details = await _details(resource)
+        if details is None or not details.record.has_data or details.record.state is DatabaseState.DELETING:
+            return ""
+        return f"database instance {shown_name(details.record)}"
+
+    async def create(self, step: Step) -> Outcome:
+        given = step.properties
+        nic = next(iter(given["networks"]), {})
+        request = CreateDatabase(
+            given["name"] or step.default_name,
+            step.project,
+            flavor=await resolve(step, "nova.flavor", given["flavor"]),
+            size_bytes=given["size"] * GIB,
+            network=await resolve(step, "neutron.network", nic.get("network")),
+            address=nic.get("fixed_ip") or "",
+            engine=given["datastore_type"] or "",
+            version=given["datastore_version"] or "",
+            zone=given["availability_zone"] or "",
+            databases=() if given["restore_point"] else tuple(map(_database, given["databases"])),
+            users=() if given["restore_point"] else tuple(map(_user, given["users"])),
+            backup=given["restore_point"] or "",
+            any_name=True,
+            id=step.id,
+        )
+        await step.ask(request)
+        details = await _settled(step)
+        if given["restore_point"]:
+            await _change_contents(step, given)
+        return _outcome(step, details)
+
+    async def update(self, step: Step, old: Values, changed: Set[str]) -> Outcome:
+        given, record = step.properties, (await _settled(step)).record
+        if not step.is_rollback and (refusal := _shrinking(record, old, given)):
+            raise ResourceFailed(refusal)
+        if changed & {"databases", "users"}:
+            await _change_contents(step, old)
+        if "name" in changed and shown_name(record) != (name := given["name"] or step.default_name):
+            await step.ask(UpdateDatabase(step.id, step.project, name, any_name=True))
+        if changed & {"flavor", "size"}:
+            await _resize(step)
+        return _outcome(step, await _settled(step))
+
+    async def delete(self, step: Step) -> None:
+        async def is_gone() -> bool | None:
+            return await _details(step) is None or None
+
+        if not await is_gone():
+            await or_none(step.ask(DeleteDatabase(step.id, step.project)))
+            await step.until(is_gone)
+
+    async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
+        details = await _details(resource)
+        if details is None or details.record.state is DatabaseState.DELETING:
+            return None
+        record, wanted = details.record, resource.properties
+        actual = {
+            "name": shown_name(record),
+            "flavor": details.flavor_id if wanted.get("flavor") == details.flavor_id else record.flavor,
+            "size": -(-record.size_bytes // GIB),
+        }
+        found = differences({**wanted, "name": wanted.get("name") or None}, actual)
+        fault = record.fault if record.state is DatabaseState.ERROR else ""
+        return replace(_outcome(resource, details), differences=found, fault=fault)
+
+
+def _by_name(properties: Values, name: str) -> dict[str, Values]:
+    return {each["name"]: each for _, each in entries(properties, name)}
+
+
+def _dropped(old: Values, new: Values) -> list[str]:
+    return sorted(_by_name(old, "databases").keys() - _by_name(new, "databases").keys())
+
+
+def _database(given: Values) -> LogicalDatabase:
+    return LogicalDatabase(given["name"], given["character_set"] or "", given["collate"] or "")
+
+
+def _user(given: Values) -> NewUser:
+    return NewUser(given["name"], given["password"], tuple(given["databases"]))
+
+
+async def _details(resource: Resource) -> DatabaseDetails | None:
+    return next(iter(await resource.ask(ListDatabases(resource.project, resource.id))), None)
+
+
+async def _settled(step: Step) -> DatabaseDetails:
+    """The instance once its last change has ended. Raises ResourceFailed if its creation has failed."""
+
+    async def poll() -> DatabaseDetails | None:
+        details = await step.ask(ShowDatabase(step.id, step.project, TASK_WAIT_S))
+        return details if details.is_settled else None
+
+    details = await step.until(poll)
+    if details.record.state is DatabaseState.ERROR:
+        raise ResourceFailed(details.record.fault)
+    return details
+
+
+def _shrinking(record: DatabaseRecord, old: Values, new: Values) -> str:
+    """The refusal, if the template lowers the size. A disk that has grown outside the stack just stays larger."""
+    if new["size"] and new["size"] != old["size"] and new["size"] * GIB < record.size_bytes:
+        return f"its disk of {-(-record.size_bytes // GIB)} GiB can't shrink: keep its size"
+    return ""
+
+
+async def _resize(step: Step) -> None:
+    flavor_id, size_bytes = await resolve(step, "nova.flavor", step.properties["flavor"]), step.properties["size"] * GIB
+
+    def lacking(details: DatabaseDetails) -> tuple[str, int]:
+        return flavor_id * (details.flavor_id != flavor_id), size_bytes * (details.record.size_bytes < size_bytes)
+
+    if any(change := lacking(await _settled(step))):
+        await step.ask(ResizeDatabase(step.id, step.project, *change))
+        if any(lacking(details := await _settled(step))):
+            raise ResourceFailed(details.record.fault or "it was resized outside the stack meanwhile")
+
+
+async def _change_contents(step: Step, old: Values) -> None:
+    """Users, databases and rights that no template has named stay as they are."""
+    target, wanted = (step.id, step.project), _by_name(step.properties, "databases")
+    present = {each.name for each in await step.ask(contents.ListLogicalDatabases(*target))}
+    if added := tuple(_database(each) for name, each in wanted.items() if name not in present):
+        await step.ask(contents.AddLogicalDatabases(*target, added))
+    await _change_users(step, old)
+    for name in () if step.is_rollback else _dropped(old, step.properties):
+        await or_none(step.ask(contents.DeleteLogicalDatabase(*target, name)))
+
+
+async def _change_users(step: Step, old: Values) -> None:
+    """The rights that it may give are saved first, so that a rollback takes them back."""
+    target, wanted = (step.id, step.project), _by_name(step.properties, "users")
+    ours: dict[str, list[str]] = dict(step.data.get("rights", {}))
+    for each in (*old["users"], *wanted.values()):
+        ours[each["name"]] = sorted({*ours.get(each["name"], ()), *each["databases"]})
+    await step.save(rights=ours)
+    present = {each.name: set(each.databases) for each in await step.ask(contents.ListDatabaseUsers(*target))}
+    for user in map(_user, wanted.values()):
+        if (has := present.get(user.name)) is None:
+            await step.ask(contents.AddDatabaseUsers(*target, (user,)))
+            continue
+        granted, revoked = {*user.databases} - has, has & {*ours[user.name]} - {*user.databases}
+        rights = tuple(sorted(granted)), tuple(sorted(revoked))
+        await step.ask(contents.UpdateDatabaseUser(*target, user.name, user.password, "", *rights))
+    for name in sorted(present.keys() & ours.keys() - wanted.keys()):
+        await step.ask(contents.DeleteDatabaseUser(*target, name))
+    await step.save(rights={})
+
+
+def _outcome(resource: Resource, details: DatabaseDetails) -> Outcome:
+    path = f"/database/v1.0/{quote(resource.project, '')}/instances/{details.record.id}"
+    return Outcome({"hostname": details.host_name or details.address, "href": resource.service_url + path})
+
+
+TYPES: Final = (Instance(),)
