@@ -81,6 +81,6 @@ def _path(typed: str | None) -> Path | None:
 def _name(thing: Mapping[str, Any], field: str) -> str:
     """The name in a listed thing or in its record. One without a name goes by the start of its id."""
     for inner in ("configuration", "record"):
-        if field not in thing:
-            thing = thing.get(inner, thing)
+        if field not in thing and isinstance(thing.get(inner), dict):
+            thing = thing[inner]
     return str(thing.get(field) or thing.get("id", "")[:8])

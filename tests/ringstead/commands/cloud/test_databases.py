@@ -9,6 +9,7 @@ import shlex
 import time
 from dataclasses import replace
 
+import click
 import pytest
 import trio
 from structlog.testing import capture_logs
@@ -22,8 +23,11 @@ from ringstead.commands.cloud.database.creation import sql_name
 from ringstead.commands.cloud.database.instances import database
 from ringstead.commands.cloud.database.text import range_text
 from ringstead.commands.cloud.when import Moment, moment_text
+from ringstead.commands.completion import names
+from ringstead.commands.completion.kinds import kind_of
 from ringstead.errors import UsageError
 from ringstead.processes.control import serve_control
+from ringstead.processes.control_client import ask
 from ringstead.services.controller import wire
 from ringstead.services.controller.control_api import control_operations
 from ringstead.settings.figures import parse_moment
@@ -313,6 +317,22 @@ async def test_no_text_of_a_guest_steers_the_terminal(cloud):
         printed += await run(f"{words} shop")
     assert "a\\x1b[2J" in printed
     assert printed.replace("\n", "").isprintable()
+
+
+@pytest.mark.slow
+async def test_the_names_of_instances_are_completed(cloud, monkeypatch, memory_path):
+    """Also in the subgroups, where a user's name is not taken for one of the cloud's users."""
+    await cloud.create("shop")
+    monkeypatch.setattr(
+        names,
+        "ask_running",
+        lambda _data, _config, _process, *what, **message: ask(memory_path / "control", what[0], 60, **message),
+    )
+    add = dict(every_command(database))["user add"]
+    instance, user = add.params[:2]
+    kind = kind_of("database user add", instance)
+    offered = await trio.to_thread.run_sync(names.complete_names, kind, click.Context(add), instance, "")
+    assert ([each.value for each in offered], kind_of("database user add", user)) == (["shop"], "")
 
 
 @pytest.mark.slow
