@@ -122,7 +122,9 @@ def restore(session: Session, instance: str, new_name: str, backup: str | None, 
         if backup:
             raise UsageError("give only one of --to and --backup")
         click.echo(f"--to is read as {moment_text(options['moment_s'])}", err=True)
-    source = {"backup": _backup_id(session, options["project"], instance, backup)} if backup else {"source": instance}
+    source: Fields = (
+        {"backup": _backup_id(session, options["project"], instance, backup)} if backup else {"source": instance}
+    )
     details = session.send(_request(new_name, **source, **options))["answer"]
     origin = details["record"]["source"]
     click.echo(safe_text(f"restoring {origin['name']} as it was at {moment_text(origin['moment_s'])}"), err=True)

@@ -56,9 +56,8 @@ def waiting(session: Session) -> Iterator[Pause]:
 def is_settled(details: Fields) -> bool:
     """As `DatabaseDetails.is_settled`."""
     record = details["record"]
-    return record["state"] == "error" or (
-        record["state"] == "active" and record["applied_generation"] == record["generation"]
-    )
+    is_applied: bool = record["applied_generation"] == record["generation"]
+    return record["state"] == "error" or (record["state"] == "active" and is_applied)
 
 
 def follow(session: Session, details: Fields) -> Fields:
