@@ -20,7 +20,7 @@ from scheduler.requests import databases as requests
 from scheduler.service.service import Caller
 from tests.ringstead.services.controller.test_repository_replication import sites
 from tests.support.command_line import call
-from tests.support.databases import OPERATOR, database_cloud
+from tests.support.databases import OPERATOR, DatabaseCloud, database_cloud
 from tests.support.repositories import BUCKET, DAY_S, ID, repository
 
 pytestmark = pytest.mark.slow
@@ -31,6 +31,7 @@ async def cloud_of(it, folder, monkeypatch):
     """A cloud without records, and its command line."""
     monkeypatch.setattr(client.Controller, "_find", lambda _: folder / "control")
     monkeypatch.setattr(runner, "REPOSITORIES_S", 0.3)
+    monkeypatch.setattr(DatabaseCloud, "set_up", lambda _: trio.lowlevel.checkpoint())  # networks take seconds
 
     async def run(line: str) -> str:
         answer = await trio.to_thread.run_sync(call, database, line.split())
