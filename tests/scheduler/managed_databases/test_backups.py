@@ -8,7 +8,7 @@ from scheduler.records.databases import DatabaseBackupState, DatabaseRecord, Dat
 from scheduler.requests import databases as requests
 from tests.support.databases import database_cloud
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
+pytestmark = pytest.mark.slow
 DAY_S = 86400
 
 
@@ -19,7 +19,8 @@ def leap(cloud, seconds):
     vars(cloud.service.tools)["now_s"] = cloud.world.now_s
 
 
-async def test_a_restore_has_what_was_committed_before_its_moment():
+@pytest.mark.fast
+async def test_a_restore_has_what_was_committed_before_its_moment(autojump_clock):
     """The moment may be newer than the archive, and the new instance has the old one's properties."""
     async with database_cloud() as cloud:
         shop = await cloud.create("shop", flavor="medium", settings={"work_mem": "9MB"}, retention_days=3)
@@ -36,7 +37,7 @@ async def test_a_restore_has_what_was_committed_before_its_moment():
 
 
 @pytest.mark.parametrize("offset_s", [-3600, 3600])
-async def test_a_moment_outside_the_range_is_refused_with_the_range(offset_s):
+async def test_a_moment_outside_the_range_is_refused_with_the_range(offset_s, autojump_clock):
     """The range is rounded inward."""
     async with database_cloud() as cloud:
         await cloud.create("shop")
@@ -46,7 +47,7 @@ async def test_a_moment_outside_the_range_is_refused_with_the_range(offset_s):
             await cloud.ask(request)
 
 
-async def test_backups_outlive_their_instance_until_their_retention_ends():
+async def test_backups_outlive_their_instance_until_their_retention_ends(autojump_clock):
     """They have its last transaction, also when its name is used again."""
     async with database_cloud() as cloud:
         shop = await cloud.create("shop", retention_days=2, test_every_days=0)
@@ -64,7 +65,7 @@ async def test_backups_outlive_their_instance_until_their_retention_ends():
         assert shop.record.id not in {each.id for each in await cloud.ask(requests.ListDatabaseRepositories("demo"))}
 
 
-async def test_a_named_backup_restores_its_moment_and_expires_with_it():
+async def test_a_named_backup_restores_its_moment_and_expires_with_it(autojump_clock):
     """An incremental one has the last as its parent."""
     async with database_cloud() as cloud:
         shop = await cloud.create("shop", retention_days=1, test_every_days=0)
@@ -80,7 +81,7 @@ async def test_a_named_backup_restores_its_moment_and_expires_with_it():
         assert await cloud.ask(requests.ListDatabaseBackups("demo")) == ()
 
 
-async def test_a_lagging_archive_is_a_problem_until_it_has_caught_up():
+async def test_a_lagging_archive_is_a_problem_until_it_has_caught_up(autojump_clock):
     """It is judged by the store."""
     async with database_cloud() as cloud:
         await cloud.create("shop")
@@ -93,7 +94,7 @@ async def test_a_lagging_archive_is_a_problem_until_it_has_caught_up():
         assert (await cloud.show("shop")).problems == ()
 
 
-async def test_test_restores_follow_their_schedule_and_leave_nothing():
+async def test_test_restores_follow_their_schedule_and_leave_nothing(autojump_clock):
     """One that fails is a problem of the tested instance."""
     async with database_cloud() as cloud:
         await cloud.create("shop")

@@ -18,7 +18,7 @@ from scheduler.requests.answers.databases import DatabaseUser, LogicalDatabase, 
 from scheduler.requests.projects import SetQuota
 from tests.support.databases import GIB, OPERATOR, database_cloud
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
+pytestmark = pytest.mark.slow
 
 
 def ingress(cloud, instance):
@@ -32,7 +32,8 @@ async def refusal(cloud, request):
     return caught.value
 
 
-async def test_a_new_instance_runs_with_its_user_and_keeps_no_password():
+@pytest.mark.fast
+async def test_a_new_instance_runs_with_its_user_and_keeps_no_password(autojump_clock):
     """It has a name, lets only its own network in, is tuned to its flavor, and says that it has one copy."""
     async with database_cloud() as cloud:
         first = {"databases": (LogicalDatabase("shop"),), "users": (NewUser("shop", "correct horse", ("shop",)),)}
@@ -69,7 +70,7 @@ async def test_a_new_instance_runs_with_its_user_and_keeps_no_password():
         ({"address": "10.9.9.9"}, "in no subnet"),
     ],
 )
-async def test_a_bad_request_is_refused_and_leaves_nothing(fields, words):
+async def test_a_bad_request_is_refused_and_leaves_nothing(fields, words, autojump_clock):
     """The message names the cause."""
     async with database_cloud() as cloud:
         usual = {"flavor": "small", "size_bytes": GIB, "network": "app"}
@@ -77,7 +78,7 @@ async def test_a_bad_request_is_refused_and_leaves_nothing(fields, words):
         assert await cloud.ask(requests.ListDatabases("demo")) == ()
 
 
-async def test_the_parts_count_towards_the_quota():
+async def test_the_parts_count_towards_the_quota(autojump_clock):
     """An instance that would exceed it is refused at once."""
     async with database_cloud() as cloud:
         await cloud.ask(SetQuota("demo", servers=1), OPERATOR)
@@ -86,7 +87,7 @@ async def test_the_parts_count_towards_the_quota():
         assert error.kind is ErrorKind.QUOTA
 
 
-async def test_access_changes_reach_the_firewall_the_guest_and_the_certificate():
+async def test_access_changes_reach_the_firewall_the_guest_and_the_certificate(autojump_clock):
     """The authority stays, so clients keep trusting the instance."""
     async with database_cloud() as cloud:
         shop = await cloud.create("shop")
@@ -101,7 +102,7 @@ async def test_access_changes_reach_the_firewall_the_guest_and_the_certificate()
         assert (ingress(cloud, shop), cloud.world.records(FloatingIpRecord)) == (set(), [])
 
 
-async def test_a_setting_waits_for_a_restart_and_outranks_the_configuration():
+async def test_a_setting_waits_for_a_restart_and_outranks_the_configuration(autojump_clock):
     """A change of the configuration reaches its instances."""
     async with database_cloud() as cloud:
         await cloud.ask(requests.CreateDatabaseConfiguration("big", "demo", {"work_mem": "8MB", "lock_timeout": "1s"}))
@@ -115,7 +116,7 @@ async def test_a_setting_waits_for_a_restart_and_outranks_the_configuration():
         assert "detach it" in str(await refusal(cloud, requests.DeleteDatabaseConfiguration("big", "demo")))
 
 
-async def test_a_restart_resets_a_guest_that_hangs():
+async def test_a_restart_resets_a_guest_that_hangs(autojump_clock):
     """Until then the instance is reported as down."""
     async with database_cloud() as cloud:
         shop = await cloud.create("shop")
@@ -125,7 +126,7 @@ async def test_a_restart_resets_a_guest_that_hangs():
         assert (await cloud.do(requests.RestartDatabase("shop", "demo"))).problems == ()
 
 
-async def test_a_resize_and_an_upgrade_keep_the_data_and_the_address():
+async def test_a_resize_and_an_upgrade_keep_the_data_and_the_address(autojump_clock):
     """The guest boots with the new flavor's settings, and the root disk does not grow."""
     async with database_cloud() as cloud:
         shop = await cloud.create("shop")
@@ -142,7 +143,7 @@ async def test_a_resize_and_an_upgrade_keep_the_data_and_the_address():
         assert (upgraded.address, guest.values, guest.creation_count) == (shop.address, ["row"], 1)
 
 
-async def test_a_new_major_version_is_a_copy():
+async def test_a_new_major_version_is_a_copy(autojump_clock):
     """The old instance stays."""
     async with database_cloud() as cloud:
         shop = await cloud.create("shop")
@@ -155,7 +156,7 @@ async def test_a_new_major_version_is_a_copy():
         assert cloud.repositories.keys[copy.record.id] == (copy.repository.bucket, None)
 
 
-async def test_a_filling_disk_grows_to_its_limit_and_then_raises_a_problem():
+async def test_a_filling_disk_grows_to_its_limit_and_then_raises_a_problem(autojump_clock):
     """A step that the quota refuses is undone and shown."""
     async with database_cloud() as cloud:
         shop = await cloud.create("shop", size_bytes_max=3 * GIB)
@@ -171,7 +172,7 @@ async def test_a_filling_disk_grows_to_its_limit_and_then_raises_a_problem():
         assert (full.record.size_bytes, [each.kind for each in full.problems]) == (3 * GIB, ["disk"])
 
 
-async def test_a_deletion_waits_for_the_archive_unless_it_is_forced():
+async def test_a_deletion_waits_for_the_archive_unless_it_is_forced(autojump_clock):
     """Then nothing of the instance is left but its backups."""
     async with database_cloud() as cloud:
         shop = await cloud.create("shop", is_public=True)
@@ -187,7 +188,7 @@ async def test_a_deletion_waits_for_the_archive_unless_it_is_forced():
         assert [*cloud.repositories.buckets] == [shop.repository.bucket]
 
 
-async def test_a_volume_that_has_held_data_is_not_filled_again():
+async def test_a_volume_that_has_held_data_is_not_filled_again(autojump_clock):
     """A guest that has lost its data gets no source, and one without a server gets no new server."""
     async with database_cloud() as cloud:
         shop = await cloud.create("shop")
@@ -215,7 +216,7 @@ async def test_a_volume_that_has_held_data_is_not_filled_again():
     ],
     ids=range(7),
 )
-async def test_a_guest_that_lies_is_only_down(lie):
+async def test_a_guest_that_lies_is_only_down(lie, autojump_clock):
     """Nothing unprintable or long is recorded, and no job of the controller fails."""
     async with database_cloud() as cloud:
         cloud.guest(await cloud.create("shop")).lie = lie
