@@ -61,7 +61,7 @@ GRUB_MODULES: Final = ("part_msdos", "ext2", "linux", "normal", "test")
 _INSTEAD: Final = "use `ringstead image pull cirros` instead"
 
 
-def check_machine() -> None:
+def check_machine(image: str = "demo image", instead: str = _INSTEAD) -> None:
     """Raises `BuildError`, with what to do, if this machine cannot build the image."""
     try:
         system = platform.freedesktop_os_release()
@@ -69,11 +69,11 @@ def check_machine() -> None:
         system = {}
     if system.get("ID") != "debian" or platform.machine() != "x86_64":
         this = f"{system.get('NAME', platform.system())} on {platform.machine()}"
-        raise BuildError(f"the demo image is built on Debian for x86_64, and this is {this}; {_INSTEAD}")
+        raise BuildError(f"the {image} is built on Debian for x86_64, and this is {this}; {instead}")
     providers = {"apt-cache": "apt", "apt-get": "apt", "dpkg-deb": "dpkg", "tar": "tar", "qemu-img": "qemu-utils"}
     if missing := [name for name in providers if shutil.which(name) is None]:
         wanted = " ".join(dict.fromkeys(providers[name] for name in missing))
-        raise BuildError(f"building the demo image needs {', '.join(missing)}; run `sudo apt-get install {wanted}`")
+        raise BuildError(f"building the {image} needs {', '.join(missing)}; run `sudo apt-get install {wanted}`")
 
 
 def build(target: Path, report: Callable[[str], None] = lambda step: None) -> None:
@@ -90,14 +90,21 @@ def build(target: Path, report: Callable[[str], None] = lambda step: None) -> No
 def assemble(tree: Unpacked, scratch: Path, target: Path, report: Callable[[str], None]) -> None:
     """Makes the image from the unpacked packages."""
     report("writing the disk")
-    root, disk = scratch / "root", scratch / "disk.raw"
+    root = scratch / "root"
     _fill_root(tree, root)
+    write_disk(tree, root, target, DISK_BYTES, bytes_per_inode=65536)
+
+
+def write_disk(tree: Unpacked, root: Path, target: Path, size_bytes: int, bytes_per_inode: int) -> None:
+    """Adds the kernel to the root folder, and makes a bootable disk of it. Scratch files go beside that folder."""
+    scratch = root.parent
+    disk = scratch / "disk.raw"
     _add_kernel(tree, root, scratch / "initramfs")
     with disk.open("wb") as file:
-        file.write(_bios_boot(tree))
-        file.truncate(DISK_BYTES)
+        file.write(_bios_boot(tree, size_bytes))
+        file.truncate(size_bytes)
     _write_efi_partition(tree, disk, scratch)
-    _write_root_partition(tree, disk, root)
+    _write_root_partition(tree, disk, root, bytes_per_inode)
     partial = target.with_name(f"{target.name}.{os.getpid()}.partial")
     try:
         run("qemu-img", "convert", "-f", "raw", "-O", "qcow2", disk, partial.absolute())
@@ -107,40 +114,39 @@ def assemble(tree: Unpacked, scratch: Path, target: Path, report: Callable[[str]
 
 
 def _fill_root(tree: Unpacked, root: Path) -> None:
+    make_system(tree, root, GUEST_PROGRAMS)
+    for folder in ("etc/dropbear", "root/.ssh"):
+        (root / folder).mkdir()
+    (root / "etc/passwd").write_text("root::0:0::/root:/bin/sh\n")
+    (root / "etc/group").write_text("root:x:0:\n")
+    (root / "etc/hosts").write_text("127.0.0.1 localhost\n::1 localhost\n")
+    shutil.copyfile(GUEST_FILES / "inittab", root / "etc/inittab")
+    shutil.copyfile(GUEST_FILES / "start", root / "usr/sbin/start").chmod(0o755)
+    # Xen's GRUB unpacks the kernel of a paravirtualized guest itself, and knows neither LZ4 nor Zstandard.
+    (kernel,) = (tree.root / "boot").glob("vmlinuz-*")
+    (root / "boot/vmlinux.gz").write_bytes(gzip.compress(_unpacked_kernel(tree, kernel.read_bytes()), 1))
+
+
+def make_system(tree: Unpacked, root: Path, programs: Sequence[str]) -> None:
+    """A root folder with BusyBox, these programs, and the scripts for devices. It has no accounts and no inittab."""
     packages.make_root(root)
-    for folder in (
-        "boot/grub",
-        "dev",
-        "etc/dropbear",
-        "mnt",
-        "proc",
-        "root/.ssh",
-        "run",
-        "sys",
-        "tmp",
-        "var/lib",
-        LIBRARIES,
-    ):
+    for folder in ("boot/grub", "dev", "etc", "mnt", "proc", "root", "run", "sys", "tmp", "var/lib", LIBRARIES):
         (root / folder).mkdir(parents=True)
     (root / "var/run").symlink_to("../run")
     (root / "etc/mtab").symlink_to("../proc/mounts")
     (root / "etc/resolv.conf").symlink_to("../run/resolv.conf")
-    (root / "etc/passwd").write_text("root::0:0::/root:/bin/sh\n")
-    (root / "etc/group").write_text("root:x:0:\n")
-    (root / "etc/hosts").write_text("127.0.0.1 localhost\n::1 localhost\n")
     shutil.copy(tree.root / "etc/mke2fs.conf", root / "etc")
     shutil.copy(tree.root / LOADER, root / "usr/lib64")
-    for name in GUEST_PROGRAMS:
+    for name in programs:
         shutil.copy(tree.program(name), root / "usr/sbin" / name)
-        for library in tree.libraries(name):
+        for library in tree.libraries(tree.program(name)):
             shutil.copy(library, root / LIBRARIES)
     shutil.copy(tree.program("busybox"), root / "usr/bin")
     for applet in run(tree.program("busybox"), "--list-full").decode().split():
         if not (root / applet).exists():
             (root / applet).symlink_to("/usr/bin/busybox")
-    shutil.copyfile(GUEST_FILES / "inittab", root / "etc/inittab")
     shutil.copyfile(GUEST_FILES / "grub.cfg", root / "boot/grub/grub.cfg")
-    for name in ("start", "hotplug", "dhcp-lease", "shutdown"):
+    for name in ("hotplug", "dhcp-lease", "shutdown"):
         shutil.copyfile(GUEST_FILES / name, root / "usr/sbin" / name).chmod(0o755)
     (root / "etc/acpi/PWRF").mkdir(parents=True)
     (root / "etc/acpi/PWRF/00000080").symlink_to("/usr/sbin/shutdown")  # what BusyBox's acpid runs for the power button
@@ -150,9 +156,6 @@ def _add_kernel(tree: Unpacked, root: Path, initramfs: Path) -> None:
     (kernel,) = (tree.root / "boot").glob("vmlinuz-*")
     version = kernel.name.removeprefix("vmlinuz-")
     shutil.copyfile(kernel, root / "boot/vmlinuz")
-    # Xen's GRUB unpacks the kernel of a paravirtualized guest itself, and knows neither LZ4 nor Zstandard.
-    (root / "boot/vmlinux.gz").write_bytes(gzip.compress(_unpacked_kernel(tree, kernel.read_bytes()), 1))
-
     tree.run("depmod", "-b", tree.root, version)
     early = module_files(tree, version, DISK_MODULES)
     copy_modules(early, initramfs / "modules")
@@ -207,11 +210,11 @@ def _grub(tree: Unpacked, target: str, *modules: str) -> bytes:
     return image.read_bytes()
 
 
-def _bios_boot(tree: Unpacked) -> bytes:
+def _bios_boot(tree: Unpacked, size_bytes: int) -> bytes:
     """The start of the disk: the boot sector with the partition table, and GRUB's core."""
     sector = bytearray((tree.root / "usr/lib/grub/i386-pc/boot.img").read_bytes()[:440].ljust(510, b"\0") + b"\x55\xaa")
     use_lba = b"\xfe\xff\xff"
-    for index, (flags, kind, start, end) in enumerate(((0x80, 0x83, ROOT_AT, DISK_BYTES), (0, 0xEF, EFI_AT, ROOT_AT))):
+    for index, (flags, kind, start, end) in enumerate(((0x80, 0x83, ROOT_AT, size_bytes), (0, 0xEF, EFI_AT, ROOT_AT))):
         entry = (flags, use_lba, kind, use_lba, start // SECTOR_BYTES, (end - start) // SECTOR_BYTES)
         struct.pack_into("<B3sB3sII", sector, 446 + 16 * index, *entry)
     return bytes(sector) + _grub(tree, "i386-pc", "biosdisk")
@@ -225,10 +228,11 @@ def _write_efi_partition(tree: Unpacked, disk: Path, scratch: Path) -> None:
     tree.run("mcopy", *partition, "-s", scratch / "EFI", "::")
 
 
-def _write_root_partition(tree: Unpacked, disk: Path, root: Path) -> None:
+def _write_root_partition(tree: Unpacked, disk: Path, root: Path, bytes_per_inode: int) -> None:
     # With meta_bg and few inodes, growing to a large disk writes little.
-    layout = ("-b", "4096", "-i", "65536", "-O", "meta_bg,^resize_inode", "-E", f"offset={ROOT_AT},nodiscard")
-    tree.run("mkfs.ext4", "-qF", "-L", "demo-root", *layout, "-d", root, disk, f"{(DISK_BYTES - ROOT_AT) // MIB}M")
+    layout = ("-b", "4096", f"-i{bytes_per_inode}", "-O", "meta_bg,^resize_inode", "-E", f"offset={ROOT_AT},nodiscard")
+    size = f"{(disk.stat().st_size - ROOT_AT) // MIB}M"
+    tree.run("mkfs.ext4", "-qF", "-L", "demo-root", *layout, "-d", root, disk, size)
     # mke2fs copies owners and modes, which depend on the builder's account and umask.
     commands = []
     for path in root.rglob("*"):

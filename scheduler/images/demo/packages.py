@@ -24,6 +24,7 @@ MERGED: Final = ("bin", "sbin", "lib", "lib64")
 """Top-level folders that are links into /usr. Packages name their files either way."""
 LIBRARIES: Final = "usr/lib/x86_64-linux-gnu"
 LOADER: Final = f"{LIBRARIES}/ld-linux-x86-64.so.2"
+KEYRING: Final = "/usr/share/keyrings/debian-archive-keyring.gpg"
 _FOLLOWED: Final = re.compile(
     r"^ [ |](?:Pre)?Depends: ((?:lib|zlib|linux-image-|linux-modules-|linux-binary-)\S+)$", re.MULTILINE
 )
@@ -46,20 +47,46 @@ def run(*command: str | Path, cwd: Path | None = None, given: bytes = b"") -> by
     return done.stdout
 
 
-def with_libraries(packages: Iterable[str]) -> list[str]:
+def other_release(codename: str, folder: Path) -> list[str]:
+    """Options that make apt use another Debian release from this machine's mirrors, with its index in an empty folder."""
+    listing = run("apt-get", "indextargets", "--format", "$(LABEL) $(REPO_URI)", "Identifier: Packages").decode()
+    mirrors = dict(line.rsplit(" ", 1) for line in listing.splitlines())
+    if "Debian" not in mirrors:
+        raise BuildError("apt knows no mirror of Debian; run `sudo apt-get update` and try again")
+    suites = {"Debian": codename, "Debian-Security": f"{codename}-security"}
+    lines = [
+        f"deb [signed-by={KEYRING}] {mirrors[label]} {suites[label]} main\n" for label in suites if label in mirrors
+    ]
+    (folder / "lists/partial").mkdir(parents=True)
+    (folder / "sources.list").write_text("".join(lines))
+    options = [
+        *(
+            f"-oDir::Etc::SourceList={folder}/sources.list",
+            f"-oDir::State::Lists={folder}/lists",
+            f"-oDir::Cache={folder}",
+        ),
+        *(f"-oDir::{name}={os.devnull}" for name in ("Etc::SourceParts", "State::Status")),
+    ]
+    # The machine's hooks would act on its own state.
+    (folder / "apt.conf").write_text("#clear APT::Update;\n#clear Acquire::IndexTargets::deb::DEP-11;\n")
+    run("apt-get", "update", "-qq", "--error-on=any", "-c", folder / "apt.conf", *options)
+    return options
+
+
+def with_libraries(packages: Iterable[str], apt: Sequence[str] = ()) -> list[str]:
     """The packages, and the libraries and kernels that they depend on."""
     found: set[str] = set()
     new = set(packages)
     while new:
         found |= new
-        new = set(_FOLLOWED.findall(run("apt-cache", "depends", "--important", *sorted(new)).decode())) - found
+        new = set(_FOLLOWED.findall(run("apt-cache", "depends", "--important", *apt, *sorted(new)).decode())) - found
     return sorted(found)
 
 
-def download(packages: Sequence[str], folder: Path) -> list[Path]:
-    """Fetches the packages and their libraries into an empty folder."""
+def download(packages: Sequence[str], folder: Path, apt: Sequence[str] = ()) -> list[Path]:
+    """Fetches the packages and their libraries into a folder. `apt` has options from `other_release`."""
     try:
-        run("apt-get", "download", "-qq", "-oAcquire::Retries=3", *with_libraries(packages), cwd=folder)
+        run("apt-get", "download", "-qq", "-oAcquire::Retries=3", *apt, *with_libraries(packages, apt), cwd=folder)
     except BuildError as error:
         raise BuildError(f"{error}; run `sudo apt-get update` and try again") from None
     return sorted(folder.glob("*.deb"))
@@ -109,9 +136,9 @@ class Unpacked:
         """Runs a dynamically linked program of the packages."""
         return run(*self._loader, self.program(name), *arguments, cwd=cwd, given=given)
 
-    def libraries(self, name: str) -> list[Path]:
+    def libraries(self, file: Path) -> list[Path]:
         """The shared libraries that a program needs, without the loader."""
-        listing = run(*self._loader, "--list", self.program(name)).decode()
+        listing = run(*self._loader, "--list", file).decode()
         return [Path(path) for path in re.findall(r"^\s*lib\S+ => (.+) \(0x", listing, re.MULTILINE)]
 
     @property
