@@ -17,7 +17,7 @@ ARGS ?=
 SEED ?= 1
 JOBS ?= 2
 BIOME := .ci/javascript/node_modules/.bin/biome
-SCRIPTS = $(shell grep -rlIE '^\#!.*\b(ba)?sh$$' .ci packaging scheduler/images tests --exclude-dir=node_modules)
+SCRIPTS = $(shell grep -rlIE '^\#!.*\b(ba)?sh$$' .ci packaging scheduler tests --exclude-dir=node_modules)
 # Container images often set this. Tests start hundreds of processes, and each would compile the whole project.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -179,6 +179,15 @@ tests/clients/%/node_modules/.package-lock.json: tests/clients/%/package-lock.js
 build/demo.qcow2: $(wildcard scheduler/images/demo/*.py scheduler/images/demo/guest/*)
 	@mkdir -p $(@D)
 	$(PYTHON) -m scheduler.images.demo.build $@
+
+# The guest of managed databases: with the PostgreSQL of this machine's Debian, and with another major version.
+DATABASE_GUEST = build/demo.qcow2 scheduler/managed_databases/guest_protocol.py \
+	$(wildcard $(addprefix scheduler/managed_databases/,image/*.py image/files/* daemon/*.py daemon/*/*.py))
+build/postgresql.qcow2: $(DATABASE_GUEST)
+	$(PYTHON) -m scheduler.managed_databases.image.build $@
+
+build/postgresql-%.qcow2: $(DATABASE_GUEST)
+	$(PYTHON) -m scheduler.managed_databases.image.build $@ $*
 
 build/drivers.qcow2: tests/guests/drivers_image.py build/demo.qcow2 | $(DEV_STAMP)
 	$(BIN)/python -m tests.guests.drivers_image $@

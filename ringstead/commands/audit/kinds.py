@@ -41,7 +41,7 @@ CHANGING: Final = frozenset({
     "volume ring recover", "volume ring scrub", "zone drain", "zone rehearse", "server clone",
     "node maintenance off", "node maintenance on",
     "server hardware", "server insert", "stack apply", "stack cancel", "stack check", "stack resume", "stack suspend",
-    "database purge", "database recover",
+    "database image", "database purge", "database recover",
     "database resize", "database restart", "database restore", "database test", "database upgrade",
     "database user grant", "database user password", "database user rename", "database user revoke",
     # These hand out keys or access.

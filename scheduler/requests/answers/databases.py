@@ -6,16 +6,8 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from scheduler.records.databases import DatabaseConfigurationRecord, DatabaseRecord, DatabaseState, RepositoryRecord
-
-
-@dataclass(frozen=True, slots=True)
-class LogicalDatabase:
-    """A database inside an instance. An empty `encoding` or `collation` is the default."""
-
-    name: str
-    encoding: str = ""
-    collation: str = ""
-    size_bytes: int = 0
+from scheduler.requests.answers.database_contents import DatabaseUser as DatabaseUser
+from scheduler.requests.answers.database_contents import LogicalDatabase as LogicalDatabase
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,12 +16,6 @@ class NewUser:
 
     name: str
     password: str = field(repr=False)
-    databases: tuple[str, ...] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class DatabaseUser:
-    name: str
     databases: tuple[str, ...] = ()
 
 

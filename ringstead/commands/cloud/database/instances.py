@@ -30,12 +30,13 @@ from ringstead.settings.sizes import short_size_text
 from scheduler.pools.safety.words import ANSWERS
 from scheduler.requests.databases import ListDatabaseRepositories, ListDatabases, ShowDatabase, ShowDatabaseLog
 
-_MODULES: Final = ("creation", "changes", "contents", "backups", "replicate")
+_MODULES: Final = ("creation", "changes", "contents", "backups", "replicate", "image")
 """The modules of this folder that have further commands, each in its `COMMANDS`. `list` and `show` start without them."""
 _SECTIONS: Final = {
     "Instances": "create list show set restart resize upgrade delete",
     "Inside an instance": "user db root settings certificate log stats",
     "Backups": "restore backup test replicate recover purge",
+    "For the operator": "image",
 }
 _COLUMNS: Final[Columns] = {
     "NAME": lambda each: each["record"]["name"],

@@ -1,0 +1,1 @@
+"""The daemon inside a database's guest. It runs on Debian's Python, with only the standard library."""

@@ -1,0 +1,23 @@
+"""What can go wrong in the guest."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+Kind = Literal["invalid", "missing", "exists", "unavailable"]
+
+
+class GuestError(Exception):
+    """A refusal or a failure, in one line for people. Only `unavailable` is not the caller's fault."""
+
+    def __init__(self, text: str, kind: Kind = "unavailable") -> None:
+        super().__init__(text)
+        self.kind = kind
+
+
+class ProgramError(GuestError):
+    """A program has ended with this exit code."""
+
+    def __init__(self, text: str, code: int) -> None:
+        super().__init__(text)
+        self.code = code

@@ -1,0 +1,321 @@
+"""The instance as its guest sees it: it converges to the last `Configure`, and answers the controller.
+
+One thread mounts, prepares, starts and reloads. Others maintain the volume, take backups and write moments, so that none
+waits for another's long work. Calls only leave wishes and read the status.
+
+Invariants:
+- The data directory appears by a rename, when it is complete and synced. Nothing here deletes it.
+- A digest is reported with a running engine only when that configuration is on the volume and in force.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import time
+import zlib
+from collections.abc import Callable
+from dataclasses import replace
+from threading import Condition, Event, Thread
+from typing import Any, Final
+
+from scheduler.managed_databases.daemon import wire
+from scheduler.managed_databases.daemon.clock import Clock
+from scheduler.managed_databases.daemon.errors import GuestError
+from scheduler.managed_databases.daemon.jobs import Jobs
+from scheduler.managed_databases.daemon.log import Log
+from scheduler.managed_databases.daemon.machine import Machine, rename, replace_file
+from scheduler.managed_databases.daemon.postgresql import dumps, preparation
+from scheduler.managed_databases.daemon.postgresql.backups import Backups
+from scheduler.managed_databases.daemon.postgresql.contents import Contents
+from scheduler.managed_databases.daemon.postgresql.server import Server, check_configuration
+from scheduler.managed_databases.daemon.volume import Volume
+from scheduler.managed_databases.guest_protocol import (
+    Configure,
+    GuestCall,
+    Job,
+    JobKind,
+    Phase,
+    ReadLog,
+    ReadStatus,
+    Source,
+    StartJob,
+    Status,
+)
+
+POLL_S: Final = 2.0
+MOMENT_EVERY_S: Final = 60.0
+RETRY_S_MAX: Final = 60.0
+WAIT_S_MAX: Final = 60.0
+PREPARATION_COUNT_MAX: Final = 3
+"""pgBackRest's errors don't tell a store that was away from a damaged backup. So only repeated failures are final."""
+BACKUP_COUNT_MAX: Final = 100
+_UP: Final = (Phase.RUNNING, Phase.STOPPED)
+
+
+class Instance:
+    def __init__(self, machine: Machine, volume: Volume) -> None:
+        self._machine, self._volume = machine, volume
+        self._saved_file, self._finished_file = machine.volume / "configuration.json", machine.volume / "finished"
+        self._log = Log(machine.volume / "log")
+        self._server, self._backups = Server(machine, self._log), Backups(machine, self._log)
+        self._contents, self._clock = Contents(machine), Clock()
+        self._changed = Condition()
+        self._jobs = Jobs(self._changed)
+        self._status = Status(Phase.STARTING)
+        self._is_mounted = False
+        self._wanted: Configure | None = None
+        self._saved: Configure | None = None
+        self._applied: Configure | None = None
+        self._failed_source: Source | None = None
+        self._failed_preparation_count = 0
+        self._wishes: list[tuple[JobKind, Event]] = []
+        self._wake_engine, self._wake_backups = Event(), Event()
+
+    def start(self) -> None:
+        self._machine.make_folder(self._machine.runtime)
+        for step, wake in (
+            (self._supervise, self._wake_engine),
+            (self._back_up, self._wake_backups),
+            (self._write_moment, Event()),
+            (self._maintain_volume, Event()),
+        ):
+            Thread(target=self._repeat, args=(step, wake), daemon=True).start()
+
+    def stop(self) -> None:
+        self._machine.stopping.set()
+        self._server.stop()
+
+    def answer(self, call: GuestCall[Any]) -> object:
+        match call:
+            case Configure():
+                check_configuration(call)
+                self._check_identity(call)
+                with self._changed:
+                    self._wanted = call
+                self._wake_engine.set()
+            case ReadStatus():
+                return self._read_status(call)
+            case ReadLog():
+                return self._log.last_lines(call.line_count)
+            case StartJob():
+                self._jobs.start(call.id, lambda: self._run_job(call))
+            case _:
+                self._check_up()
+                return self._contents.answer(call)
+        return None
+
+    def _repeat(self, step: Callable[[], None], wake: Event) -> None:
+        """Runs a step for ever, and less often while it fails."""
+        delay_s, last_error = POLL_S, ""
+        while True:
+            wake.clear()
+            try:
+                self._machine.pause(0)
+                step()
+                delay_s, last_error = POLL_S, ""
+            except Exception as error:  # whatever it is, the instance must stay supervised
+                if self._is_mounted and str(error) != last_error and not self._machine.stopping.is_set():
+                    self._log.say(last_error := str(error))
+                delay_s = min(2 * delay_s, RETRY_S_MAX)
+            wake.wait(delay_s)
+
+    def _set(self, **changes: Any) -> None:
+        with self._changed:
+            self._status = replace(self._status, **changes)
+            self._changed.notify_all()
+
+    def _read_status(self, call: ReadStatus) -> Status:
+        with self._changed:
+            if call.now_s and (step_s := self._clock.step_s(time.time(), call.now_s)):
+                time.clock_settime(time.CLOCK_REALTIME, time.time() + step_s)
+            self._changed.wait_for(lambda: self._token() != call.seen, min(call.wait_s, WAIT_S_MAX))
+            status = replace(self._status, token=self._token(), jobs=self._jobs.latest())
+        if status.phase in _UP:
+            try:
+                status = self._server.with_figures(status)
+                self._set(version=status.version, has_root=status.has_root, data_bytes=status.data_bytes)
+            except GuestError as error:
+                status = replace(status, error=str(error))
+        capacity_bytes, used_bytes = self._volume.usage() if self._is_mounted else (0, 0)
+        return replace(
+            status,
+            capacity_bytes=capacity_bytes,
+            used_bytes=used_bytes,
+            archive_error=self._backups.archive_error,
+            backup_error=self._backups.backup_error,
+            backups=self._backups.known[-BACKUP_COUNT_MAX:],
+        )
+
+    def _token(self) -> str:
+        status, jobs = self._status, [(job.id, job.state) for job in self._jobs.latest()]
+        return f"{zlib.crc32(repr((status.phase, status.digest, status.activity, status.disk_bytes, jobs)).encode()):x}"
+
+    def _check_up(self) -> None:
+        if (status := self._status).phase not in _UP:
+            raise GuestError(f"the database is not running: {status.error or status.activity or status.phase}")
+
+    def _check_identity(self, wanted: Configure) -> None:
+        if (saved := self._saved) and (saved.instance_id, saved.volume_id) != (wanted.instance_id, wanted.volume_id):
+            raise GuestError(f"the volume belongs to the instance {saved.instance_id}", "invalid")
+
+    def _supervise(self) -> None:
+        with self._changed:
+            wishes, self._wishes, wanted = self._wishes, [], self._wanted
+        try:
+            if self._is_mounted or self._mount(wanted):
+                wanted = wanted or self._saved
+                self._converge(wanted, {kind for kind, _ in wishes})
+        except Exception as error:
+            if self._status.phase in _UP and self._server.is_running:
+                self._set(error=str(error))
+            else:
+                self._set(phase=Phase.FAILED, error=str(error), activity="", digest=wanted.digest if wanted else "")
+            raise
+        finally:
+            for _, done in wishes:
+                done.set()
+
+    def _mount(self, wanted: Configure | None) -> bool:
+        machine = self._machine
+        device = self._volume.find(wanted.volume_id if wanted else "")
+        if device is None:
+            phase, activity = (Phase.STARTING, "waiting for the volume") if wanted else (Phase.UNCONFIGURED, "")
+            self._set(phase=phase, activity=activity)
+            return False
+        is_new_mount = not machine.volume.is_mount()
+        if not self._volume.mount(device, may_format=bool(wanted and wanted.source)):
+            self._set(phase=Phase.UNCONFIGURED, activity="", digest=wanted.digest if wanted else "")
+            return False
+        if is_new_mount:
+            self._server.forget_last_boot()
+        machine.make_folder(machine.home)
+        if self._saved_file.exists():
+            self._saved = wire.decode(Configure, json.loads(self._saved_file.read_bytes()))
+        self._is_mounted = True
+        self._set(has_data=machine.data.exists(), disk_bytes=self._volume.size_bytes)
+        return True
+
+    def _converge(self, wanted: Configure | None, wishes: set[JobKind]) -> None:
+        if wanted is None:
+            self._set(phase=Phase.UNCONFIGURED)
+            return
+        if wanted != self._saved:
+            self._check_identity(wanted)
+            replace_file(self._saved_file, wire.encode(wanted))
+            self._saved = wanted
+        if not self._status.has_data and not self._prepare(wanted):
+            return
+        if JobKind.FINISH in wishes:
+            replace_file(self._finished_file, b"")
+        phase = Phase.RUNNING
+        if self._finished_file.exists():
+            # The last log must reach the archive even if the settings are unusable.
+            settings = {} if self._status.phase is Phase.FAILED else (self._applied or wanted).settings
+            phase, wanted = Phase.STOPPED, replace(wanted, allowed=(), settings=settings)
+        if JobKind.RESTART in wishes or not self._server.is_running or self._status.phase not in _UP:
+            self._start_engine(wanted, phase)
+        elif wanted != self._applied or phase is not self._status.phase:
+            self._backups.configure(wanted)
+            needs_restart, error = self._server.reload(wanted)
+            self._applied = wanted
+            self._set(phase=phase, digest=wanted.digest, needs_restart=needs_restart, error=error)
+            self._wake_backups.set()
+
+    def _start_engine(self, wanted: Configure, phase: Phase) -> None:
+        # A start that is repeated stays FAILED until it succeeds.
+        if self._status.phase is not Phase.FAILED or self._status.digest != wanted.digest:
+            self._set(phase=Phase.STARTING, digest=wanted.digest, activity="starting", error="", needs_restart=False)
+        self._server.stop()
+        self._volume.keep_reserve()
+        self._backups.configure(wanted)
+        self._server.start(wanted)
+        self._contents.close_system_databases()
+        self._applied = wanted
+        self._set(phase=phase, activity="", error="")
+        self._wake_backups.set()
+
+    def _prepare(self, wanted: Configure) -> bool:
+        """Returns whether there is data now."""
+        machine, source = self._machine, wanted.source
+        if source is None:
+            self._set(phase=Phase.UNCONFIGURED, digest=wanted.digest, activity="", error="")
+            return False
+        if source == self._failed_source:
+            self._set(digest=wanted.digest)
+            return False
+        self._set(phase=Phase.PREPARING, digest=wanted.digest)
+        if not self._reaches(wanted, source):
+            return False
+        try:
+            if machine.scratch.exists():
+                shutil.rmtree(machine.scratch)
+            machine.make_folder(machine.scratch)
+            preparation.prepare(machine, self._server, source, lambda words: self._set(activity=words, error=""))
+            machine.run("sync", "-f", machine.scratch)
+        except (GuestError, OSError) as error:
+            self._log.say(str(error))
+            self._failed_preparation_count += self._reaches(wanted, source)
+            if self._failed_preparation_count < PREPARATION_COUNT_MAX:
+                return False
+            self._failed_source, self._failed_preparation_count = source, 0
+            raise
+        rename(machine.scratch, machine.data)
+        self._set(has_data=True)
+        return True
+
+    def _reaches(self, wanted: Configure, source: Source) -> bool:
+        try:
+            preparation.check_source(self._machine, wanted.store, source)
+        except GuestError as error:
+            self._set(activity="waiting for the object store", error=str(error))
+            return False
+        return True
+
+    def _maintain_volume(self) -> None:
+        if self._is_mounted:
+            self._volume.keep_reserve()
+            self._log.trim()
+            self._volume.grow()
+            if self._volume.size_bytes != self._status.disk_bytes:
+                self._set(disk_bytes=self._volume.size_bytes)
+                self._wake_engine.set()  # it may have failed for lack of space
+
+    def _back_up(self) -> None:
+        if self._status.phase is Phase.RUNNING and (applied := self._applied) and applied.bucket:
+            try:
+                self._backups.back_up_if_due(applied.backup_every_s)
+            except GuestError as error:
+                self._backups.backup_error = str(error)
+                raise
+
+    def _write_moment(self) -> None:
+        is_due = time.monotonic() - self._backups.moment_at_s >= MOMENT_EVERY_S
+        if self._status.phase is Phase.RUNNING and self._backups.known and is_due:
+            self._backups.write_moment()
+
+    def _run_job(self, call: StartJob) -> Job:
+        # One round of the supervisor comes first: it ends a start, and applies the last `Configure`.
+        with self._changed:
+            self._wishes.append((call.kind, done := Event()))
+        self._wake_engine.set()
+        done.wait()
+        self._check_up()
+        job = Job(call.id, "done")
+        if call.kind is JobKind.RESTART:
+            return job
+        if call.kind is JobKind.CHECK:
+            return replace(job, text=self._contents.check())
+        if call.kind is JobKind.FINISH and self._status.phase is not Phase.STOPPED:
+            raise GuestError(f"clients can't be shut out: {self._status.error}")
+        if not (self._applied and self._applied.bucket):
+            if call.kind is JobKind.FINISH:
+                return job
+            raise GuestError("this instance has no repository")
+        if call.kind is JobKind.EXPORT:
+            dumps.export(self._backups.repository, call.id)
+            return job
+        if call.kind in (JobKind.ARCHIVE, JobKind.FINISH):
+            return replace(job, moment_s=self._backups.archive())
+        moment_s, stored_bytes = self._backups.back_up(is_full=call.kind is JobKind.FULL_BACKUP)
+        return replace(job, moment_s=moment_s, stored_bytes=stored_bytes)

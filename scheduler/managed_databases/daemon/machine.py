@@ -1,0 +1,121 @@
+"""The guest's folders, and how it runs programs and writes files."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+from dataclasses import dataclass, field
+from pathlib import Path
+from threading import Event
+from typing import IO, Final
+
+from scheduler.managed_databases.daemon.errors import GuestError, ProgramError
+
+Stream = int | IO[bytes]
+_ERROR: Final = re.compile(r"(?:ERROR|FATAL|error): +(.+)")
+
+
+@dataclass(frozen=True)
+class Machine:
+    """
+    volume      where the data volume is mounted
+    runtime     a folder in memory, for sockets, keys and generated configuration
+    programs    the engine's folder of programs
+    account     the user and group id of the engine
+    hosts       the file of host names; with None, the store is called by its address
+    """
+
+    volume: Path
+    runtime: Path
+    programs: Path
+    account: tuple[int, int]
+    port: int
+    hosts: Path | None
+    stopping: Event = field(default_factory=Event)
+
+    @property
+    def home(self) -> Path:
+        """The engine's part of the volume."""
+        return self.volume / "engine"
+
+    @property
+    def data(self) -> Path:
+        """It exists only when it is complete."""
+        return self.home / "data"
+
+    @property
+    def scratch(self) -> Path:
+        return self.home / "incomplete"
+
+    def pause(self, time_s: float) -> None:
+        if self.stopping.wait(time_s):
+            raise GuestError("the guest is shutting down")
+
+    def start(
+        self,
+        *command: str | Path,
+        stdin: Stream = subprocess.DEVNULL,
+        stdout: Stream = subprocess.PIPE,
+        stderr: Stream = subprocess.PIPE,
+        as_root: bool = False,
+    ) -> subprocess.Popen[bytes]:
+        """The program is interrupted when the calling thread ends, so that a new daemon finds none of the old one's."""
+        self.pause(0)
+        user, group = self.account
+        is_same = as_root or user == os.getuid()
+        account = () if is_same else (f"--reuid={user}", f"--regid={group}", "--clear-groups")
+        environment = {"PATH": f"{self.programs}:/usr/sbin:/usr/bin", "TZ": "UTC"}
+        return subprocess.Popen(
+            ("setpriv", "--pdeathsig=INT", *account, *command),
+            stdin=stdin,
+            stdout=stdout,
+            stderr=stderr,
+            env=environment,
+            cwd="/",
+        )
+
+    def run(self, *command: str | Path, given: bytes = b"", as_root: bool = False) -> str:
+        """The program's output. Raises ProgramError."""
+        process = self.start(*command, stdin=subprocess.PIPE, as_root=as_root)
+        output, errors = process.communicate(given)
+        check_exit(str(command[0]), process.returncode, errors or output)
+        return output.decode(errors="replace")
+
+    def make_folder(self, path: Path) -> None:
+        """A folder that only the engine can open."""
+        path.mkdir(0o700, exist_ok=True)
+        os.chown(path, *self.account)
+
+    def write(self, path: Path, content: str) -> None:
+        """Replaces a file that only the engine can read."""
+        replace_file(path, content.encode(), self.account)
+
+
+def check_exit(name: str, code: int, errors: bytes) -> None:
+    if code:
+        text = errors.decode(errors="replace").strip()
+        reason = found[1] if (found := _ERROR.search(text)) else text.rpartition("\n")[2] or f"exit code {code}"
+        raise ProgramError(f"{name} failed: {reason[:500]}", code)
+
+
+def replace_file(path: Path, content: bytes, owner: tuple[int, int] = (-1, -1)) -> None:
+    """Atomically and durably."""
+    partial = path.with_name(f"{path.name}.partial")
+    partial.unlink(missing_ok=True)
+    with open(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+        os.fchown(file.fileno(), *owner)
+        file.write(content)
+        file.flush()
+        os.fsync(file.fileno())
+    rename(partial, path)
+
+
+def rename(old: Path, new: Path) -> None:
+    """Durably, within one folder."""
+    old.rename(new)
+    folder = os.open(new.parent, os.O_RDONLY)
+    try:
+        os.fsync(folder)
+    finally:
+        os.close(folder)

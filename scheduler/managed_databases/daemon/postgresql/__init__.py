@@ -1,0 +1,1 @@
+"""All that the guest's daemon knows about PostgreSQL and pgBackRest."""

@@ -1,0 +1,265 @@
+"""Users and databases.
+
+Each database belongs to a role of its own that can't log in, and only that role's members may connect. A user with access
+is a member, and what it creates there is granted to that role. All of this is in PostgreSQL's catalog, so backups have it.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Collection, Iterable
+from threading import Lock
+from typing import Any, Final
+
+from scheduler.managed_databases.daemon.errors import GuestError
+from scheduler.managed_databases.daemon.machine import Machine
+from scheduler.managed_databases.daemon.postgresql.connection import SUPERUSER, Connection, connect, identifier, literal
+from scheduler.managed_databases.guest_protocol import (
+    Add,
+    ChangeUser,
+    DeleteDatabase,
+    DeleteUser,
+    GuestCall,
+    ListDatabases,
+    ListUsers,
+    SetRoot,
+)
+from scheduler.requests.answers.database_contents import DatabaseUser, LogicalDatabase
+
+ROOT: Final = "root"
+"""A second name of the superuser, which Trove's clients use."""
+OWNER_PREFIX: Final = "ringstead_owner_"
+NAME_BYTES_MAX: Final = 63
+_RESERVED_USER: Final = re.compile(rf"(?s){SUPERUSER}|{ROOT}|public|none|(pg_|{OWNER_PREFIX}).*")
+_RESERVED_DATABASE: Final = re.compile("postgres|template[01]")
+_VERIFIER: Final = re.compile(r"SCRAM-SHA-256\$\d+:[A-Za-z0-9+/=]+\$[A-Za-z0-9+/]{43}=:[A-Za-z0-9+/]{43}=")
+_LISTED: Final = "NOT datistemplate AND datname <> 'postgres'"
+_OWN_SCHEMA: Final = "nspname !~ '^pg_' AND nspname <> 'information_schema'"
+
+
+class Contents:
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+        self._changing = Lock()
+
+    def close_system_databases(self) -> None:
+        """Once for each new cluster."""
+        with connect(self._machine) as connection:
+            if connection.query("SELECT FROM pg_database WHERE datname = 'postgres' AND datacl IS NULL"):
+                connection.query("REVOKE ALL ON DATABASE postgres, template1 FROM PUBLIC")
+
+    def answer(self, call: GuestCall[Any]) -> object:
+        with connect(self._machine) as connection:
+            if isinstance(call, ListUsers):
+                return tuple(DatabaseUser(name, tuple(granted)) for name, granted in _users(connection).items())
+            if isinstance(call, ListDatabases):
+                return _databases(connection)
+            with self._changing:
+                match call:
+                    case Add():
+                        self._add(connection, call)
+                    case ChangeUser():
+                        self._change_user(connection, call)
+                    case DeleteUser():
+                        self._delete_user(connection, call.name)
+                    case DeleteDatabase():
+                        _delete_database(connection, call.name)
+                    case SetRoot():
+                        _set_root(connection, call.verifier)
+        return None
+
+    def check(self) -> str:
+        """Reads every page of every table, with its long values."""
+        with connect(self._machine) as connection:
+            names, database_count = _connectable(connection), len(_owners(connection))
+        table_count = 0
+        for name in names:
+            with connect(self._machine, name, timeout_s=None) as connection:
+                connection.query(
+                    "SET enable_indexonlyscan = off; SET enable_indexscan = off; SET enable_bitmapscan = off"
+                )
+                tables = connection.query(
+                    f"SELECT c.oid::regclass, relkind = 'r' AND {_OWN_SCHEMA} FROM pg_class c"
+                    " JOIN pg_namespace n ON n.oid = relnamespace"
+                    " WHERE relkind IN ('r', 'm', 't') AND relispopulated AND relpersistence <> 't'"
+                )
+                connection.query("; ".join(f"SELECT count(*) FROM ONLY {table}" for table, own in tables if own == "f"))
+                for table in (table for table, own in tables if own == "t"):
+                    connection.query(f"SELECT count(*) FROM ONLY {table}")
+                    table_count += 1
+        return f"{database_count} database{'s' * (database_count != 1)}, {table_count} table{'s' * (table_count != 1)}"
+
+    def _add(self, connection: Connection, call: Add) -> None:
+        existing, roles = _owners(connection), connection.column("SELECT rolname FROM pg_roles")
+        databases = [each.name for each in call.databases]
+        _check_new("database", databases, _RESERVED_DATABASE, () if call.exist_ok else existing)
+        _check_new("user", [each.name for each in call.users], _RESERVED_USER, () if call.exist_ok else roles)
+        available = {*existing, *databases}
+        if not call.exist_ok:
+            _check_present("database", (name for user in call.users for name in user.databases), available)
+        logins = [
+            f"{'ALTER' if user.name in roles else 'CREATE'} ROLE {identifier(user.name)} LOGIN {_password(user.verifier)}"
+            for user in call.users
+        ]
+        creations = {each.name: _creation(connection, each) for each in call.databases if each.name not in existing}
+        created = []
+        try:
+            for name, statement in creations.items():
+                connection.query(statement)
+                created.append(name)
+        except GuestError:
+            for name in created:
+                _delete_database(connection, name)
+            raise
+        for name in databases:
+            self._own(connection, name)
+        connection.query("; ".join(logins))
+        for user in call.users:
+            for name in available.intersection(user.databases):
+                self._grant(connection, user.name, name)
+
+    def _own(self, connection: Connection, database: str) -> str:
+        """The database's role. A database that the superuser has made gets one now, with rights to what is in it."""
+        if (owner := _owners(connection)[database]).startswith(OWNER_PREFIX):
+            return owner
+        owner, name = OWNER_PREFIX + os.urandom(6).hex(), identifier(database)
+        with connect(self._machine, database) as inside:
+            statements = [f"CREATE ROLE {owner}", f"ALTER DATABASE {name} OWNER TO {owner}"]
+            statements.append(f"REVOKE ALL ON DATABASE {name} FROM PUBLIC")
+            for schema in inside.column(f"SELECT nspname FROM pg_namespace WHERE {_OWN_SCHEMA}"):
+                for what in ("SCHEMA", "ALL TABLES IN SCHEMA", "ALL SEQUENCES IN SCHEMA"):
+                    statements.append(f"GRANT ALL ON {what} {identifier(schema)} TO {owner}")  # noqa: PERF401
+            inside.query("; ".join(statements))
+        return owner
+
+    def _grant(self, connection: Connection, user: str, database: str) -> None:
+        owner, member = identifier(self._own(connection, database)), identifier(user)
+        shared = (
+            f"ALTER DEFAULT PRIVILEGES FOR ROLE {member} GRANT ALL ON {what} TO {owner}"
+            for what in ("TABLES", "SEQUENCES", "SCHEMAS")
+        )
+        with connect(self._machine, database) as inside:
+            inside.query("; ".join((f"GRANT {owner} TO {member}", *shared)))
+
+    def _change_user(self, connection: Connection, call: ChangeUser) -> None:
+        owners, user = _owners(connection), identifier(call.name)
+        _check_present("user", [call.name], _users(connection))
+        _check_present("database", (*call.granted, *call.revoked), owners)
+        statements = [f"ALTER ROLE {user} {_password(call.verifier)}"] if call.verifier else []
+        if call.new_name not in ("", call.name):
+            _check_new("user", [call.new_name], _RESERVED_USER, connection.column("SELECT rolname FROM pg_roles"))
+            statements.append(f"ALTER ROLE {user} RENAME TO {identifier(call.new_name)}")
+        for name in call.granted:
+            self._grant(connection, call.name, name)
+        for name in call.revoked:
+            connection.query(f"REVOKE {identifier(self._own(connection, name))} FROM {user}")
+            connection.query(f"REVOKE ALL ON DATABASE {identifier(name)} FROM {user}")
+            _end_sessions(connection, f"usename = {literal(call.name)} AND datname = {literal(name)}")
+        connection.query("; ".join(statements))
+
+    def _delete_user(self, connection: Connection, name: str) -> None:
+        _check_present("user", [name], _users(connection))
+        user = identifier(name)
+        # The user stays listed until it is dropped, so that an interrupted deletion can be repeated.
+        connection.query(f"ALTER ROLE {user} PASSWORD NULL")
+        _end_sessions(connection, f"usename = {literal(name)}")
+        used = connection.column(
+            "SELECT datname FROM pg_database d WHERE EXISTS (SELECT FROM pg_shdepend JOIN pg_roles r ON r.oid = refobjid"
+            f" WHERE rolname = {literal(name)} AND (dbid = d.oid OR (dbid = 0 AND objid = d.oid)))"
+        )
+        # Never to the superuser: a function of the user's would then run with its rights.
+        heirs = {each: self._own(connection, each) for each in used if each in _owners(connection)}
+        for database, heir in heirs.items():
+            with connect(self._machine, database) as inside:
+                inside.query(f"REASSIGN OWNED BY {user} TO {identifier(heir)}; DROP OWNED BY {user}")
+        connection.query(f"DROP ROLE {user}")
+
+
+def _check_new(noun: str, names: list[str], reserved: re.Pattern[str], existing: Collection[str]) -> None:
+    for name in names:
+        if not 0 < len(name.encode()) <= NAME_BYTES_MAX or re.search(r"[\x00-\x1f]", name):
+            raise GuestError(f"a {noun}'s name has 1 to {NAME_BYTES_MAX} bytes and no control character", "invalid")
+        if reserved.fullmatch(name):
+            raise GuestError(f"the {noun} name {name!r} is reserved", "invalid")
+        if name in existing or names.count(name) > 1:
+            raise GuestError(f"there is a {noun} {name!r} already", "exists")
+
+
+def _check_present(noun: str, names: Iterable[str], existing: Collection[str]) -> None:
+    for name in names:
+        if name not in existing:
+            raise GuestError(f"there is no {noun} {name!r}", "missing")
+
+
+def _password(verifier: str) -> str:
+    """PostgreSQL would take anything but a verifier for the password itself."""
+    if not _VERIFIER.fullmatch(verifier):
+        raise GuestError("that is no SCRAM verifier", "invalid")
+    return f"PASSWORD {literal(verifier)}"
+
+
+def _owners(connection: Connection) -> dict[str, str]:
+    rows = connection.query(f"SELECT datname, pg_get_userbyid(datdba) FROM pg_database WHERE {_LISTED}")
+    return {name: owner for name, owner in rows}  # noqa: C416 (a row is a list)
+
+
+def _connectable(connection: Connection) -> list[str]:
+    return connection.column("SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate")
+
+
+def _users(connection: Connection) -> dict[str, list[str]]:
+    users: dict[str, list[str]] = {}
+    for name, database in connection.query(
+        f"SELECT rolname, datname FROM pg_roles r LEFT JOIN pg_database ON {_LISTED} AND pg_has_role(r.oid, datdba, 'USAGE')"
+        f" WHERE rolcanlogin AND rolname NOT IN ('{SUPERUSER}', '{ROOT}') ORDER BY 1, 2"
+    ):
+        users.setdefault(name, []).extend([database] if database else [])
+    return users
+
+
+def _databases(connection: Connection) -> tuple[LogicalDatabase, ...]:
+    # PostgreSQL 17 has renamed the column of the ICU locale.
+    rows = connection.query(
+        "SELECT datname, pg_encoding_to_char(encoding),"
+        " coalesce(to_jsonb(d) ->> 'daticulocale', to_jsonb(d) ->> 'datlocale', datcollate), pg_database_size(oid)"
+        f" FROM pg_database d WHERE {_LISTED} ORDER BY 1"
+    )
+    return tuple(LogicalDatabase(name, encoding, collation, int(size or 0)) for name, encoding, collation, size in rows)
+
+
+def _creation(connection: Connection, database: LogicalDatabase) -> str:
+    """The image has no locales of the C library but C and C.UTF-8. A language's collation comes from ICU."""
+    encoding, collation = database.encoding or "UTF8", database.collation
+    statement = f"CREATE DATABASE {identifier(database.name)} TEMPLATE template0 ENCODING {literal(encoding)}"
+    if collation in ("C", "POSIX") or encoding.upper().replace("-", "") not in ("UTF8", "UNICODE"):
+        statement += " LOCALE 'C'"
+    if (language := collation.partition(".")[0].replace("_", "-")) in ("", "C", "POSIX"):
+        return statement
+    if not connection.query(f"SELECT FROM pg_collation WHERE collname = {literal(f'{language}-x-icu')}"):
+        raise GuestError(f"there is no collation {collation!r}; use C, C.UTF-8 or a language such as en-US", "invalid")
+    return f"{statement} LOCALE_PROVIDER icu ICU_LOCALE {literal(language)}"
+
+
+def _delete_database(connection: Connection, name: str) -> None:
+    owners = _owners(connection)
+    _check_present("database", [name], owners)
+    connection.query(f"DROP DATABASE {identifier(name)} WITH (FORCE)")
+    role = literal(owners[name])
+    is_used = connection.query(f"SELECT FROM pg_shdepend JOIN pg_roles r ON r.oid = refobjid WHERE rolname = {role}")
+    if owners[name].startswith(OWNER_PREFIX) and not is_used:
+        connection.query(f"DROP ROLE {identifier(owners[name])}")
+
+
+def _set_root(connection: Connection, verifier: str) -> None:
+    password = _password(verifier) if verifier else "PASSWORD NULL"
+    verb = "ALTER" if connection.query(f"SELECT FROM pg_roles WHERE rolname = '{ROOT}'") else "CREATE"
+    connection.query(f"ALTER ROLE {SUPERUSER} {password}; {verb} ROLE {ROOT} SUPERUSER LOGIN {password}")
+    if not verifier:
+        _end_sessions(connection, f"usename IN ('{SUPERUSER}', '{ROOT}')")
+
+
+def _end_sessions(connection: Connection, condition: str) -> None:
+    connection.query(
+        f"SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE client_addr IS NOT NULL AND {condition}"
+    )

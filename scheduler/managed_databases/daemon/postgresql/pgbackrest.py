@@ -1,0 +1,107 @@
+"""pgBackRest, configured for one repository in the store."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final, Literal
+
+from scheduler.managed_databases.daemon.errors import GuestError
+from scheduler.managed_databases.daemon.machine import Machine, replace_file
+from scheduler.managed_databases.guest_protocol import Backup, Store
+
+STANZA: Final = "db"
+STORE_NAME: Final = "store.ringstead.internal"
+"""pgBackRest 2.45 ignores the addresses in a certificate, and compares only names."""
+OPTIONS: Final = {
+    "repo1-type": "s3",
+    "repo1-s3-uri-style": "path",
+    "repo1-bundle": "y",
+    "repo1-retention-full": "2",
+    "repo1-storage-upload-chunk-size": "16MiB",  # an object has at most 10,000 parts
+    "expire-auto": "n",
+    "compress-type": "zst",
+    "compress-level": "1",
+    "start-fast": "y",
+    "resume": "n",
+    "io-timeout": "30",
+    "archive-timeout": "600",
+    "db-timeout": "86400",
+    "protocol-timeout": "86430",
+    "log-level-console": "off",
+    "log-level-stderr": "warn",
+    "log-level-file": "off",
+}
+
+
+def usable_backups(stanza: dict[str, Any]) -> tuple[Backup, ...]:
+    """From the output of `info`, oldest first: the backups whose log begins in the archive."""
+    oldest = min((each["min"] for each in stanza["archive"] if each["min"]), default=None)
+    return tuple(
+        Backup(each["type"] == "full", each["timestamp"]["stop"], each["info"]["repository"]["delta"])
+        for each in stanza["backup"]
+        if oldest and oldest <= each["archive"]["start"]
+    )
+
+
+@dataclass(frozen=True)
+class Repository:
+    """The instance's own repository, or the one that its data comes from. Each has a configuration file."""
+
+    machine: Machine
+    role: Literal["own", "source"]
+
+    @property
+    def _file(self) -> Path:
+        return self.machine.runtime / f"{self.role}.conf"
+
+    def configure(self, store: Store, bucket: str, path: str) -> None:
+        machine, authority = self.machine, self.machine.runtime / "store.crt"
+        options = OPTIONS | {
+            "repo1-s3-endpoint": STORE_NAME if machine.hosts else store.address,
+            "repo1-storage-port": store.port,
+            "repo1-s3-region": store.region,
+            "repo1-s3-bucket": bucket,
+            "repo1-s3-key": store.access_key,
+            "repo1-s3-key-secret": store.secret_key,
+            "repo1-path": f"/{path.strip('/')}",
+            **({"repo1-storage-ca-file": authority} if store.certificate else {"repo1-storage-verify-tls": "n"}),
+            "lock-path": machine.runtime / "lock",
+            "spool-path": machine.runtime / "spool",
+        }
+        database = {
+            "pg1-path": machine.data if self.role == "own" else machine.scratch,
+            "pg1-socket-path": machine.runtime,
+            "pg1-port": machine.port,
+            "pg1-user": "postgres",
+        }
+        if any(re.search(r"\s", str(value)) for value in (store.address, *options.values())):
+            raise GuestError("the store's address, key or path has white space", "invalid")
+        if machine.hosts:
+            replace_file(
+                machine.hosts, f"127.0.0.1 localhost\n{store.address} {STORE_NAME}\n".encode(), machine.account
+            )
+        machine.write(authority, store.certificate)
+        lines = ["[global]", *(f"{k}={v}" for k, v in options.items())]
+        lines += [f"[{STANZA}]", *(f"{k}={v}" for k, v in database.items())]
+        machine.write(self._file, "\n".join(lines) + "\n")
+
+    def command(self, *arguments: str) -> tuple[str, ...]:
+        return ("pgbackrest", f"--config={self._file}", f"--stanza={STANZA}", *arguments)
+
+    def shell_command(self, *arguments: str) -> str:
+        return shlex.join(self.command(*arguments))
+
+    def run(self, *arguments: str, given: bytes = b"") -> str:
+        return self.machine.run(*self.command(*arguments), given=given)
+
+    def backups(self) -> tuple[Backup, ...]:
+        """Raises GuestError if the repository can't be read. One that does not exist has none."""
+        (stanza,) = json.loads(self.run("info", "--output=json"))
+        status = stanza["repo"][0]["status"]
+        if status["code"] == 99:  # any error; `info` itself succeeds
+            raise GuestError(f"the repository can't be read: {status['message'].splitlines()[0][:500]}")
+        return usable_backups(stanza)

@@ -1,0 +1,197 @@
+"""PostgreSQL's process and its configuration files.
+
+The files are generated in memory, outside the data directory, so that no backup holds a key. What durability and backups
+rest on is given on the command line, which neither a setting nor ALTER SYSTEM overrides.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+import signal
+import subprocess
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from scheduler.managed_databases.daemon.errors import GuestError
+from scheduler.managed_databases.daemon.log import Log
+from scheduler.managed_databases.daemon.machine import Machine
+from scheduler.managed_databases.daemon.postgresql.connection import SUPERUSER, connect, literal
+from scheduler.managed_databases.daemon.postgresql.pgbackrest import Repository
+from scheduler.managed_databases.guest_protocol import Configure, Status
+
+DEFAULTS: Final = {
+    "timezone": "UTC",
+    "log_timezone": "UTC",
+    "default_text_search_config": "pg_catalog.english",
+    "log_checkpoints": "off",
+    "log_line_prefix": "%m [%p] %q%u@%d ",
+}
+FIXED: Final = {
+    "fsync": "on",
+    "synchronous_commit": "on",
+    "full_page_writes": "on",
+    "restart_after_crash": "off",  # the daemon does that, and so knows of it
+    "logging_collector": "off",
+    "log_destination": "stderr",
+    "log_parameter_max_length": "0",
+    "password_encryption": "scram-sha-256",
+    "jit": "off",  # the image has no LLVM
+}
+_REASON: Final = re.compile(
+    r"(?:FATAL|PANIC):  (?!the database system is|terminating connection)(.+)"
+    r"|LOG:  ((?:invalid value|unrecognized conf|.* is outside the valid range|.* was terminated by signal).*)"
+    r"|ERROR: (\[\d+\]: .+)"
+)
+_FIGURES: Final = f"""
+    SELECT current_setting('server_version'),
+        (SELECT rolpassword IS NOT NULL FROM pg_authid WHERE rolname = '{SUPERUSER}'),
+        (SELECT sum(pg_database_size(oid)) FROM pg_database WHERE NOT datistemplate),
+        (SELECT count(*) FROM pg_stat_get_activity(NULL) WHERE client_addr IS NOT NULL),
+        (SELECT sum(pg_stat_get_db_xact_commit(oid) + pg_stat_get_db_xact_rollback(oid)) FROM pg_database)"""
+
+
+def settings_file(settings: Mapping[str, str]) -> str:
+    lines = []
+    for name, value in settings.items():
+        if not re.fullmatch(r"(?!include|data_directory)[a-z_][a-z0-9_.]*", name, re.IGNORECASE | re.ASCII):
+            raise GuestError(f"{name!r} can't be set", "invalid")
+        escaped = value.replace("\\", "\\\\").replace("'", "''").replace("\n", "\\n")
+        lines.append(f"{name} = '{escaped}'\n")
+    return "".join(lines)
+
+
+def access_file(allowed: Sequence[str]) -> str:
+    """Only the engine's own account can reach the socket. A role without a password can't log in from elsewhere."""
+    try:
+        networks = [ipaddress.ip_network(each.partition("%")[0], strict=False) for each in allowed]
+    except ValueError as error:
+        raise GuestError(str(error), "invalid") from None
+    return f"local all {SUPERUSER} trust\n" + "".join(f"hostssl all all {each} scram-sha-256\n" for each in networks)
+
+
+def check_configuration(wanted: Configure) -> None:
+    settings_file(wanted.settings)
+    access_file(wanted.allowed)
+
+
+class Server:
+    def __init__(self, machine: Machine, log: Log) -> None:
+        self._machine, self._log = machine, log
+        self._process: subprocess.Popen[bytes] | None = None
+        self._folder = machine.data
+        self._started_with: Mapping[str, str] = {}
+
+    @property
+    def is_running(self) -> bool:
+        return self._process is not None and self._process.poll() is None
+
+    def forget_last_boot(self) -> None:
+        """The process id in a lock file from before the mount can be another process's by now."""
+        (self._machine.data / "postmaster.pid").unlink(missing_ok=True)
+
+    def start(self, wanted: Configure) -> None:
+        """Returns when clients can connect."""
+        machine = self._machine
+        found, own = (machine.data / "PG_VERSION").read_text().strip(), machine.programs.parent.name
+        if found != own:
+            raise GuestError(f"the volume has data of PostgreSQL {found}, and this image has PostgreSQL {own}")
+        self._write_files(wanted)
+        options = {
+            "listen_addresses": "*" if machine.hosts else "127.0.0.1",
+            "ssl": "on",
+            "ssl_cert_file": f"{machine.runtime}/server.crt",
+            "ssl_key_file": f"{machine.runtime}/server.key",
+            "archive_mode": "on" if wanted.bucket else "off",
+            "archive_command": Repository(machine, "own").shell_command("archive-push", "%p"),
+            "archive_library": "",
+        }
+        self._launch(machine.data, options)
+        self._started_with = wanted.settings
+
+    def start_privately(self, folder: Path, settings: Mapping[str, str]) -> None:
+        """Without clients, archiving, or the instance's settings. Returns when recovery has ended."""
+        self._write_settings(folder, settings, ())
+        self._launch(folder, {"listen_addresses": ""})
+
+    def reload(self, wanted: Configure) -> tuple[bool, str]:
+        """Returns whether a restart is needed, and what is wrong with the settings. Ends sessions that are not allowed."""
+        self._write_files(wanted)
+        self._signal(signal.SIGHUP)
+        # The postmaster handles the signal before it accepts this connection, which inherits the result.
+        with connect(self._machine) as connection:
+            networks = ", ".join(map(literal, wanted.allowed))
+            connection.query(
+                "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
+                f" WHERE client_addr IS NOT NULL AND NOT client_addr <<= ANY (ARRAY[{networks}]::inet[])"
+            )
+            pending = connection.column("SELECT name FROM pg_settings WHERE pending_restart")
+            errors = connection.query("SELECT name, error FROM pg_file_settings WHERE error IS NOT NULL")
+        # PostgreSQL keeps the flag of a setting that was added and removed again.
+        needs_restart = any(wanted.settings.get(name) != self._started_with.get(name) for name in pending)
+        return needs_restart, "; ".join(f"{name}: {text}".lstrip(": ") for name, text in errors if name not in pending)
+
+    def stop(self) -> None:
+        """A fast shutdown. It does not wait for a store that is away: unarchived log stays on the volume."""
+        self._signal(signal.SIGINT)
+        while self._process and self.is_running:
+            with suppress(subprocess.TimeoutExpired):
+                self._process.wait(5)
+                return
+            control = subprocess.run(
+                (self._machine.programs / "pg_controldata", self._folder), capture_output=True, env={}
+            )
+            if re.search(rb"cluster state: +shut down", control.stdout):
+                self._signal(signal.SIGQUIT)
+
+    def with_figures(self, status: Status) -> Status:
+        with connect(self._machine, timeout_s=10) as connection:
+            ((version, has_root, size, connections, transactions),) = connection.query(_FIGURES)
+        return replace(
+            status,
+            version=version.split()[0],
+            has_root=has_root == "t",
+            data_bytes=int(size or 0),
+            connection_count=int(connections),
+            transaction_count=int(transactions),
+        )
+
+    def _signal(self, number: int) -> None:
+        if self._process:
+            self._process.send_signal(number)
+
+    def _write_files(self, wanted: Configure) -> None:
+        machine = self._machine
+        machine.write(machine.runtime / "server.crt", wanted.certificate)
+        machine.write(machine.runtime / "server.key", wanted.private_key)
+        self._write_settings(machine.data, wanted.settings, wanted.allowed)
+
+    def _write_settings(self, folder: Path, settings: Mapping[str, str], allowed: Sequence[str]) -> None:
+        machine = self._machine
+        chosen = {name: value for name, value in {**DEFAULTS, **settings}.items() if name not in FIXED}
+        machine.write(machine.runtime / "postgresql.conf", settings_file(chosen))
+        machine.write(machine.runtime / "pg_hba.conf", access_file(allowed))
+        machine.write(machine.runtime / "pg_ident.conf", "")
+        # What ALTER SYSTEM has written could keep PostgreSQL from starting, and nobody could repair that.
+        if (altered := folder / "postgresql.auto.conf").exists() and altered.stat().st_size:
+            machine.write(altered, "")
+
+    def _launch(self, folder: Path, options: Mapping[str, str]) -> None:
+        machine, since_bytes = self._machine, self._log.size_bytes()
+        places = {"data_directory": folder, "unix_socket_directories": machine.runtime, "port": machine.port}
+        arguments = [f"--{name}={value}" for name, value in {**FIXED, **places, **options}.items()]
+        with self._log.open() as log:
+            process = machine.start("postgres", "-D", machine.runtime, *arguments, stdout=log, stderr=log)
+        self._process, self._folder = process, folder
+        while process.poll() is None:
+            with suppress(FileNotFoundError):
+                lines = (folder / "postmaster.pid").read_text().split("\n")
+                if lines[0] == str(process.pid) and lines[7:8] == ["ready   "]:
+                    return
+            machine.pause(0.2)
+        found = filter(None, map(_REASON.search, self._log.entries(since_bytes)))
+        reasons = "; ".join([each[each.lastindex or 0] for each in found][:3]) or f"exit code {process.returncode}"
+        raise GuestError(f"PostgreSQL did not start: {reasons[:500]}")

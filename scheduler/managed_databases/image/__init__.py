@@ -1,0 +1,1 @@
+"""The image of database guests, built from Debian's packages."""

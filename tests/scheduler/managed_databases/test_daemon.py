@@ -1,0 +1,199 @@
+"""The guest's daemon with this machine's PostgreSQL and pgBackRest, and a real store."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+
+import psycopg
+import pytest
+
+from scheduler.managed_databases.daemon.errors import GuestError
+from scheduler.managed_databases.guest_protocol import (
+    Add,
+    ChangeUser,
+    DeleteDatabase,
+    DeleteUser,
+    JobKind,
+    ListDatabases,
+    ListUsers,
+    Login,
+    Phase,
+    ReadLog,
+    SetRoot,
+    Source,
+)
+from scheduler.managed_databases.postgresql import verifier
+from scheduler.requests.answers.databases import LogicalDatabase
+from tests.support.database_daemon import LocalDaemon, SecureStore, needs_postgresql, secure_store
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_postgresql]
+
+SECRET = verifier("secret", b"salt")
+ODD = "o'dd\"; \\ é"
+Make = Callable[[Source], LocalDaemon]
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecureStore]:
+    with secure_store(tmp_path_factory.mktemp("store")) as made:
+        yield made
+
+
+@pytest.fixture
+def make(store: SecureStore) -> Iterator[Make]:
+    made: list[LocalDaemon] = []
+    yield lambda source: made.append(LocalDaemon(store, source)) or made[-1]
+    for daemon in made:
+        daemon.close()
+
+
+@pytest.fixture
+def shop(make: Make) -> LocalDaemon:
+    daemon = make(Source("empty"))
+    daemon.configure(settings={"max_connections": "200"})
+    daemon.call(Add((LogicalDatabase("shop"),), (Login("ann", SECRET, ("shop",)),)))
+    daemon.sql("ann", "shop", "CREATE TABLE t (n serial); INSERT INTO t DEFAULT VALUES")
+    return daemon
+
+
+def refuses(daemon: LocalDaemon, user: str, database: str, why: str, **options: str) -> None:
+    with pytest.raises(psycopg.OperationalError, match=why):
+        daemon.sql(user, database, "SELECT 1", **options)
+
+
+def test_users_reach_only_their_databases(shop: LocalDaemon) -> None:
+    """They share tables there, need TLS and an allowed address, and leave their tables behind."""
+    shop.call(Add((LogicalDatabase(ODD, "utf8", "sv_SE.UTF-8"),), (Login(ODD, SECRET, (ODD, "shop")),)))
+    assert shop.sql(ODD, "shop", "INSERT INTO t DEFAULT VALUES RETURNING n") == 2
+    assert shop.sql(ODD, ODD, "SELECT 'a' < 'B' AND 'z' < 'ä'")
+    for database in (ODD, "postgres", "template1"):
+        refuses(shop, "ann", database, "permission denied")
+    refuses(shop, "ann", "shop", "no encryption", sslmode="disable")
+    for call, kind in (
+        (Add((LogicalDatabase("new"), LogicalDatabase("shop"))), "exists"),
+        (Add((LogicalDatabase("new"), LogicalDatabase("bad", "klingon"))), "invalid"),
+        (Add((LogicalDatabase("new"),), (Login("bob", SECRET, ("none",)),)), "missing"),
+        (Add(users=(Login("bob", "plain"),)), "invalid"),
+        (Add(users=(Login("postgres", SECRET),), exist_ok=True), "invalid"),
+        (ChangeUser("postgres", SECRET), "missing"),
+        (DeleteDatabase("postgres"), "missing"),
+    ):
+        with pytest.raises(GuestError) as raised:
+            shop.call(call)
+        assert raised.value.kind == kind, call
+    assert [(each["name"], each["collation"]) for each in shop.call(ListDatabases())] == [
+        (ODD, "sv-SE"),
+        ("shop", "C.UTF-8"),
+    ]
+
+    shop.call(ChangeUser(ODD, new_name="bob", revoked=(ODD,)))
+    refuses(shop, "bob", ODD, "permission denied")
+    shop.call(DeleteUser("ann"))
+    shop.call(DeleteDatabase(ODD))
+    assert shop.call(ListUsers()) == [{"name": "bob", "databases": ["shop"]}]
+    assert shop.sql("bob", "shop", "SELECT count(*) FROM t") == 2
+
+    refuses(shop, "postgres", "postgres", "authentication failed")
+    shop.call(SetRoot(SECRET))
+    shop.sql("root", "postgres", "CREATE DATABASE own")
+    shop.sql("postgres", "own", "CREATE TABLE t AS SELECT 7")
+    shop.call(ChangeUser("bob", granted=("own",)))
+    assert (shop.sql("bob", "own", "TABLE t"), shop.sql("bob", "own", "SHOW is_superuser")) == (7, "off")
+    assert shop.wait(bool).has_root
+    shop.call(SetRoot(""))
+    refuses(shop, "root", "postgres", "authentication failed")
+
+    for statement in ("ALTER ROLE nobody\nPASSWORD\n'hush'", "ALTER ROLE bob PASSWORD hush"):
+        with pytest.raises(psycopg.Error):
+            shop.sql("bob", "shop", statement)
+    log = shop.call(ReadLog(1000))
+    assert "not shown" in log
+    assert "hush" not in log
+    shop.configure(allowed=("192.0.2.0/24",))
+    refuses(shop, "bob", "shop", "no pg_hba.conf entry")
+
+
+def test_postgresql_is_kept_running(shop: LocalDaemon) -> None:
+    """It returns after a crash, after unusable settings were replaced, and without a controller."""
+    assert not shop.configure(settings={"max_connections": "200", "work_mem": "5MB", "fsync": "off"}).needs_restart
+    assert [shop.sql("ann", "shop", f"SHOW {name}") for name in ("work_mem", "fsync")] == ["5MB", "on"]
+    assert shop.configure(settings={"max_connections": "200", "shared_buffers": "9MB"}).needs_restart
+    assert not shop.configure(settings={"max_connections": "200"}).needs_restart
+    assert "work_mem" in shop.configure(settings={"work_mem": "plenty"}).error
+    shop.instance.stop()
+    shop.start()
+    assert "plenty" in shop.wait(lambda status: status.phase is Phase.FAILED).error
+    shop.configure(settings={})
+    assert shop.configure(settings={"max_connections": "50"}).needs_restart
+    shop.job(JobKind.RESTART)
+    assert shop.sql("ann", "shop", "SHOW max_connections") == "50"
+
+    lock = shop.machine.data / "postmaster.pid"
+    os.kill(process := int(lock.read_text().split()[0]), signal.SIGKILL)
+    shop.wait(lambda status: status.phase is Phase.STARTING or not lock.read_text().startswith(f"{process}\n"))
+    shop.wait(lambda status: status.phase is Phase.RUNNING)
+    assert shop.job(JobKind.CHECK).text == "1 database, 1 table"
+    with pytest.raises(GuestError, match="belongs to the instance"):
+        shop.call(replace(shop.wanted, instance_id="another"))
+
+    shop.instance.stop()
+    (shop.machine.data / "PG_VERSION").write_text("9\n")
+    shop.start()
+    assert "data of PostgreSQL 9" in shop.wait(lambda status: status.phase is Phase.FAILED).error
+
+
+def test_any_moment_is_restored(shop: LocalDaemon, make: Make, store: SecureStore) -> None:
+    """Also with lower settings, after the store was away, and from an instance that was itself restored."""
+    shop.job(JobKind.ARCHIVE)
+    shop.sql("ann", "shop", "INSERT INTO t DEFAULT VALUES")
+    before_s = time.time()
+    shop.sql("ann", "shop", "DROP TABLE t")
+    last = shop.job(JobKind.FINISH)
+    refuses(shop, "ann", "shop", "no pg_hba.conf entry")
+    assert float(store.s3.get_object(Bucket=shop.wanted.bucket, Key="repo/moment")["Body"].read()) == last.moment_s
+
+    copy = make(Source("restore", shop.wanted.bucket, "repo", before_s))
+    reachable = copy.wanted.store
+    copy.configure(Phase.PREPARING, store=replace(reachable, secret_key="wrong"), settings={"max_connections": "20"})
+    copy.wait(lambda status: status.activity == "waiting for the object store")
+    copy.configure(store=reachable)
+    copy.sql("ann", "shop", "INSERT INTO t DEFAULT VALUES")
+    backup = copy.job(JobKind.INCREMENTAL_BACKUP)
+    assert backup.stored_bytes
+
+    test = make(Source("restore", copy.wanted.bucket, "repo", backup.moment_s))
+    test.configure(bucket="")
+    assert test.sql("ann", "shop", "SELECT count(*) FROM t") == 3
+    early = make(Source("restore", copy.wanted.bucket, "repo", before_s))
+    assert "unable to find backup set" in early.configure(Phase.FAILED).error
+
+
+def test_a_damaged_repository_is_begun_anew(shop: LocalDaemon, store: SecureStore) -> None:
+    """No moment is written without a backup, and two full backups are kept."""
+    shop.job(JobKind.ARCHIVE)
+    for name in ("backup.info", "backup.info.copy"):
+        store.s3.put_object(Bucket=shop.wanted.bucket, Key=f"repo/backup/db/{name}", Body=b"rubbish")
+    shop.job(JobKind.ARCHIVE, "failed")
+    assert shop.wait(bool).archive_error
+    shop.job(JobKind.FULL_BACKUP)
+    shop.job(JobKind.FULL_BACKUP)
+    shop.job(JobKind.FULL_BACKUP)
+    status = shop.wait(bool)
+    assert ([each.is_full for each in status.backups], status.archive_error) == ([True, True], "")
+
+
+def test_only_a_whole_export_is_imported(shop: LocalDaemon, make: Make, store: SecureStore) -> None:
+    """The copy has the users, their rights and the rows."""
+    name, bucket = shop.job(JobKind.EXPORT).id, shop.wanted.bucket
+    copy = make(Source("import", bucket, "repo", name=name))
+    copy.configure(bucket="")
+    assert copy.sql("ann", "shop", "INSERT INTO t DEFAULT VALUES RETURNING n") == 2
+    refuses(copy, "ann", "postgres", "permission denied")
+
+    whole = store.s3.get_object(Bucket=bucket, Key=f"repo/exports/{name}")["Body"].read()
+    store.s3.put_object(Bucket=bucket, Key="repo/exports/cut", Body=whole[:-20])
+    assert not make(Source("import", bucket, "repo", name="cut")).configure(Phase.FAILED).has_data
