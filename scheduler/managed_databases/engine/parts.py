@@ -26,6 +26,7 @@ from scheduler.requests.security_groups import AddRules, CreateSecurityGroup, Re
 from scheduler.requests.server_changes import RebuildServer, ResizeServer
 from scheduler.requests.servers import CreateServer, SetServer, SwitchServer
 from scheduler.requests.volumes import ExtendVolume
+from scheduler.transactions.display_names import displayed
 
 
 def _description(step: Step) -> str:
@@ -74,7 +75,7 @@ async def create_server(step: Step) -> None:
     if server is None:
         host_name, disk_bytes = await step.read(lambda c: (free_host_name(c, record), root_bytes(c, record.image_id)))
         wanted = NewServer(
-            part_name(record),
+            f"{displayed(record)[:252]}-db",  # Trove's clients search for the instance's whole name
             record.project,
             record.flavor,
             record.image_id,
