@@ -144,7 +144,7 @@ def balancer_stats(session: Session, name: str | None, period: str | None, proje
 @project_option
 @pass_session
 def database_stats(session: Session, name: str, period: str | None, project: str | None) -> None:
-    """Show an instance's connections, transactions, size and archive lag."""
+    """Show connections, transactions, size and archive lag."""
     stats, series = session.send(ShowDatabaseStats(name, **given(project=project, period=period)), typed=True)
     if period:
         _print_history(session, series, _DATABASE_FIGURES, _database_cells)

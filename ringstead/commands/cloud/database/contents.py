@@ -20,7 +20,6 @@ from ringstead.commands.groups import Group
 from ringstead.commands.output import safe_text
 from ringstead.settings.sizes import size_text
 from scheduler.requests import database_contents as contents
-from scheduler.requests.answers.databases import LogicalDatabase, NewUser
 from scheduler.requests.base import InProject
 
 _user_argument = click.argument("user")
@@ -65,6 +64,8 @@ def add_user(
     session: Session, instance: str, user: str, databases: tuple[str, ...], project: str, **source: Any
 ) -> None:
     """Add a user. Its password is generated and shown once."""
+    from scheduler.requests.answers.databases import NewUser
+
     password, shown = choose_password(**source)
     request = contents.AddDatabaseUsers(instance, project, (NewUser(user, password, databases),))
     text = f"user {user} is added, with " + (f"all rights in {', '.join(databases)}" if databases else "no database")
@@ -158,6 +159,8 @@ def list_databases(session: Session, instance: str, project: str) -> None:
 @owner_command
 def add_databases(session: Session, instance: str, databases: tuple[str, ...], project: str, **kind: Any) -> None:
     """Add databases. `database user grant` lets users in."""
+    from scheduler.requests.answers.databases import LogicalDatabase
+
     request = contents.AddLogicalDatabases(
         instance, project, tuple(LogicalDatabase(name, **kind) for name in databases)
     )

@@ -30,7 +30,6 @@ from ringstead.commands.cloud.when import Moment, moment_text
 from ringstead.commands.output import safe_text
 from ringstead.commands.sizes import SIZE
 from ringstead.errors import UsageError
-from scheduler.requests.answers.databases import LogicalDatabase, NewUser
 from scheduler.requests.databases import (
     CreateDatabase,
     UpgradeDatabase,
@@ -92,6 +91,8 @@ def create(
 
     The user's password is generated and shown once. Backups are on from the start.
     """
+    from scheduler.requests.answers.databases import LogicalDatabase, NewUser
+
     login: Fields = {}
     if empty and (databases or user or ask_password or password_file):
         raise UsageError("--empty creates no database and no user, so leave out their options")

@@ -92,7 +92,7 @@ async def _statuses(sites: Sites, project: str, *, changes: bool, wait: bool) ->
 @project_option
 @pass_session
 def recover(session: Session, project: str | None) -> int:
-    """Find backups in the object store, so that `restore` can use them.
+    """Find backups in the object store, so that they can be restored.
 
     Run it at the second site, or after the controller's database was lost or restored. It copies and deletes no backup.
     Exits with 1 if some can't be used.
@@ -120,7 +120,7 @@ def recover(session: Session, project: str | None) -> int:
 @click.option("--yes", is_flag=True, help="Confirm that the instance can never be restored.")
 @owner_command
 def purge(session: Session, name: str, yes: bool, project: str) -> None:
-    """Delete the backups of an instance that is gone, before their retention ends.
+    """Delete a deleted instance's backups before their time.
 
     Its replica at another site stays.
     """

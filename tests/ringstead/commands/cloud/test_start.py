@@ -103,7 +103,7 @@ def test_no_list_of_the_controller_loads_a_heavy_module(monkeypatch: pytest.Monk
     """So each starts as fast as `server list`, also that of a new kind."""
     monkeypatch.delenv("RINGSTEAD_PROJECT", raising=False)
     lines = [
-        line
+        line + " name" * sum(each.required for each in command.params)
         for line, command in every_command(cli)
         if command.name == "list" and command.callback.__module__.startswith("ringstead.commands.cloud.")
     ]
