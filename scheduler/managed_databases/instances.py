@@ -75,6 +75,11 @@ def read_instance(connection: Connection, record: DatabaseRecord) -> Instance:
     )
 
 
+def find_instance(connection: Connection, instance_id: str) -> Instance | None:
+    record = store.find(connection, DatabaseRecord, instance_id)
+    return None if record is None else read_instance(connection, record)
+
+
 def part_name(record: DatabaseRecord) -> str:
     """So that an application's server can have the name of its database."""
     return f"{record.name[:48]}-db"
@@ -113,7 +118,7 @@ def new_record(transaction: TransactionContext, instance_id: str, first: Add | N
 
 def ask_for(transaction: TransactionContext, record: DatabaseRecord, **changes: Any) -> DatabaseRecord:
     """Record a change for the engine to carry out. One with a `state` is a new operation. The record is locked."""
-    changes = {"generation": record.generation + 1, "changed_s": transaction.now_s, "fault": ""} | changes
+    changes = {"generation": record.generation + 1, "changed_s": transaction.now_s, "fault": "", **changes}
     if "retention_days" in changes:
         changes["retention_set_s"] = transaction.now_s
     if "state" in changes:

@@ -19,7 +19,7 @@ from scheduler.managed_databases.engine.backups import store_description
 from scheduler.managed_databases.engine.step import Step, Waiting, is_final
 from scheduler.managed_databases.guest import call_guest
 from scheduler.managed_databases.guest_protocol import Configure, JobKind, Phase, ReadStatus, Source, Store
-from scheduler.managed_databases.instances import read_instance
+from scheduler.managed_databases.instances import find_instance
 from scheduler.managed_databases.repositories import AccessKey, bucket_of
 from scheduler.networks.store_relay import store_endpoint
 from scheduler.records import store
@@ -127,9 +127,7 @@ async def _certified(step: Step) -> secrets.InstanceSecrets:
 async def _export(step: Step) -> None:
     """Have the old instance export its data to its repository."""
     source, stage = step.record.source, f"exporting the data of {step.record.source.name}"
-    old = await step.read(
-        lambda c: (found := store.find(c, DatabaseRecord, source.repository_id)) and read_instance(c, found)
-    )
+    old = await step.read(lambda connection: find_instance(connection, source.repository_id))
     if old is None or old.repository is None or old.record.state is DatabaseState.DELETING:
         raise ServiceError(ErrorKind.CONFLICT, f"{source.name} was deleted before its data was exported")
     status = await call_guest(step.tenure.tools.pools, old.server, ReadStatus())

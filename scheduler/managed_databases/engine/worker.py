@@ -13,7 +13,6 @@ from typing import Final
 
 import structlog
 import trio
-from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
 from scheduler.errors import ErrorKind, SchedulerError, ServiceError
@@ -23,7 +22,7 @@ from scheduler.managed_databases.engine.deletion import delete
 from scheduler.managed_databases.engine.step import Step, Tenure, Waiting, is_final
 from scheduler.managed_databases.guest import call_guest
 from scheduler.managed_databases.guest_protocol import ReadStatus, Status
-from scheduler.managed_databases.instances import Instance, ask_for, read_instance
+from scheduler.managed_databases.instances import ask_for, find_instance
 from scheduler.managed_databases.problems import used_share
 from scheduler.records import store
 from scheduler.records.databases import BaseBackup, DatabaseRecord, DatabaseReport, DatabaseState
@@ -97,7 +96,8 @@ class Worker:
         while True:
             self._woken, began_s = trio.Event(), trio.current_time()
             try:
-                if (instance := await self._tenure.tools.database.look_up(self._read)) is None:
+                instance = await self._tenure.tools.database.look_up(lambda each: find_instance(each, self._id))
+                if instance is None:
                     return
                 step = Step(self._tenure, instance)
                 waiting = await self._pass(step, status)
@@ -109,10 +109,6 @@ class Worker:
                 status = None
                 with trio.move_on_after(WAIT_S):
                     await self._woken.wait()
-
-    def _read(self, connection: Connection) -> Instance | None:
-        record = store.find(connection, DatabaseRecord, self._id)
-        return record and read_instance(connection, record)
 
     async def _pass(self, step: Step, fresh: Status | None) -> Waiting | None:
         """Returns what it waits for; None if there is nothing to do."""
@@ -179,7 +175,7 @@ class Worker:
             return
         try:
             question = ReadStatus(now_s=tools.now_s() if tools.is_time_agreed() else 0.0)
-            step.status = (not is_new and fresh) or await call_guest(tools.pools, server, question)
+            step.status = fresh if fresh and not is_new else await call_guest(tools.pools, server, question)
             self._heard_s = trio.current_time()
         except ServiceError as failure:
             error = str(failure)

@@ -15,13 +15,12 @@ from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.managed_databases.engine.backups import note_moments
 from scheduler.managed_databases.guest import call_guest
 from scheduler.managed_databases.guest_protocol import JobKind, ReadStatus, StartJob
-from scheduler.managed_databases.instances import read_instance
+from scheduler.managed_databases.instances import find_instance
 from scheduler.managed_databases.problems import is_healthy
 from scheduler.records import store
 from scheduler.records.databases import (
     DatabaseBackupRecord,
     DatabaseBackupState,
-    DatabaseRecord,
     DatabaseSource,
     RepositoryRecord,
 )
@@ -88,9 +87,7 @@ def _named(connection: Connection, request: CreateDatabase) -> tuple[RepositoryR
 
 async def _archive_now(context: Context, instance_id: str) -> None:
     """Without an answer in time, the restore goes on with what the store has."""
-    instance = await context.read(
-        lambda c: (found := store.find(c, DatabaseRecord, instance_id)) and read_instance(c, found)
-    )
+    instance = await context.read(lambda connection: find_instance(connection, instance_id))
     if instance is None or not is_healthy(instance.record, context.tools.now_s()):
         return
     job_id, token = context.tools.new_id(), ""
