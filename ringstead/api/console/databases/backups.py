@@ -30,7 +30,6 @@ from ringstead.api.console.frame.view import (
     url,
 )
 from ringstead.api.console.frame.visit import Visit
-from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import exact_size
 from scheduler.records.databases import DatabaseBackupRecord, DatabaseBackupState, DatabaseRecord, RepositoryRecord
 from scheduler.requests import databases
@@ -87,16 +86,20 @@ def _without_instance(repository: RepositoryRecord, blocks: Sequence[Block]) -> 
     return Page(repository.name, [notice, *blocks], subtitle=subtitle, crumbs=CRUMBS)
 
 
+def _span(count: int, unit: str) -> str:
+    return f"{count} {unit}{'s' * (count != 1)}"
+
+
 def _policy(record: DatabaseRecord) -> Block:
     key, test, bases = key_of(record), record.last_test, record.report.base_backups
     policy: dict[str, Cell] = {
-        "Retention": age_text(record.retention_days * 86_400),
-        "Base backups": f"every {age_text(record.backup_every_hours * 3600)}",
+        "Retention": _span(record.retention_days, "day"),
+        "Base backups": f"every {_span(record.backup_every_hours, 'hour')}",
         "Last base backup": moment_text(max((each.ended_s for each in bases), default=0)),
     }
     results = {True: Badge("passed", "good"), False: Badge("failed", "bad"), None: Badge("not tried", "warn")}
     tests: dict[str, Cell] = {
-        "Schedule": f"every {age_text(record.test_every_days * 86_400)}" if record.test_every_days else "none",
+        "Schedule": f"every {_span(record.test_every_days, 'day')}" if record.test_every_days else "none",
         "Last test": (results[test.passed], moment_text(test.at_s)) if test.at_s else "",
         "Result": Badge("running", "busy") if record.test_asked_s > test.at_s else as_sentence(test.text),
     }

@@ -126,10 +126,12 @@ def _tiles(visit: Visit, instance: DatabaseDetails) -> Block:
     latest_s = instance.repository.latest_s if instance.repository else 0
     age = f"{age_text(max(0.0, visit.backend.clock() - latest_s))} ago" if latest_s else _DASH
     connections, data = (f"{report.connection_count:,}", size_text(report.data_bytes))
+    used = f"{report.used_bytes * 100 // report.capacity_bytes}% full" if report.capacity_bytes else _DASH
     return Beside(
         [
             Tile("Connections", Link(connections if instance.is_healthy else _DASH, "/databases/metrics", key)),
-            Tile("Data", data if instance.is_healthy else _DASH, _disk(instance) if report.capacity_bytes else ""),
+            Tile("Data", data if instance.is_healthy else _DASH),
+            Tile("Disk", used, _disk(instance)),
             Tile("Last restorable moment", Link(age, "/databases/backups", key), moment_text(latest_s)),
         ]
     )
@@ -147,6 +149,8 @@ def _connection(instance: DatabaseDetails) -> Block:
         "CA certificate": Link(shared.certificate_file(record), "/databases/download", key, "arrow-down-tray"),
         "Command": shared.connect_command(instance),
     }
+    if instance.public_address:
+        facts["From outside"] = shared.connect_command(replace(instance, host_name="", address=instance.public_address))
     return Facts("Connection", facts, [Button("/databases/access", key)])
 
 

@@ -27,7 +27,8 @@ def _choices(setting: Setting) -> tuple[str, ...]:
 
 def _range_text(setting: Setting) -> str:
     if setting.type in ("integer", "float"):
-        return f"{setting.low:,.15g} to {setting.high:,.15g} {setting.unit}".rstrip()
+        unit = f"blocks of {setting.unit}" if setting.unit[:1].isdigit() else setting.unit
+        return f"{setting.low:,.15g} to {setting.high:,.15g} {unit}".rstrip()
     return ", ".join(_choices(setting))
 
 

@@ -66,10 +66,14 @@ def timeline(
     def percent(at_s: float) -> float:
         return round(100 * min(1, max(0, (at_s - first_s) / (last_s - first_s or 1))), 2)
 
+    def link_text(at_s: float) -> str:
+        """Rounded down, so that nothing after a backup is chosen with it."""
+        return moment_text(max(first_s, at_s)) if first_s <= repository.latest_s else ""
+
     backups = [(each.ended_s, "Full backup" if each.is_full else "Incremental backup", "base") for each in bases]
     backups += [(each.moment_s, displayed(each), "named") for each in named]
     marks = [
-        Mark(percent(at_s), f"{text}, {moment_text(at_s)}", kind, moment_text(math.ceil(at_s) * (at_s <= last_s)))
+        Mark(percent(at_s), f"{text}, {moment_text(at_s)}", kind, link_text(at_s))
         for at_s, text, kind in backups
         if first_s - 1 <= at_s <= last_s + 1
     ]
