@@ -157,7 +157,11 @@ def _connection(instance: DatabaseDetails) -> Block:
 def _facts(instance: DatabaseDetails) -> Block:
     record, source = instance.record, instance.record.source
     limit = f", grows up to {size_text(record.size_bytes_max)}" * (record.size_bytes_max > record.size_bytes)
-    survival = {True: Badge("survives its host", "good"), False: Badge("one copy", "warn"), None: ""}
+    survival: dict[bool | None, Cell] = {
+        True: Badge("survives its host", "good"),
+        False: Badge("one copy", "warn"),
+        None: "",
+    }
     origin = f"A copy of {source.name}" if source.is_copy else f"{source.name} at {moment_text(source.moment_s)}"
     parts = {"Server": ("/servers/show", record.server_id), "Volume": ("/volumes/show", record.volume_id)}
     facts: dict[str, Cell] = {
