@@ -58,6 +58,12 @@ def model_world() -> World:
     return world
 
 
+def image_request(version: str) -> images.RegisterImage:
+    """For an operator to send."""
+    name, properties = f"postgresql-{version}", {ENGINE_PROPERTY: "postgresql", VERSION_PROPERTY: version}
+    return images.RegisterImage(name, "raw", 8, 300 << 20, "image-1", "md5", properties=properties)
+
+
 class DatabaseCloud:
     """`service` and `controller` are those of the controller that was started last."""
 
@@ -66,13 +72,13 @@ class DatabaseCloud:
         self.repositories = ModelRepositories(lambda: self.world.now_s())
         self.guests = ModelGuests(self.pool, self.repositories)
 
-    async def start(self, name: str = "one", step=no_fault) -> trio.CancelScope:
+    async def start(self, name: str = "one", step=no_fault, **more_tools: Any) -> trio.CancelScope:
         """Run a new controller. `step` is called around each transaction, and each change of the pool or a guest."""
         tools, chooser = self.world.tools(step)
         tools.pools.links.clear()
         driver, secrets = ModelDriver(self.guests, step), PoolSecrets(bytes(32))
         self.controller = controller = Controller(
-            name, replace(tools, secrets=secrets), chooser, lambda _: driver, SETTINGS, secrets=secrets
+            name, replace(tools, secrets=secrets, **more_tools), chooser, lambda _: driver, SETTINGS, secrets=secrets
         )
         self.service = service = self.world.service(controller, may)
         service.databases.repositories = self.repositories
@@ -100,9 +106,7 @@ class DatabaseCloud:
 
     async def add_image(self, version: str) -> str:
         """Returns its id."""
-        name, properties = f"postgresql-{version}", {ENGINE_PROPERTY: "postgresql", VERSION_PROPERTY: version}
-        request = images.RegisterImage(name, "raw", 8, 300 << 20, "image-1", "md5", properties=properties)
-        return (await self.ask(request, OPERATOR)).id
+        return (await self.ask(image_request(version), OPERATOR)).id
 
     async def ask(self, request: Request[Any], caller: Caller = MEMBER) -> Any:
         return await self.service.ask(caller, request)

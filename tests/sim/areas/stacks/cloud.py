@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import sys
 import uuid
-from collections.abc import AsyncIterator, Callable
-from contextlib import ExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from copy import deepcopy
 from dataclasses import replace
 from functools import cache, partial
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
@@ -150,12 +150,12 @@ class Cloud:
         return answers[-1]
 
 
-@asynccontextmanager
-async def model_cloud(world: World, buckets: Callable | None = None) -> AsyncIterator[Cloud]:
-    """A defect that a controller would only log ends the run. `buckets` is `Tools.buckets`, given the process first."""
+@contextmanager
+def failing_on_defects(world: World, *modules: ModuleType, expected: tuple[type, ...] = ()) -> Iterator[None]:
+    """A defect that these modules would only log ends the run. So does a periodic job's error that is not `expected`."""
 
     def fail_job(job, error: Exception, now_s: float, fail=periodic._PeriodicJob.fail) -> None:
-        if ExceptionGroup(job.name, [error]).split(HypervisorError)[1]:
+        if ExceptionGroup(job.name, [error]).split((HypervisorError, *expected))[1]:
             world.fail(error)
         fail(job, error, now_s)
 
@@ -166,8 +166,15 @@ async def model_cloud(world: World, buckets: Callable | None = None) -> AsyncIte
     log.warning = lambda event, **fields: world.note(f"{event} {fields}")
     with ExitStack() as stack:
         stack.enter_context(patch.object(periodic._PeriodicJob, "fail", fail_job))
-        for module in (controller, executor, periodic, run, runner):
+        for module in modules:
             stack.enter_context(patch.object(module, "log", log))
+        yield
+
+
+@asynccontextmanager
+async def model_cloud(world: World, buckets: Callable | None = None) -> AsyncIterator[Cloud]:
+    """`buckets` is `Tools.buckets`, given the process first."""
+    with failing_on_defects(world, controller, executor, periodic, run, runner):
         async with trio.open_nursery() as nursery:
             yield Cloud(world, nursery, buckets)
             nursery.cancel_scope.cancel()
