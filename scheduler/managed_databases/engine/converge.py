@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import Final
 
+import trio
 from sqlalchemy import Connection
 
 from scheduler import references
@@ -24,7 +25,7 @@ from scheduler.managed_databases.repositories import AccessKey, bucket_of
 from scheduler.networks.store_relay import store_endpoint
 from scheduler.records import store
 from scheduler.records.databases import DatabaseRecord, DatabaseState
-from scheduler.records.types import ServerState
+from scheduler.records.types import ServerRecord, ServerState
 from scheduler.requests.servers import SwitchServer
 from scheduler.transactions.operations import TransactionContext
 
@@ -32,6 +33,7 @@ SILENT_S_MAX: Final = 900.0
 """A change has failed if the guest does not answer for so long."""
 HUNG_S: Final = 10.0
 """A restart resets a guest that does not answer for so long."""
+REVOKE_S_MAX: Final = 5.0
 Grants = dict[tuple[str, str] | None, AccessKey]
 """The instance's key, by the source that this controller last let it read."""
 
@@ -65,9 +67,8 @@ async def configure(step: Step, grants: Grants) -> str:
     bucket = "" if record.tested_id else bucket_of(record.id)
     reads = (record.source.bucket, record.source.view) if record.source.view and not record.has_data else None
     if reads not in grants:
-        await tenure.check_lease()
         grants.clear()
-        grants[reads] = await tenure.repositories.grant(record.project, record.id, bucket, reads)
+        grants[reads] = await _grant(step, bucket, reads)
     key, tls = grants[reads], await _certified(step)
     endpoint, settings = await step.read(
         lambda c: (store_endpoint(c, tenure.secrets, record.subnet_id), _settings(c, step))
@@ -91,6 +92,18 @@ async def configure(step: Step, grants: Grants) -> str:
     if step.status is not None and step.status.digest != digest:
         await step.call(replace(wanted, digest=digest))
     return digest
+
+
+async def _grant(step: Step, bucket: str, reads: tuple[str, str] | None) -> AccessKey:
+    """A grant can stall until another controller has deleted the instance. Then it is taken back."""
+    record, repositories = step.record, step.tenure.repositories
+    await step.tenure.check_lease()
+    try:
+        return await repositories.grant(record.project, record.id, bucket, reads)
+    finally:
+        with trio.move_on_after(REVOKE_S_MAX, shield=True):
+            if not await step.read(lambda connection: store.count_of(connection, ServerRecord, id=record.server_id)):
+                await repositories.revoke(record.project, record.id)
 
 
 def _source(record: DatabaseRecord) -> Source | None:
@@ -130,6 +143,8 @@ async def _export(step: Step) -> None:
     old = await step.read(lambda connection: find_instance(connection, source.repository_id))
     if old is None or old.repository is None or old.record.state is DatabaseState.DELETING:
         raise ServiceError(ErrorKind.CONFLICT, f"{source.name} was deleted before its data was exported")
+    if not (report := old.record.report).phase and report.at_s - report.since_s > SILENT_S_MAX:
+        raise ServiceError(ErrorKind.CONFLICT, f"the guest of {source.name} does not answer, so it exports nothing")
     status = await call_guest(step.tenure.tools.pools, old.server, ReadStatus())
     try:
         await Step(step.tenure, old, status).run_job(step.record.id, JobKind.EXPORT, stage)
@@ -163,6 +178,8 @@ async def _await_guest(step: Step, digest: str) -> None:
         raise ServiceError(ErrorKind.CONFLICT, status.error or "its guest has failed")
     if status.phase is Phase.UNCONFIGURED:
         raise ServiceError(ErrorKind.CONFLICT, "its volume has no data; restore the instance from its backups")
+    if status.phase is Phase.STOPPED:  # the controller's database has gone back since
+        raise ServiceError(ErrorKind.CONFLICT, "it was shut down for a deletion; delete it, and restore its backups")
     if status.phase is not Phase.RUNNING:
         raise Waiting(status.activity or str(status.phase))
     if record.state is DatabaseState.RESIZING:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from scheduler.drivers.capabilities import program_verbs
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.first_boot.servers import FirstBoot
@@ -73,6 +74,7 @@ async def create_server(step: Step) -> None:
     if server is None and record.has_data:
         raise ServiceError(ErrorKind.CONFLICT, "its server is gone; restore the instance from its backups")
     if server is None:
+        _require_no_disk(step)
         host_name, disk_bytes = await step.read(lambda c: (free_host_name(c, record), root_bytes(c, record.image_id)))
         wanted = NewServer(
             f"{displayed(record)[:252]}-db",  # Trove's clients search for the instance's whole name
@@ -98,6 +100,16 @@ async def create_server(step: Step) -> None:
         raise Waiting(stage)
     if server.restart is not Restart.ALWAYS:
         await step.ask(SetServer(server.id, record.project, Restart.ALWAYS.value))
+
+
+def _require_no_disk(step: Step) -> None:
+    """The records may be older than the hosts. A build would take over the volume, and its rollback would delete it."""
+    for link in step.tenure.tools.pools.links.values():
+        if link.inventory is None and program_verbs(link.hypervisor):
+            raise Waiting("waiting for the hosts", pause_s=2.0)
+        if link.inventory and any(disk.disk_id == step.record.volume_id for disk in link.inventory.disks):
+            message = "the hosts have its volume, but the controller's records are older; see `ringstead reconcile`"
+            raise ServiceError(ErrorKind.CONFLICT, message)
 
 
 async def change_server(step: Step) -> None:

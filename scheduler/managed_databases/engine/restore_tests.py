@@ -31,9 +31,10 @@ def is_due(record: DatabaseRecord, now_s: float) -> bool:
 
 async def start_if_due(step: Step) -> None:
     """Scheduled tests run one at a time in the whole cloud."""
-    record, repository = step.record, step.instance.repository
+    record, repository, tools = step.record, step.instance.repository, step.tenure.tools
     is_asked = record.test_asked_s > record.last_test.at_s
-    if not (repository and repository.latest_s and (is_asked or is_due(record, step.tenure.tools.now_s()))):
+    is_scheduled = tools.is_time_agreed() and is_due(record, tools.now_s())  # a result in the future delays the next
+    if not (repository and repository.latest_s and (is_asked or is_scheduled)):
         return
     running = {each.tested_id for each in await step.read(lambda c: store.all_of(c, DatabaseRecord))} - {""}
     if record.id in running or (running and not is_asked):
@@ -62,7 +63,8 @@ async def start_if_due(step: Step) -> None:
 
 
 def check_time(step: Step) -> None:
-    if step.tenure.tools.now_s() - step.record.created_s > TEST_S_MAX:
+    tools = step.tenure.tools
+    if tools.is_time_agreed() and tools.now_s() - step.record.created_s > TEST_S_MAX:
         raise ServiceError(ErrorKind.CONFLICT, "it had not ended after a day")
 
 

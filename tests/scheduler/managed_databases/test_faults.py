@@ -1,0 +1,80 @@
+"""Faults that the simulator's area `databases` meets only in rare seeds."""
+
+import pytest
+import trio
+
+from scheduler.managed_databases.engine.lease import LEASE_S
+from scheduler.records.databases import DatabaseRecord, DatabaseState
+from scheduler.records.types import TaskRecord
+from scheduler.requests import databases as requests
+from tests.support.databases import GIB, database_cloud
+
+pytestmark = pytest.mark.slow
+
+SHOP = requests.CreateDatabase("shop", "demo", "small", GIB, "app")
+
+
+async def test_a_stalled_grant_brings_back_no_key(autojump_clock, monkeypatch):
+    """Another controller has deleted the instance meanwhile."""
+    async with database_cloud() as cloud:
+        grant, has_stalled, goes_on = cloud.repositories.grant, trio.Event(), trio.Event()
+
+        async def stall(*arguments):
+            monkeypatch.undo()
+            has_stalled.set()
+            with trio.CancelScope(shield=True):
+                await goes_on.wait()
+                return await grant(*arguments)
+
+        monkeypatch.setattr(cloud.repositories, "grant", stall)
+        await cloud.ask(SHOP)
+        await has_stalled.wait()
+        cloud.scope.cancel()
+        await cloud.start("two")
+        await cloud.delete("shop")
+        goes_on.set()
+        await trio.sleep(1)
+        assert cloud.repositories.keys == {}
+
+
+async def test_older_records_build_nothing_on_a_volume_with_data(autojump_clock):
+    """Not even before the hosts have answered: the rollback of that build would delete the volume."""
+    async with database_cloud() as cloud:
+        await cloud.ask(SHOP)
+        saved, shop = cloud.world.save(), await cloud.settled("shop")
+        cloud.scope.cancel()
+        cloud.world.go_back(saved)
+        await cloud.start()
+        cloud.controller.tools.pools.links["p1"].inventory = None
+        assert "`ringstead reconcile`" in (await cloud.settled("shop")).record.fault
+        assert cloud.world.records(TaskRecord) == []
+        assert shop.record.volume_id in {disk.disk_id for disk in cloud.pool.disks.values()}
+
+
+async def test_a_change_ends_if_the_guest_was_shut_down_for_a_forgotten_deletion(autojump_clock):
+    """It never serves clients again."""
+    async with database_cloud() as cloud:
+        cloud.guest(await cloud.create("shop")).is_finished = True
+        await cloud.ask(requests.RestartDatabase("shop", "demo"))
+        assert "restore its backups" in (await cloud.settled("shop")).record.fault
+
+
+async def test_a_copy_of_a_silent_instance_fails(autojump_clock, monkeypatch):
+    """Until then that instance can't be deleted."""
+    monkeypatch.setattr("scheduler.managed_databases.engine.converge.SILENT_S_MAX", 2 * LEASE_S)
+    async with database_cloud() as cloud:
+        cloud.guest(await cloud.create("shop")).is_silent = True
+        await cloud.add_image("16.1")
+        await cloud.ask(requests.UpgradeDatabase("shop", "demo", "16", "new"))
+        assert (await cloud.settled("new")).record.state is DatabaseState.ERROR
+        await cloud.delete("shop", force=True)
+
+
+async def test_a_wrong_clock_starts_no_test_restore(autojump_clock):
+    """Its result would lie in the future, and put off all later tests."""
+    async with database_cloud() as cloud:
+        await cloud.create("shop")
+        cloud.scope.cancel()
+        await cloud.start(now_s=lambda: cloud.world.now_s() + 1e8, is_time_agreed=lambda: False)
+        await trio.sleep(40)
+        assert [each.last_test.at_s for each in cloud.world.records(DatabaseRecord)] == [0]
