@@ -27,6 +27,7 @@ _PARTS = " UNION ALL ".join(
 class Known:
     """An instance that the database has or once had.
 
+    seen_s         when its record appeared
     is_in_use      it has been active, so clients commit to it
     is_asked       a user has asked for its deletion; with `is_forced`, also at the price of its last log
     gone_s         when its volume left the pool
@@ -111,9 +112,9 @@ class Checks:
 
     def _check_bucket(self, known: Known) -> None:
         had_bucket, known.has_bucket = known.has_bucket, bucket_of(known.record.id) in self.cloud.store.buckets
-        if had_bucket and not known.has_bucket:
-            if not known.is_asked or self.cloud.now_s() < known.gone_s + RETENTION_DAYS * DAY_S:
-                raise Violation(f"the backups of {known.record.name} were purged too early")
+        has_ended = known.is_asked and self.cloud.now_s() >= known.gone_s + RETENTION_DAYS * DAY_S
+        if had_bucket and not known.has_bucket and not has_ended:
+            raise Violation(f"the backups of {known.record.name} were purged too early")
 
     def work(self) -> list[str]:
         """What has not ended yet."""

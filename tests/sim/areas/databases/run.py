@@ -114,7 +114,8 @@ class Story:
 
     async def change(self, kind: str) -> None:
         if (record := self._pick()) is None:
-            return await self.create()
+            await self.create()
+            return
         name = record.name, "demo"
         requests = {
             "resize": databases.ResizeDatabase(*name, "medium" if record.flavor == "small" else "small"),
