@@ -93,6 +93,7 @@ class Daemon:
 
     port: int
     wanted: Configure
+    wait_s = 0.5
 
     def exchange(self, given: bytes) -> bytes:
         raise NotImplementedError
@@ -110,7 +111,7 @@ class Daemon:
             has_failed = status.phase is Phase.FAILED and status.digest == self.wanted.digest
             assert not has_failed, (status, self.call(ReadLog(30)))
             assert time.monotonic() < give_up_s, (status, self.call(ReadLog(30)))
-            status = wire.decode(Status, self.call(ReadStatus(status.token, 2)))
+            status = wire.decode(Status, self.call(ReadStatus(status.token, self.wait_s)))
         return status
 
     def configure(self, phase: Phase = Phase.RUNNING, **changes: Any) -> Status:
@@ -172,6 +173,8 @@ class LocalDaemon(Daemon):
 class QemuDaemon(Daemon):
     """A guest that reaches nothing but the store."""
 
+    wait_s = 15.0  # each call takes time from the emulated CPU
+
     def __init__(self, store: SecureStore, source: Source, image: Path, folder: Path) -> None:
         self.wanted = store.configuration("10.0.2.100", 8443, source)
         self.port, self.folder, self.volume = free_port(), folder, folder / "volume"
@@ -196,7 +199,9 @@ class QemuDaemon(Daemon):
             "-device", "virtio-serial", "-device", "virtserialport,chardev=agent,name=org.qemu.guest_agent.0",
         ])  # fmt: skip
         until(
-            lambda: READY in console.read_bytes() or self.qemu.poll() is not None, console.read_text, timeout_s=TIMEOUT_S
+            lambda: READY in console.read_bytes() or self.qemu.poll() is not None,
+            console.read_text,
+            timeout_s=TIMEOUT_S,
         )
         self._agent, self._monitor = _connect(folder / "agent"), _connect(folder / "monitor")
         self.monitor("qmp_capabilities")
@@ -219,6 +224,7 @@ class QemuDaemon(Daemon):
         until(
             lambda: status.update(_ask(self._agent, "guest-exec-status", process)) or status["exited"],
             program,
+            poll_s=0.5,
             timeout_s=TIMEOUT_S,
         )
         return b"".join(base64.b64decode(status.get(name, "")) for name in ("out-data", "err-data"))

@@ -44,7 +44,6 @@ from scheduler.managed_databases.guest_protocol import (
 )
 
 POLL_S: Final = 2.0
-MOMENT_EVERY_S: Final = 60.0
 RETRY_S_MAX: Final = 60.0
 WAIT_S_MAX: Final = 60.0
 PREPARATION_COUNT_MAX: Final = 3
@@ -290,9 +289,8 @@ class Instance:
                 raise
 
     def _write_moment(self) -> None:
-        is_due = time.monotonic() - self._backups.moment_at_s >= MOMENT_EVERY_S
-        if self._status.phase is Phase.RUNNING and self._backups.known and is_due:
-            self._backups.write_moment()
+        if self._status.phase is Phase.RUNNING:
+            self._backups.write_moment_if_due()
 
     def _run_job(self, call: StartJob) -> Job:
         # One round of the supervisor comes first: it ends a start, and applies the last `Configure`.

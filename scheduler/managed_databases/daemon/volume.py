@@ -33,13 +33,18 @@ def examine(device: Path, serial: str) -> Literal["blank", "ours", "foreign"]:
         size_bytes, mark = file.seek(0, os.SEEK_END), _mark(serial)
         if os.pread(file.fileno(), len(mark), size_bytes - len(mark)) == mark:
             return "blank"
-        if os.pread(file.fileno(), 16, LABEL_AT).rstrip(b"\0") == LABEL.encode():
+        if _has_label(device):
             return "ours"
         samples = [(SAMPLE_BYTES, size_bytes // SAMPLE_COUNT * index) for index in range(1, SAMPLE_COUNT)]
         for length, at in ((2 * MIB, 0), (MIB, size_bytes - MIB), *samples):
             if os.pread(file.fileno(), length, at) != bytes(length):
                 return "foreign"
     return "blank"
+
+
+def _has_label(device: Path) -> bool:
+    with device.open("rb", buffering=0) as file:
+        return os.pread(file.fileno(), 16, LABEL_AT).rstrip(b"\0") == LABEL.encode()
 
 
 def _mark(serial: str) -> bytes:
@@ -80,7 +85,7 @@ class Volume:
         if volume_id:
             found = [each for each in devices if _serial(each) == volume_id[:SERIAL_LENGTH]]
         else:
-            found = [each for each in devices if examine(each, _serial(each)) == "ours"]
+            found = [each for each in devices if _has_label(each)]
         return found[0] if len(found) == 1 else None
 
     def mount(self, device: Path, *, may_format: bool) -> bool:

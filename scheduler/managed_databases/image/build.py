@@ -112,14 +112,18 @@ def _add_postgresql(tree: Unpacked, root: Path) -> None:
 def _add_daemon(tree: Unpacked, root: Path, python: str) -> None:
     library = shutil.copytree(tree.root / "usr/lib" / python, root / "usr/lib" / python, ignore=_UNUSED, symlinks=True)
     _add_libraries(tree, root, Path(shutil.copy(tree.program(python), root / "usr/bin/python3")))
-    for source in (file for pattern in DAEMON for file in SOURCES.glob(pattern)):
-        copy = library / source.relative_to(SOURCES)
-        copy.parent.mkdir(parents=True, exist_ok=True)
-        shutil.copyfile(source, copy)
+    copy_daemon(library)
     # Compiling at each boot would take many seconds under emulation.
     tree.run(
         python, "-IS", "-m", "compileall", "-q", "--invalidation-mode=unchecked-hash", "-s", root, "-p", "/", library
     )
+
+
+def copy_daemon(folder: Path) -> None:
+    for source in (file for pattern in DAEMON for file in SOURCES.glob(pattern)):
+        copy = folder / source.relative_to(SOURCES)
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copyfile(source, copy)
 
 
 def _add_libraries(tree: Unpacked, root: Path, file: Path) -> None:

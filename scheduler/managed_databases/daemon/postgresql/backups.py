@@ -16,7 +16,7 @@ import json
 import os
 import time
 from collections.abc import Sequence
-from threading import Lock, RLock
+from threading import RLock
 from typing import Final
 
 from scheduler.managed_databases.daemon.errors import GuestError, ProgramError
@@ -26,6 +26,7 @@ from scheduler.managed_databases.daemon.postgresql.connection import Connection,
 from scheduler.managed_databases.daemon.postgresql.pgbackrest import Repository
 from scheduler.managed_databases.guest_protocol import EXPORTS_PATH, MOMENT_OBJECT, REPOSITORY_PATH, Backup, Configure
 
+MOMENT_EVERY_S: Final = 60.0
 DAY_S: Final = 86400
 FULL_EVERY_S: Final = 7 * DAY_S
 DAMAGE_CODES: Final = (26, 28, 29, 40, 44, 51, 55)
@@ -42,13 +43,12 @@ class Backups:
     def __init__(self, machine: Machine, log: Log) -> None:
         self._machine, self._log = machine, log
         self.repository = Repository(machine, "own")
-        self._backing_up, self._archiving = RLock(), Lock()
+        self._backing_up, self._archiving = RLock(), RLock()
         self._awaited_segment = ""
+        self._moment_due_s = 0.0
         self._needs_full = self._is_doubted = False
         self.known: tuple[Backup, ...] = ()
         self.archive_error = self.backup_error = ""
-        self.moment_at_s = float("-inf")
-        """When the last moment was written, on the monotonic clock."""
 
     def configure(self, wanted: Configure) -> None:
         if wanted.bucket:
@@ -86,6 +86,11 @@ class Backups:
             self.back_up_if_due(float("inf"))
         return self.write_moment()
 
+    def write_moment_if_due(self) -> None:
+        with self._archiving:
+            if self.known and time.monotonic() >= self._moment_due_s:
+                self.write_moment()
+
     def write_moment(self) -> float:
         with self._archiving:
             try:
@@ -93,7 +98,7 @@ class Backups:
             except GuestError as error:
                 self.archive_error = str(error)
                 raise
-            self.archive_error, self.moment_at_s = "", time.monotonic()
+            self.archive_error, self._moment_due_s = "", time.monotonic() + MOMENT_EVERY_S
             return moment_s
 
     def _write_moment(self) -> float:

@@ -65,6 +65,12 @@ class Connection:
     def column(self, statement: str) -> list[str]:
         return [row[0] for row in self.query(statement)]
 
+    def end_sessions(self, condition: str) -> None:
+        """Ends the clients' sessions that meet the condition, and waits for them."""
+        sessions = f"FROM pg_stat_activity WHERE client_addr IS NOT NULL AND {condition}"
+        self.query(f"SELECT pg_terminate_backend(pid) {sessions}")
+        self.query(f"SELECT pg_terminate_backend(pid, 5000) {sessions}")
+
     def exchange(self, kind: bytes, body: bytes) -> list[list[str]]:
         rows, error = [], None
         try:

@@ -155,7 +155,7 @@ class Contents:
         for name in call.revoked:
             connection.query(f"REVOKE {identifier(self._own(connection, name))} FROM {user}")
             connection.query(f"REVOKE ALL ON DATABASE {identifier(name)} FROM {user}")
-            _end_sessions(connection, f"usename = {literal(call.name)} AND datname = {literal(name)}")
+            connection.end_sessions(f"usename = {literal(call.name)} AND datname = {literal(name)}")
         connection.query("; ".join(statements))
 
     def _delete_user(self, connection: Connection, name: str) -> None:
@@ -163,7 +163,7 @@ class Contents:
         user = identifier(name)
         # The user stays listed until it is dropped, so that an interrupted deletion can be repeated.
         connection.query(f"ALTER ROLE {user} PASSWORD NULL")
-        _end_sessions(connection, f"usename = {literal(name)}")
+        connection.end_sessions(f"usename = {literal(name)}")
         used = connection.column(
             "SELECT datname FROM pg_database d WHERE EXISTS (SELECT FROM pg_shdepend JOIN pg_roles r ON r.oid = refobjid"
             f" WHERE rolname = {literal(name)} AND (dbid = d.oid OR (dbid = 0 AND objid = d.oid)))"
@@ -256,10 +256,4 @@ def _set_root(connection: Connection, verifier: str) -> None:
     verb = "ALTER" if connection.query(f"SELECT FROM pg_roles WHERE rolname = '{ROOT}'") else "CREATE"
     connection.query(f"ALTER ROLE {SUPERUSER} {password}; {verb} ROLE {ROOT} SUPERUSER LOGIN {password}")
     if not verifier:
-        _end_sessions(connection, f"usename IN ('{SUPERUSER}', '{ROOT}')")
-
-
-def _end_sessions(connection: Connection, condition: str) -> None:
-    connection.query(
-        f"SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE client_addr IS NOT NULL AND {condition}"
-    )
+        connection.end_sessions(f"usename IN ('{SUPERUSER}', '{ROOT}')")

@@ -124,10 +124,7 @@ class Server:
         # The postmaster handles the signal before it accepts this connection, which inherits the result.
         with connect(self._machine) as connection:
             networks = ", ".join(map(literal, wanted.allowed))
-            connection.query(
-                "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
-                f" WHERE client_addr IS NOT NULL AND NOT client_addr <<= ANY (ARRAY[{networks}]::inet[])"
-            )
+            connection.end_sessions(f"NOT client_addr <<= ANY (ARRAY[{networks}]::inet[])")
             pending = connection.column("SELECT name FROM pg_settings WHERE pending_restart")
             errors = connection.query("SELECT name, error FROM pg_file_settings WHERE error IS NOT NULL")
         # PostgreSQL keeps the flag of a setting that was added and removed again.
