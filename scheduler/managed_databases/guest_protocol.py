@@ -106,7 +106,7 @@ class JobKind(StrEnum):
     ARCHIVE = "archive"
     """Archive all log so far, and write the moment."""
     FINISH = "finish"
-    """Shut clients out for good, and then `ARCHIVE`."""
+    """Shut clients out until a `RESTART`, and then `ARCHIVE`."""
     RESTART = "restart"
     EXPORT = "export"
     CHECK = "check"

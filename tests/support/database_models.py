@@ -228,7 +228,7 @@ class ModelGuest:
 
     def _run_job(self, job_id: str, kind: str) -> Job:
         if kind == "restart":
-            self.started_with, self.restart_count = None, self.restart_count + 1
+            self.started_with, self.restart_count, self.is_finished = None, self.restart_count + 1, False
             return Job(job_id, "done")
         if self.data is None or self.error:
             return Job(job_id, "failed", "PostgreSQL does not run")

@@ -207,6 +207,8 @@ class Instance:
             return
         if JobKind.FINISH in wishes:
             replace_file(self._finished_file, b"")
+        elif JobKind.RESTART in wishes:
+            self._finished_file.unlink(missing_ok=True)
         phase = Phase.RUNNING
         if self._finished_file.exists():
             # The last log must reach the archive even if the settings are unusable.

@@ -47,8 +47,11 @@ async def store_description(step: Step, description: RepositoryDescription) -> N
 
 
 def note_moments(connection: Connection, repository_id: str, earliest_s: float, latest_s: float) -> None:
-    """Named backups end with their moment."""
     store.change(connection, RepositoryRecord, repository_id, earliest_s=earliest_s, latest_s=latest_s)
+
+
+def _forget_expired(connection: Connection, repository_id: str, earliest_s: float) -> None:
+    """Named backups end with their moment."""
     where = {"instance_id": repository_id, "state": DatabaseBackupState.COMPLETED}
     for backup in store.all_of(connection, DatabaseBackupRecord, **where):
         if backup.moment_s < earliest_s - 1:
@@ -57,9 +60,15 @@ def note_moments(connection: Connection, repository_id: str, earliest_s: float, 
 
 async def read_moments(tenure: Tenure, repository: RepositoryRecord) -> float:
     """Record the restorable moments, and return the latest."""
-    moments = await tenure.repositories.moments(repository)
+    is_time_agreed, moments = tenure.tools.is_time_agreed(), await tenure.repositories.moments(repository)
+
+    def note(transaction: TransactionContext) -> None:
+        note_moments(transaction.connection, repository.id, *moments)
+        if is_time_agreed:
+            _forget_expired(transaction.connection, repository.id, moments[0])
+
     if moments != (repository.earliest_s, repository.latest_s):
-        await tenure.commit(lambda transaction: note_moments(transaction.connection, repository.id, *moments))
+        await tenure.commit(note)
     return moments[1]
 
 

@@ -11,7 +11,6 @@ import trio
 from sqlalchemy import Connection
 
 from scheduler import references
-from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.managed_databases import secrets
 from scheduler.managed_databases.datastores import ENGINES
@@ -25,12 +24,13 @@ from scheduler.managed_databases.repositories import AccessKey, bucket_of
 from scheduler.networks.store_relay import store_endpoint
 from scheduler.records import store
 from scheduler.records.databases import DatabaseRecord, DatabaseState
-from scheduler.records.types import ServerRecord, ServerState
-from scheduler.requests.servers import SwitchServer
+from scheduler.records.types import ServerRecord
 from scheduler.transactions.operations import TransactionContext
 
 SILENT_S_MAX: Final = 900.0
 """A change has failed if the guest does not answer for so long."""
+PATIENCE_S: Final = 60.0
+"""After so long, what the guest has not managed is a fault."""
 HUNG_S: Final = 10.0
 """A restart resets a guest that does not answer for so long."""
 REVOKE_S_MAX: Final = 5.0
@@ -158,8 +158,7 @@ async def _restart(step: Step, digest: str) -> None:
     record, server, stage = step.record, step.instance.server, "restarting"
     assert server is not None
     if step.own_task(await step.tasks(server.id), "power") or (step.status is None and step.silent_s > HUNG_S):
-        action = PowerAction.RESET if server.state is ServerState.ACTIVE else PowerAction.RESUME
-        await step.run_task(server.id, "power", SwitchServer(server.id, record.project, action), stage)
+        await parts.reset_server(step)
     elif step.status is None or step.status.digest != digest:
         raise Waiting(stage)
     else:
@@ -172,27 +171,28 @@ async def _await_guest(step: Step, digest: str) -> None:
         if step.silent_s > SILENT_S_MAX:
             raise ServiceError(ErrorKind.CONFLICT, f"its guest has not answered for {SILENT_S_MAX / 60:.0f} minutes")
         raise Waiting("waiting for its guest")
+    overdue = (status.error or "its guest makes no progress") if step.waited_s > PATIENCE_S else ""
     if status.digest != digest:
-        raise Waiting("configuring its guest")
+        raise Waiting("configuring its guest", fault=overdue)
+    if status.phase is Phase.FAILED and record.has_data and step.waited_s < PATIENCE_S:
+        raise Waiting("starting")  # the guest tries again, and this change may be the remedy
     if status.phase is Phase.FAILED:
         raise ServiceError(ErrorKind.CONFLICT, status.error or "its guest has failed")
     if status.phase is Phase.UNCONFIGURED:
         raise ServiceError(ErrorKind.CONFLICT, "its volume has no data; restore the instance from its backups")
     if status.phase is Phase.STOPPED:  # the controller's database has gone back since
-        raise ServiceError(ErrorKind.CONFLICT, "it was shut down for a deletion; delete it, and restore its backups")
+        raise ServiceError(ErrorKind.CONFLICT, "it was shut down for a deletion; restart it, or delete it")
     if status.phase is not Phase.RUNNING:
-        raise Waiting(status.activity or str(status.phase))
+        raise Waiting(status.activity or str(status.phase), fault=status.error and overdue)
     if record.state is DatabaseState.RESIZING:
         if status.disk_bytes < record.size_bytes:
-            raise Waiting("growing its file system")
+            raise Waiting("growing its file system", fault=overdue)
         if status.needs_restart and step.own_task(await step.tasks(record.server_id), "resize"):
             await step.run_job(record.operation_id, JobKind.RESTART, "restarting with the new flavor's settings")
 
 
 async def _add_first_users(step: Step) -> None:
     key, cipher = step.record.id, step.tenure.secrets
-    if step.record.state is not DatabaseState.BUILDING:
-        return
     kept = await step.read(lambda connection: secrets.unseal(connection, cipher, key))
 
     def forget(transaction: TransactionContext) -> None:

@@ -26,6 +26,8 @@ from scheduler.requests.volumes import DeleteVolume
 from scheduler.transactions.operations import TransactionContext
 
 SILENT_S_MAX: Final = 30.0
+HUNG_S: Final = 180.0
+"""A guest that is silent for so long is reset, once for each request."""
 RETRY_S: Final = 30.0
 _ARCHIVING: Final = "archiving its last transactions"
 
@@ -58,10 +60,15 @@ async def delete(step: Step, grants: Grants) -> None:
 async def _archive(step: Step, grants: Grants) -> None:
     """Returns once the store has all that was committed."""
     try:
+        await parts.grow_volume(step)
         await parts.start_server(step)
+        if step.status is None and step.silent_s > HUNG_S:
+            await parts.reset_server(step)
         if step.status is None and step.silent_s > SILENT_S_MAX:
             raise Waiting(_ARCHIVING, fault=_unarchived(step.record.report.error))
-        if step.status is not None and not any(job.id == step.record.operation_id for job in step.status.jobs):
+        if step.status is not None and not any(
+            job.id == step.record.operation_id and job.state == "done" for job in step.status.jobs
+        ):
             await configure(step, grants)
         job = await step.run_job(step.record.operation_id, JobKind.FINISH, _ARCHIVING)
         if step.instance.repository:

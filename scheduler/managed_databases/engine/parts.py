@@ -114,17 +114,31 @@ def _require_no_disk(step: Step) -> None:
 
 async def change_server(step: Step) -> None:
     """Disk, flavor and image. None of them needs the guest, so each can be the remedy for one that is down."""
-    record, server, volume = step.record, step.instance.server, step.instance.volume
+    record, server = step.record, step.instance.server
     assert server is not None
-    if volume and volume.size_bytes < record.size_bytes:
-        extend = ExtendVolume(volume.id, record.project, record.size_bytes)
-        await step.run_task(volume.id, "extend", extend, "growing its disk")
+    tasks = [each for each in await step.tasks(server.id) if each.kind in ("resize", "rebuild")]
+    step.await_open([each for each in tasks if each.data.request != record.operation_id], "ending an earlier change")
+    await grow_volume(step)
     if server.flavor != record.flavor:
         resize = ResizeServer(server.id, record.project, record.flavor, server.disk_bytes, or_hard=True)
         await step.run_task(server.id, "resize", resize, "changing its flavor")
     if server.image_id != record.image_id:
         rebuild = RebuildServer(server.id, record.project, record.image_id)
         await step.run_task(server.id, "rebuild", rebuild, "replacing its system disk")
+
+
+async def grow_volume(step: Step) -> None:
+    record, volume = step.record, step.instance.volume
+    if volume and volume.size_bytes < record.size_bytes:
+        extend = ExtendVolume(volume.id, record.project, record.size_bytes)
+        await step.run_task(volume.id, "extend", extend, "growing its disk")
+
+
+async def reset_server(step: Step) -> None:
+    """Unless this operation has started or reset it already."""
+    if server := step.instance.server:
+        action = PowerAction.RESUME if server.state is ServerState.SUSPENDED else PowerAction.RESET
+        await step.run_task(server.id, "power", SwitchServer(server.id, server.project, action), "resetting its server")
 
 
 async def start_server(step: Step) -> None:

@@ -73,11 +73,16 @@ class Tenure:
 
 @dataclass
 class Step:
-    """`status` is None while the guest is silent; `silent_s` is for how long it has been, in this change."""
+    """`status` is None while the guest is silent.
+
+    waited_s   since the change was asked for, or its last task has ended
+    silent_s   how much of that time has passed since the guest's last answer
+    """
 
     tenure: Tenure
     instance: Instance
     status: Status | None = None
+    waited_s: float = 0.0
     silent_s: float = 0.0
 
     @property

@@ -83,7 +83,7 @@ class Worker:
         """A defect that ended the last pass."""
         self._woken = trio.Event()
         self._grants: Grants = {}
-        self._generation, self._heard_s = -1, 0.0
+        self._generation, self._began_s, self._heard_s = -1, 0.0, 0.0
         self._recorded_s = self._grown_s = -math.inf
         self._failure_count = 0
 
@@ -170,7 +170,7 @@ class Worker:
         tools, server, error = self._tenure.tools, step.instance.server, ""
         is_new, self._generation = step.record.generation != self._generation, step.record.generation
         if is_new or server is None or server.state is ServerState.BUILDING:
-            self._heard_s = trio.current_time()
+            self._began_s = trio.current_time()
         if server is None:
             return
         try:
@@ -179,7 +179,8 @@ class Worker:
             self._heard_s = trio.current_time()
         except ServiceError as failure:
             error = str(failure)
-        step.silent_s = trio.current_time() - self._heard_s
+        step.waited_s = trio.current_time() - self._began_s
+        step.silent_s = min(step.waited_s, trio.current_time() - self._heard_s)
         before, has_data = step.record.report, step.record.has_data or bool(step.status and step.status.has_data)
         report = report_of(before, step.status, error, tools.now_s())
         if _essence(report) != _essence(before) or not 0 <= report.at_s - before.at_s < RECORD_S:
@@ -224,6 +225,7 @@ class Worker:
                 await trio.sleep((POLL_S / 6 if is_down else POLL_S) if waiting is None else waiting.pause_s or 0)
             elif waiting.task_id:
                 await step.ask(WaitForTask(waiting.task_id, WAIT_S, step.record.project))
+                self._began_s = trio.current_time()
             else:
                 if step.status is not None:
                     question = ReadStatus(step.status.token, WAIT_S)

@@ -39,25 +39,34 @@ from scheduler.transactions.display_names import names_for
 from scheduler.transactions.operations import Busy, InUse, TransactionContext, WrongStateForThis, check_name
 
 
-def built_instance(connection: Connection, name: str, project: str, *, lock: bool = False) -> DatabaseRecord:
+def built_instance(
+    connection: Connection, name: str, project: str, *, lock: bool = False, deleting_too: bool = False
+) -> DatabaseRecord:
     """An instance that has been built, and is not being deleted. Busy, WrongStateForThis."""
     record = references.owned(connection, DatabaseRecord, name, project, lock=lock)
     if record.tested_id:
         raise WrongStateForThis(f"database instance {record.name} is part of a test restore, and ends by itself")
     if record.state is DatabaseState.BUILDING:
         raise Busy(f"database instance {record.name} is still being built; wait until it is active")
-    if record.state is DatabaseState.DELETING:
+    if record.state is DatabaseState.DELETING and not deleting_too:
         raise WrongStateForThis(f"database instance {record.name} is being deleted")
     if record.state is DatabaseState.ERROR:
         raise WrongStateForThis(f"database instance {record.name} could not be built; delete it")
     return record
 
 
+def _only_grows(request: InProject[Any]) -> bool:
+    """A deletion may need a larger disk before it can archive."""
+    return isinstance(request, ResizeDatabase) and not request.flavor
+
+
 async def _change(
     request: InProject[Any], context: Context, changes: Callable[[TransactionContext, DatabaseRecord], dict[str, Any]]
 ) -> DatabaseDetails:
     def work(transaction: TransactionContext) -> DatabaseDetails:
-        record = built_instance(transaction.connection, request.name, request.project, lock=True)
+        record = built_instance(
+            transaction.connection, request.name, request.project, lock=True, deleting_too=_only_grows(request)
+        )
         return describer(context, transaction.connection)(ask_for(transaction, record, **changes(transaction, record)))
 
     answer = await context.request(work)
@@ -108,7 +117,8 @@ async def restart_database(request: RestartDatabase, context: Context) -> Databa
 @handles(ResizeDatabase)
 async def resize_database(request: ResizeDatabase, context: Context) -> DatabaseDetails:
     def changes(connection: Connection, record: DatabaseRecord) -> dict[str, Any]:
-        found: dict[str, Any] = {"state": DatabaseState.RESIZING}
+        is_deleting = record.state is DatabaseState.DELETING
+        found: dict[str, Any] = {"state": record.state if is_deleting else DatabaseState.RESIZING}
         if not request.flavor and not request.size_bytes:
             raise RequestError("a resize needs a flavor or a size")
         if request.flavor:
@@ -127,7 +137,9 @@ async def resize_database(request: ResizeDatabase, context: Context) -> Database
                 )
         return found
 
-    record = await context.read(lambda connection: built_instance(connection, request.name, request.project))
+    record = await context.read(
+        lambda c: built_instance(c, request.name, request.project, deleting_too=_only_grows(request))
+    )
     wanted, needs = await context.read(lambda connection: changes(connection, record)), []
     if wanted.get("flavor", record.flavor) != record.flavor:
         root = await context.read(lambda connection: store.get(connection, ServerRecord, record.server_id).disk_bytes)
@@ -197,10 +209,8 @@ async def delete_database(request: DeleteDatabase, context: Context) -> Database
         for other in store.all_of(connection, DatabaseRecord, project=record.project):
             if other.source.is_copy and other.source.repository_id == record.id and other.is_reading_source:
                 raise InUse(f"{record.name} is being copied to {other.name}; wait for that, or delete {other.name}")
-        if record.state is not DatabaseState.DELETING:
-            record = ask_for(transaction, record, state=DatabaseState.DELETING, is_forced=request.force)
-        elif request.force and not record.is_forced:
-            record = ask_for(transaction, record, is_forced=True)
+        # A repeated request is a new operation, which tries again what has failed.
+        record = ask_for(transaction, record, state=DatabaseState.DELETING, is_forced=request.force or record.is_forced)
         return describer(context, connection)(record)
 
     answer = await context.request(work)

@@ -172,6 +172,8 @@ class Instance(ResourceType):
         )
         await step.ask(request)
         details = await _settled(step)
+        if details.record.fault:  # it has data, but does not run or lacks its users
+            raise ResourceFailed(details.record.fault)
         if given["restore_point"]:
             await _change_contents(step, given)
         return _outcome(step, details)

@@ -16,6 +16,7 @@ from scheduler.requests import database_contents as contents
 from scheduler.requests import databases as requests
 from scheduler.requests.answers.databases import DatabaseUser, LogicalDatabase, NewUser
 from scheduler.requests.projects import SetQuota
+from tests.support.database_models import Data, ModelGuest
 from tests.support.databases import GIB, OPERATOR, database_cloud
 
 pytestmark = pytest.mark.slow
@@ -233,3 +234,29 @@ def test_a_verifier_is_that_of_rfc_7677():
     salt = base64.b64decode("W22ZaJ0SNY7soEsUEjb6gQ==")
     keys = "WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY=:wfPLwcE6nTWhTAmQ7tl2KeoiWGPlZqQxSrmfPwDl2dU="
     assert postgresql.verifier("pen\u00adcil", salt) == f"SCRAM-SHA-256$4096:W22ZaJ0SNY7soEsUEjb6gQ==${keys}"
+
+
+async def test_an_instance_that_does_not_start_gets_its_users_once_it_is_repaired(autojump_clock):
+    """Until then it has a fault."""
+    async with database_cloud() as cloud:
+        await cloud.ask(requests.CreateDatabase("shop", "demo", "small", GIB, "app", users=(NewUser("ann", "x"),)))
+        volume_id = (await cloud.show("shop")).record.volume_id
+        guest = cloud.guests[volume_id] = ModelGuest(cloud.repositories, data=Data(), error="out of memory")
+        assert (await cloud.settled("shop")).record.fault == "out of memory"
+        guest.error = ""
+        await cloud.do(requests.RestartDatabase("shop", "demo"))
+        assert [*guest.data.users] == ["ann"]
+
+
+async def test_a_deletion_resets_a_hung_guest_and_can_get_a_larger_disk(autojump_clock):
+    """So its last transaction is archived without force."""
+    async with database_cloud() as cloud:
+        guest = cloud.guest(shop := await cloud.create("shop"))
+        guest.commit("last")
+        guest.is_silent = True
+        await cloud.ask(requests.DeleteDatabase("shop", "demo"))
+        await cloud.ask(requests.ResizeDatabase("shop", "demo", size_bytes=2 * GIB))
+        await trio.sleep(60)
+        assert cloud.pool.disk_of(shop.record.volume_id).size_bytes == 2 * GIB
+        await cloud.gone("shop")
+        assert cloud.guest(await cloud.create("again", source="shop")).values == ["last"]
