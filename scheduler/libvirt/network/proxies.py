@@ -34,6 +34,8 @@ class Proxies:
     def __init__(self) -> None:
         self.folder = ""
         self._failed_s: dict[Target, float] = {}
+        self._last_node: Target | None = None
+        """Tried before other nodes, so that one clock orders a guest's writes."""
         self._is_cut_off = False
 
     async def connect(self, nodes: Sequence[tuple[str, int]], address: str) -> trio.SocketStream | None:
@@ -43,10 +45,13 @@ class Proxies:
         own = await trio.Path(self.folder).glob(f"*{SOCKET_SUFFIX}") if self.folder else ()
         targets: list[Target] = [*map(Path, own), *nodes]
         random.shuffle(targets)
-        for target in sorted(targets, key=lambda each: (each in self._failed_s, not isinstance(each, Path))):
+        targets.sort(key=lambda each: (each in self._failed_s, not isinstance(each, Path), each != self._last_node))
+        for target in targets:
             with suppress(*BROKEN), trio.fail_after(ACCEPT_S_MAX):
                 stream = await _greet(target, address)
                 self._failed_s.pop(target, None)
+                if not isinstance(target, Path):
+                    self._last_node = target
                 self._is_cut_off = False
                 return stream
             self._failed_s[target] = trio.current_time()

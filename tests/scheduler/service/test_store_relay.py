@@ -5,6 +5,7 @@ from dataclasses import MISSING, fields, replace
 import trio
 
 from scheduler.drivers.network_plan import StoreRelay
+from scheduler.libvirt.network import proxies
 from scheduler.networks.operations.subnets import NewSubnet
 from scheduler.networks.store_relay import store_endpoint
 from scheduler.records import store
@@ -45,3 +46,18 @@ async def test_hosts_learn_the_ports_of_databases(tmp_path, autojump_clock):
             ]
             assert first == again != other
             assert first.address == "10.0.0.2"
+
+
+async def test_a_host_without_a_proxy_keeps_to_one_node(monkeypatch):
+    """So one clock orders a guest's writes. It changes when that node fails."""
+    dead, hosts_own, nodes = set(), proxies.Proxies(), [("node", port) for port in range(5)]
+
+    async def greet(target, _address):
+        if target in dead:
+            raise trio.BrokenResourceError
+        return target
+
+    monkeypatch.setattr(proxies, "_greet", greet)
+    for _ in range(2):
+        (used,) = {await hosts_own.connect(nodes, "10.0.0.2") for _ in range(20)}
+        dead.add(used)
