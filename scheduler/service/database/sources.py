@@ -38,6 +38,9 @@ async def find_source(request: CreateDatabase, context: Context) -> tuple[Reposi
     """RequestError with the range, for a moment outside it."""
     repository, moment_s = await context.read(lambda connection: _named(connection, request))
     repositories = repositories_of(context)
+    # The range is slow to find after an intruder's writes, and a moment that is covered does not need it.
+    if moment_s is not None and (source := await _source_at(context, repository, moment_s)):
+        return repository, source
     earliest_s, latest_s = await repositories.moments(repository)
     if moment_s is None or latest_s < moment_s <= context.tools.now_s() + ARCHIVE_S_MAX:
         await _archive_now(context, repository.id)
@@ -48,17 +51,24 @@ async def find_source(request: CreateDatabase, context: Context) -> tuple[Reposi
             f"{repository.name} has no backup yet; wait until `ringstead database show` gives a range"
         )
     moment_s = latest_s if moment_s is None else moment_s
-    try:  # the start of the range moves with the clock, so the store also takes one that it has lately shown
-        view = await repositories.view(repository, moment_s)
+    # The start of the range moves with the clock, so the store also takes one that it has lately shown.
+    if source := await _source_at(context, repository, moment_s):
+        return repository, source
+    first_s, last_s = math.ceil(earliest_s), math.floor(latest_s)
+    first, last = map(_text, (first_s, last_s) if first_s <= last_s else (earliest_s, latest_s))
+    raise RequestError(
+        f"{repository.name} can't be restored to {_text(moment_s)}; choose a moment from {first} to {last}"
+    )
+
+
+async def _source_at(context: Context, repository: RepositoryRecord, moment_s: float) -> DatabaseSource | None:
+    try:
+        view = await repositories_of(context).view(repository, moment_s)
     except ServiceError as error:
         if error.kind is not ErrorKind.NOT_FOUND:
             raise
-        first_s, last_s = math.ceil(earliest_s), math.floor(latest_s)
-        first, last = map(_text, (first_s, last_s) if first_s <= last_s else (earliest_s, latest_s))
-        raise RequestError(
-            f"{repository.name} can't be restored to {_text(moment_s)}; choose a moment from {first} to {last}"
-        ) from None
-    return repository, DatabaseSource(
+        return None
+    return DatabaseSource(
         repository_id=repository.id, name=repository.name, moment_s=moment_s, bucket=repository.bucket, view=view
     )
 

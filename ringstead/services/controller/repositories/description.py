@@ -36,6 +36,7 @@ from scheduler.records.databases import RepositoryDescription
 DESCRIPTION: Final = b"description.json"
 ARRIVED: Final = "arrived/"
 """Followed by a replica's bucket id: up to which time that replica has every version, in microseconds."""
+PURGING: Final = "sys:repository-purging"
 DAY_S: Final = 86_400
 EXPORT_DAYS: Final = 3
 _BYTES_MAX: Final = 1 << 18

@@ -3,7 +3,8 @@
 Problem: there is a version for each minute, and an intruder can add any number with any content.
 
 Idea: a version counts for no more than its own time. So a search by time finds the few that can matter: two listings and two
-reads, unless somebody wrote nonsense. That is read once, because the newest moment is remembered.
+reads, unless somebody wrote nonsense. That is read once, because the newest moment is remembered. A search for it
+stops after WORK_MAX, and the next call goes on from there.
 
 Invariant: a moment's view is that of the first version that covers it, so no later write changes it.
 """
@@ -14,8 +15,9 @@ import re
 from contextlib import aclosing
 from typing import Final
 
+from proxy.store.cache import remember
 from proxy.store.listings.views import TIME_US_MAX, history
-from proxy.store.model import MARKER_TYPE, ListedObject
+from proxy.store.model import MARKER_TYPE, ListedObject, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import id_of
@@ -28,9 +30,16 @@ CLOCK_ERROR_S: Final = 10.0
 LATE_US: Final = 120_000_000
 """A version is listed at most so long after its time."""
 OLDEST_TRIED_MAX: Final = 100
+WORK_MAX: Final = 50_000
+"""In listed rows."""
+_READ_WORK: Final = 100
 MOMENT: Final = f"{REPOSITORY_PATH}/{MOMENT_OBJECT}".encode()
 _BYTES_MAX: Final = 40
 _DECIMAL: Final = re.compile(rb"\s*[0-9]{1,12}(\.[0-9]*)?\s*")
+
+
+class StillSearching(Unavailable):
+    """The latest moment is not known yet."""
 
 
 class Moments:
@@ -42,6 +51,8 @@ class Moments:
         self._best: ListedObject | None = None
         self._searched_us = 0
         """No version before this time has a later moment than `_best`."""
+        self._unfinished: tuple[int, int] | None = None
+        """Where a search goes on, and its `_searched_us` once it has ended."""
 
     async def first(self, until_us: int) -> float:
         """The moment of the oldest version; 0 if the oldest ones are all nonsense."""
@@ -49,40 +60,54 @@ class Moments:
             for _ in range(OLDEST_TRIED_MAX):
                 if (row := await anext(rows, None)) is None:
                     break
-                if moment_s := await self._moment_of(row):
+                if moment_s := await self._moment_of(row, {}):
                     return moment_s
         return 0.0
 
     async def latest(self, until_us: int) -> float:
         """The latest moment of any version; 0 if there is none."""
-        best, since_us, began_us = self._best, self._searched_us, self._store.now_us()
-        best_s = await self._moment_of(best) if best else 0.0
+        best, since_us, unfinished = self._best, self._searched_us, self._unfinished
+        known: dict[str, float] = {}
+        best_s, work = await self._moment_of(best, known) if best else 0.0, 0
         if best and not (best_s and microseconds(best.timestamp) <= until_us):  # it has expired, or the bucket is new
-            best, best_s, since_us = None, 0.0, 0
-        async with aclosing(history(self._store.containers, self._name, since_us=since_us, until_us=until_us)) as rows:
+            best, best_s, since_us, unfinished = None, 0.0, 0, None
+        next_us, searched_us = unfinished or (until_us, max(0, min(self._store.now_us(), until_us) - LATE_US))
+        versions = history(self._store.containers, self._name, since_us=since_us, until_us=min(next_us, until_us))
+        async with aclosing(versions) as rows:
             async for row in rows:
                 if _limit_s(row) <= best_s:
                     break
-                if (moment_s := await self._moment_of(row)) > best_s:
+                if work >= WORK_MAX:
+                    self._best, self._searched_us = best, since_us
+                    self._unfinished = microseconds(row.timestamp), searched_us
+                    raise StillSearching("the latest moment is still being searched for; retry, or name a moment")
+                work += 1 if row.etag in known else _READ_WORK
+                if (moment_s := await self._moment_of(row, known)) > best_s:
                     best, best_s = row, moment_s
-        self._best, self._searched_us = best, max(0, min(began_us, until_us) - LATE_US)
-        return best_s
+        self._best, self._searched_us, self._unfinished = best, min(searched_us, until_us), None
+        return await self.latest(until_us) if unfinished else best_s  # versions were added meanwhile
 
     async def view_time_us(self, moment_s: float, until_us: int) -> int:
         """When this moment first became restorable; 0 if it has not."""
-        since_us = min(TIME_US_MAX, max(0, int((moment_s - CLOCK_ERROR_S - 1) * 1e6)))
+        since_us = int(min(TIME_US_MAX, max(0, (moment_s - CLOCK_ERROR_S - 1) * 1e6)))
+        known: dict[str, float] = {}
         versions = history(self._store.containers, self._name, since_us=since_us, until_us=until_us, oldest_first=True)
         async with aclosing(versions) as rows:
             async for row in rows:
-                if await self._moment_of(row) >= moment_s:
+                if await self._moment_of(row, known) >= moment_s:
                     return microseconds(row.timestamp)
         return 0
 
-    async def _moment_of(self, row: ListedObject) -> float:
+    async def _moment_of(self, row: ListedObject, known: dict[str, float]) -> float:
+        """`known` has what this search has read, by ETag."""
         if row.content_type == MARKER_TYPE or row.size_bytes > _BYTES_MAX:
             return 0.0
-        text, _ = await read_small(self._store, self._name, _BYTES_MAX, id_of(row.timestamp))
-        return min(float(text), _limit_s(row)) if _DECIMAL.fullmatch(text) else 0.0
+        if (written_s := known.get(row.etag)) is None:
+            text, etag = await read_small(self._store, self._name, _BYTES_MAX, id_of(row.timestamp))
+            written_s = float(text) if _DECIMAL.fullmatch(text) else 0.0
+            if etag:  # an unreadable version says nothing about others
+                remember(known, etag, written_s)
+        return min(written_s, _limit_s(row))
 
 
 def _limit_s(row: ListedObject) -> float:

@@ -21,18 +21,19 @@ from proxy.s3.buckets.lifecycle import rules_document
 from proxy.sites.errors import RemoteError, SiteError, TargetMissing
 from proxy.sites.probe import create_target, probe
 from proxy.sites.service import Sites
-from proxy.sites.status import status_of
 from proxy.sites.target import Target
 from proxy.sites.work import digest_of
 from proxy.store.bucket_settings import lifecycle
 from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.bucket_settings.site_rules import DATABASES_REMOTE, Link, Rule
 from proxy.store.listings.views import history
-from proxy.store.model import NoSuchContainer, StoreError
+from proxy.store.model import ListQuery, NoSuchContainer, StoreError
 from proxy.store.names import ObjectName
+from proxy.store.sites.ledger import Ledger
 from proxy.store.store import ObjectStore
 from ringstead.services.controller.repositories.description import (
     DAY_S,
+    PURGING,
     arrived_name,
     lifecycle_rules,
     read_arrived_us,
@@ -42,6 +43,7 @@ from ringstead.services.controller.repositories.description import (
 from ringstead.services.controller.repositories.moments import MOMENT
 from scheduler.managed_databases.repositories import bucket_of
 from scheduler.records.databases import RepositoryDescription
+from storage_node.timestamp import microseconds
 
 EXTRA_DAYS: Final = 2
 """A link would send again what its target has expired first."""
@@ -97,6 +99,8 @@ async def _replicate(sites: Sites, source: ContainerSettings, remote: str) -> No
     store, account, bucket = sites.store, source.account, source.container
     if (described := await read_description(store, account, bucket)) is None:  # it is being created or purged
         return
+    if PURGING in (await store.containers.confirmed_container(account, bucket)).metadata:
+        return
     wanted = Link(remote, bucket.decode(), (Rule(delete_markers=True),))
     if not any(one.target == wanted.target for one in source.links):
         await _create_target(sites, source, remote)
@@ -133,16 +137,16 @@ def _replica_rules(description: RepositoryDescription) -> lifecycle.Rules:
 
 
 async def _note_arrival(store: ObjectStore, source: ContainerSettings, link: Link, target: Target) -> None:
-    asked_us, status = store.now_us(), await status_of(store, source, link)
+    asked_us, ledger = store.now_us(), Ledger(store.containers, link.id)
+    # In this order: a key that fails is noted before it leaves the queue, or the comparison passes it.
+    progress = await ledger.progress()
+    queued, _ = await ledger.queue.confirmed_page(ListQuery(limit=1))
+    failed, _ = await ledger.failures.confirmed_page(ListQuery(limit=1))
     copies_all = link.rules[0].enabled and not any(rule.prefix or rule.tags or rule.since for rule in link.rules)
-    if (
-        not copies_all
-        or status.copies_existing
-        or status.failed_count
-        or status.progress.target_digest != digest_of(target)
-    ):
+    is_current = (progress.rules_changed, progress.target_digest) == (link.changed, digest_of(target))
+    if failed or not (copies_all and is_current and progress.finished_us):
         return
-    until_us = min(asked_us, status.oldest_us or asked_us) - CLOCKS_US
+    until_us = min([asked_us, *(microseconds(row.timestamp) for row in queued)]) - CLOCKS_US
     name = arrived_name(source.account, source.container, target.state.id)
     since_us, moment = await read_arrived_us(store, name) + 1, ObjectName(source.account, source.container, MOMENT)
     if since_us <= until_us:

@@ -7,6 +7,7 @@ Invariants:
 - Unless an administrator gives it up, a purge begins only if the record and the bucket both say that the instance was
   deleted, and if by a majority's time the retention has passed since that deletion and since the last moment.
 - A purge that has begun is noted in the bucket's settings, because the description is among the first things to go.
+- A longer lifecycle rule is written before its description, and a shorter one after it. `moments` repairs a short one.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ import trio
 from proxy.identity.project_buckets import list_buckets, possible_owners
 from proxy.identity.users import RepositoryGrant
 from proxy.s3.views import view_path
-from proxy.store.bucket_settings.lifecycle import LIFECYCLE, pack
+from proxy.store.bucket_settings.lifecycle import LIFECYCLE, pack, unpack
 from proxy.store.bucket_settings.settings import ENABLED, REPOSITORY, VERSIONING
 from proxy.store.bucket_settings.site_rules import REPLICATION
 from proxy.store.cache import remember
@@ -33,6 +34,8 @@ from ringstead.services.controller.buckets.client import Client, refusals
 from ringstead.services.controller.buckets.service import StoreBuckets
 from ringstead.services.controller.repositories.description import (
     DAY_S,
+    PURGING,
+    Described,
     arrived_name,
     lifecycle_rules,
     merged,
@@ -40,14 +43,13 @@ from ringstead.services.controller.repositories.description import (
     read_description,
     write_description,
 )
-from ringstead.services.controller.repositories.moments import Moments
+from ringstead.services.controller.repositories.moments import Moments, StillSearching
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.managed_databases.guest_protocol import REPOSITORY_PATH
 from scheduler.managed_databases.repositories import AccessKey, CheckLease, bucket_of
 from scheduler.records.databases import RepositoryRecord
 from scheduler.requests.buckets import DeleteBucket, PutBucket
 
-PURGING: Final = "sys:repository-purging"
 GRACE_S: Final = 3600.0
 """A moment that was shown as the earliest can be restored for so long."""
 
@@ -82,6 +84,7 @@ class StoreRepositories:
             described = merged(stored, wanted, client.apis.now_s())
             if described != stored:
                 await check_lease()
+                await _lengthen_rule(client, bucket, metadata or initial, described)
                 await write_description(store, client.account, bucket, described)
             settings = initial | {LIFECYCLE: pack(lifecycle_rules(described.description.retention_days))}
             if not settings.items() <= (metadata or initial).items():
@@ -100,31 +103,31 @@ class StoreRepositories:
 
     async def moments(self, repository: RepositoryRecord) -> tuple[float, float]:
         with self._client(repository.project) as client:
-            return (await self._range(client, repository, 0))[:2]
+            return await self._range(client, repository)
 
     async def view(self, repository: RepositoryRecord, moment_s: float | None) -> str:
         if moment_s is None:
             return REPOSITORY_PATH
         with self._client(repository.project) as client:
-            earliest_s, latest_s, until_us = await self._range(client, repository, GRACE_S)
-            moments = self._moments_of(client, repository)
-            if earliest_s <= moment_s <= latest_s and (time_us := await moments.view_time_us(moment_s, until_us)):
-                return f"{view_path(time_us)}/{REPOSITORY_PATH}"
+            if opened := await _open(client, repository):
+                (_, described, until_us), moments = opened, self._moments_of(client, repository)
+                first_s = await moments.first(until_us)
+                is_kept = first_s and moment_s >= max(first_s, _kept_since_s(client, described) - GRACE_S)
+                if (is_kept or 0 < moment_s == await moments.latest(until_us)) and (
+                    time_us := await moments.view_time_us(moment_s, until_us)
+                ):
+                    return f"{view_path(time_us)}/{REPOSITORY_PATH}"
         raise ServiceError(ErrorKind.NOT_FOUND, f"the backups of {repository.name} do not have that moment")
 
-    async def _range(self, client: Client, repository: RepositoryRecord, grace_s: float) -> tuple[float, float, int]:
-        """The earliest and the latest moment, and the time up to which the bucket has all versions."""
-        store, bucket = client.store, repository.bucket.encode()
-        metadata = await lifetime.find(client, repository.bucket)
-        if metadata is None or PURGING in metadata or not (repository.is_replica or _is_own(repository, metadata)):
-            return 0.0, 0.0, 0
-        until_us = await _arrived_us(client, bucket) if repository.is_replica else TIME_US_MAX
-        described, moments = await read_description(store, client.account, bucket), self._moments_of(client, repository)
-        if described is None or not (latest_s := await moments.latest(until_us)):
-            return 0.0, 0.0, 0
-        retained_s = client.apis.now_s() - described.description.retention_days * DAY_S
-        earliest_s = max(await moments.first(until_us) or latest_s, max(retained_s, described.kept_since_s) - grace_s)
-        return min(earliest_s, latest_s), latest_s, until_us
+    async def _range(self, client: Client, repository: RepositoryRecord) -> tuple[float, float]:
+        if not (opened := await _open(client, repository)):
+            return 0.0, 0.0
+        (metadata, described, until_us), moments = opened, self._moments_of(client, repository)
+        if not repository.is_replica:
+            await _lengthen_rule(client, repository.bucket.encode(), metadata, described)
+        if not (latest_s := await moments.latest(until_us)):
+            return 0.0, 0.0
+        return min(max(await moments.first(until_us) or latest_s, _kept_since_s(client, described)), latest_s), latest_s
 
     def _moments_of(self, client: Client, repository: RepositoryRecord) -> Moments:
         if (place := (client.account, repository.bucket)) not in self._moments:
@@ -182,13 +185,35 @@ class StoreRepositories:
                         record = RepositoryRecord(
                             one.instance_id, one.name, each.project, each.name, one, 0, 0, is_replica
                         )
-                        earliest_s, latest_s = await self.moments(record)
-                        found.append(replace(record, earliest_s=earliest_s, latest_s=latest_s))
+                        with self._client(each.project) as client, suppress(StillSearching):
+                            earliest_s, latest_s = await self._range(client, record)
+                            record = replace(record, earliest_s=earliest_s, latest_s=latest_s)
+                        found.append(record)
         return found
 
 
 def _is_own(repository: RepositoryRecord, metadata: Metadata) -> bool:
     return metadata.get(REPOSITORY) == repository.id
+
+
+async def _open(client: Client, repository: RepositoryRecord) -> tuple[Metadata, Described, int] | None:
+    """With the time up to which the bucket has all versions. None if nothing can be restored from it."""
+    bucket, metadata = repository.bucket.encode(), await lifetime.find(client, repository.bucket)
+    if metadata is None or PURGING in metadata or not (repository.is_replica or _is_own(repository, metadata)):
+        return None
+    until_us = await _arrived_us(client, bucket) if repository.is_replica else TIME_US_MAX
+    described = await read_description(client.store, client.account, bucket)
+    return (metadata, described, until_us) if described else None
+
+
+def _kept_since_s(client: Client, described: Described) -> float:
+    return max(client.apis.now_s() - described.description.retention_days * DAY_S, described.kept_since_s)
+
+
+async def _lengthen_rule(client: Client, bucket: bytes, metadata: Metadata, described: Described) -> None:
+    rules, stored = lifecycle_rules(described.description.retention_days), unpack(metadata.get(LIFECYCLE, ""))
+    if any(one.id == rules[0].id and one.noncurrent_days < rules[0].noncurrent_days for one in stored):
+        await client.store.update_container(client.account, bucket, {LIFECYCLE: pack(rules)})
 
 
 async def _arrived_us(client: Client, bucket: bytes) -> int:

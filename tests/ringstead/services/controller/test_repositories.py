@@ -7,7 +7,10 @@ from dataclasses import replace
 import pytest
 
 from proxy.removal.deleted_accounts import DeletedAccounts
+from proxy.store.bucket_settings.lifecycle import LIFECYCLE, pack
 from proxy.store.model import NoSuchContainer
+from ringstead.services.controller.repositories import moments
+from ringstead.services.controller.repositories.description import lifecycle_rules
 from ringstead.services.controller.repositories.moments import CLOCK_ERROR_S
 from ringstead.services.controller.repositories.service import StoreRepositories
 from scheduler.errors import ErrorKind, ServiceError
@@ -72,6 +75,29 @@ async def test_the_range_costs_the_same_however_many_versions_there_are(monkeypa
         )
         assert (await it.service.moments(it.record))[1] == latest
         assert len(opened) == 3
+
+
+async def test_a_flood_of_moments_holds_up_only_the_range(monkeypatch):
+    """Each search goes on from the last, and equal versions are read once."""
+    monkeypatch.setattr(moments, "WORK_MAX", 300)
+    async with repository() as it:
+        honest = await it.archive("1")
+        for body in (*b"abcdef", *b"g" * 6):
+            await it.write("moment", bytes([body]))
+        it.ahead_s += 600
+        assert await it.restored(honest) == {"1": b"1"}
+        assert [each.latest_s for each in await it.service.find("main")] == [0]
+        assert await kind_of(it.service.moments(it.record)) is ErrorKind.UNAVAILABLE
+        newer = await it.archive("2")
+        assert await it.service.moments(it.record) == (honest, newer)
+
+
+async def test_a_rule_that_is_too_short_is_repaired():
+    """A stalled controller can write one."""
+    async with repository() as it:
+        await it.store.update_container(*PLACE, {LIFECYCLE: pack(lifecycle_rules(1))})
+        await it.service.moments(it.record)
+        assert (await it.store.settings(*PLACE)).lifecycle == lifecycle_rules(7)
 
 
 async def test_hidden_versions_last_for_the_retention():

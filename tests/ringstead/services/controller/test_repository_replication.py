@@ -103,3 +103,12 @@ async def test_replication_can_be_stopped():
         await replication.set_remote(sites_, "main", "")
         assert await replication.replicate(sites_, ["main"]) == []
         assert await sites_.links() == []
+
+
+async def test_a_repository_that_is_given_up_gets_no_new_link():
+    """Its description is still there."""
+    async with sites() as pair:
+        await pair.round()
+        await pair.a.service.give_up(pair.a.record)
+        assert await replication.replicate(pair.here.sites, ["main"]) == []
+        assert await pair.here.sites.links() == []
