@@ -105,7 +105,8 @@ async def _start_retention(step: Step) -> None:
         if known or not is_final(error):
             raise
     if step.instance.repository:
-        await backups.read_moments(step.tenure, step.instance.repository)
+        with suppress(ServiceError):  # the upkeep of repositories does it later
+            await backups.read_moments(step.tenure, step.instance.repository)
 
 
 def _forget(transaction: TransactionContext, instance_id: str) -> None:

@@ -37,6 +37,7 @@ RECORD_S: Final = 55.0
 WAIT_S: Final = 15.0
 PAUSE_S_MIN: Final = 0.25
 """Between two questions, so that a guest can't keep the controller busy."""
+SILENT_QUESTION_COUNT: Final = 10
 GROW_AT_SHARE: Final = 0.8
 GROW_RETRY_S: Final = 600.0
 BASE_BACKUPS_MAX: Final = 50
@@ -227,15 +228,22 @@ class Worker:
                 await step.ask(WaitForTask(waiting.task_id, WAIT_S, step.record.project))
                 self._began_s = trio.current_time()
             else:
-                if step.status is not None:
-                    question = ReadStatus(step.status.token, WAIT_S)
-                    with suppress(ServiceError):
-                        status = await call_guest(self._tenure.tools.pools, step.instance.server, question)
-                await trio.sleep_until(began_s + min(max(PAUSE_S_MIN, step.silent_s / 100), WAIT_S))
+                status = await self._await_guest(step, began_s)
             nursery.cancel_scope.cancel()
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(news)
             await self._woken.wait()
             nursery.cancel_scope.cancel()
+        return status
+
+    async def _await_guest(self, step: Step, began_s: float) -> Status | None:
+        """Its next status. A silent guest is asked several times, because that costs less than a pass."""
+        question, status = ReadStatus(step.status.token, WAIT_S) if step.status else ReadStatus(), None
+        for _ in range(1 if step.status else SILENT_QUESTION_COUNT):
+            with suppress(ServiceError):
+                status = await call_guest(self._tenure.tools.pools, step.instance.server, question)
+            await trio.sleep_until(began_s := began_s + min(max(PAUSE_S_MIN, step.silent_s / 200), WAIT_S))
+            if status:
+                break
         return status

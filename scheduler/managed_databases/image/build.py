@@ -29,7 +29,7 @@ DAEMON: Final = (
     "scheduler/managed_databases/guest_protocol.py",
     "scheduler/requests/answers/database_contents.py",
 )
-PACKAGES: Final = ("pgbackrest", "netcat-openbsd", "tzdata", "libc-bin")
+PACKAGES: Final = ("pgbackrest", "netcat-openbsd", "tzdata", "libc-bin", "coreutils")
 PROGRAMS: Final = (
     "qemu-ga",
     "mkfs.ext4",
@@ -40,6 +40,7 @@ PROGRAMS: Final = (
     "zstd",
     "nc.openbsd",
     "locale",
+    "nice",
 )
 ACCOUNT_ID: Final = 70
 SPARE_MIB: Final = 64
