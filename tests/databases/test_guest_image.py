@@ -39,6 +39,9 @@ def test_the_data_outlasts_power_cuts_and_a_full_disk(guest: QemuDaemon) -> None
     def overwrite(content: bytes) -> None:
         guest.run("/bin/dd", "of=/dev/vdb", "conv=fsync", given=content)
 
+    def free_mib() -> int:
+        return int(guest.run("/bin/df", "-m", "/volume").split()[-3])
+
     overwrite(b"precious")
     assert "left as it is" in guest.configure(Phase.FAILED).error
     with guest.volume.open("rb") as file:
@@ -55,9 +58,8 @@ def test_the_data_outlasts_power_cuts_and_a_full_disk(guest: QemuDaemon) -> None
     guest.sql("ann", "shop", "CREATE EXTENSION pgcrypto; SET timezone = 'Europe/Oslo'; CREATE TABLE t AS SELECT 1 AS n")
     assert guest.job(JobKind.ARCHIVE).moment_s == pytest.approx(time.time(), abs=TIMEOUT_S)
 
-    free_mib = int(guest.run("/bin/df", "-m", "/volume").split()[-3])
-    guest.run("/bin/fallocate", "-l", f"{free_mib - 8}M", "/volume/filler")
-    status = guest.wait(lambda _: b"reserve" not in guest.run("/bin/ls", "/volume"))
+    guest.run("/bin/fallocate", "-l", f"{free_mib() - 8}M", "/volume/filler")
+    status = guest.wait(lambda _: free_mib() > 16)
     assert guest.wait(bool).used_bytes > 0.95 * status.capacity_bytes
     guest.job(JobKind.ARCHIVE)
     guest.monitor("block_resize", device="data", size=1024 * MIB)

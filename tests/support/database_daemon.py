@@ -143,7 +143,7 @@ class _Folder(Volume):
     def mount(self, device: Path, *, may_format: bool) -> bool:
         return True
 
-    def keep_reserve(self) -> None:
+    def keep_reserve(self, *, is_starting: bool = False) -> None:
         pass
 
 

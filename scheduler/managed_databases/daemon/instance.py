@@ -228,7 +228,7 @@ class Instance:
         if self._status.phase is not Phase.FAILED or self._status.digest != wanted.digest:
             self._set(phase=Phase.STARTING, digest=wanted.digest, activity="starting", error="", needs_restart=False)
         self._server.stop()
-        self._volume.keep_reserve()
+        self._volume.keep_reserve(is_starting=True)
         self._backups.configure(wanted)
         self._server.start(wanted)
         self._contents.close_system_databases()

@@ -131,17 +131,23 @@ class Volume:
     def usage(self) -> tuple[int, int]:
         """The capacity and the used bytes. The reserve counts as used also while it is released."""
         capacity, available = self._space()
-        released = 0 if self._reserve.exists() else _reserve_bytes(capacity)
-        return capacity, min(capacity, capacity - available + released)
+        return capacity, min(capacity, capacity - available + max(0, _reserve_bytes(capacity) - self._reserved_bytes()))
 
-    def keep_reserve(self) -> None:
-        """Releases some space when the disk is full, so that recovery and archiving go on, and takes it back later."""
+    def keep_reserve(self, *, is_starting: bool = False) -> None:
+        """Releases half of the reserve when the disk is full, so that archiving goes on, and takes it back later.
+
+        Clients can fill that half too, and crash the engine. The other half is for its recovery.
+        """
         capacity, available = self._space()
-        if available < FULL_BELOW_BYTES:
-            self._reserve.unlink(missing_ok=True)
-        elif available > 3 * _reserve_bytes(capacity) and not self._reserve.exists():
-            with self._reserve.open("wb") as file:
-                os.posix_fallocate(file.fileno(), 0, _reserve_bytes(capacity))
+        whole, held = _reserve_bytes(capacity), self._reserved_bytes()
+        if available < FULL_BELOW_BYTES and held:
+            os.truncate(self._reserve, 0 if is_starting else min(held, whole // 2))
+        elif available > 3 * whole and held < whole:
+            with self._reserve.open("ab") as file:
+                os.posix_fallocate(file.fileno(), 0, whole)
+
+    def _reserved_bytes(self) -> int:
+        return self._reserve.stat().st_size if self._reserve.exists() else 0
 
     def _space(self) -> tuple[int, int]:
         found = os.statvfs(self._machine.volume)

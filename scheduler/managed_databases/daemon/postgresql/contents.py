@@ -70,24 +70,19 @@ class Contents:
         return None
 
     def check(self) -> str:
-        """Reads every page of every table, with its long values."""
+        """Reads every table. Not with SELECT, whose planning can call a user's function with the superuser's rights."""
         with connect(self._machine) as connection:
             names, database_count = _connectable(connection), len(_owners(connection))
         table_count = 0
         for name in names:
             with connect(self._machine, name, timeout_s=None) as connection:
-                connection.query(
-                    "SET enable_indexonlyscan = off; SET enable_indexscan = off; SET enable_bitmapscan = off"
-                )
                 tables = connection.query(
-                    f"SELECT c.oid::regclass, relkind = 'r' AND {_OWN_SCHEMA} FROM pg_class c"
-                    " JOIN pg_namespace n ON n.oid = relnamespace"
-                    " WHERE relkind IN ('r', 'm', 't') AND relispopulated AND relpersistence <> 't'"
+                    f"SELECT c.oid::regclass, {_OWN_SCHEMA} FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace"
+                    " WHERE relkind = 'r' AND relpersistence <> 't'"
                 )
-                connection.query("; ".join(f"SELECT count(*) FROM ONLY {table}" for table, own in tables if own == "f"))
-                for table in (table for table, own in tables if own == "t"):
-                    connection.query(f"SELECT count(*) FROM ONLY {table}")
-                    table_count += 1
+                for table, is_own in tables:
+                    connection.query(f"COPY {table} TO '/dev/null'")
+                    table_count += is_own == "t"
         return f"{database_count} database{'s' * (database_count != 1)}, {table_count} table{'s' * (table_count != 1)}"
 
     def _add(self, connection: Connection, call: Add) -> None:
