@@ -75,9 +75,11 @@ class Machine:
             cwd="/",
         )
 
-    def run(self, *command: str | Path, given: bytes = b"", as_root: bool = False) -> str:
+    def run(self, *command: str | Path, given: bytes = b"", as_root: bool = False, niceness: int = 0) -> str:
         """The program's output. Raises ProgramError."""
         process = self.start(*command, stdin=subprocess.PIPE, as_root=as_root)
+        if niceness:
+            os.setpriority(os.PRIO_PROCESS, process.pid, niceness)
         output, errors = process.communicate(given)
         check_exit(str(command[0]), process.returncode, errors or output)
         return output.decode(errors="replace")

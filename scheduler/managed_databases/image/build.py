@@ -29,7 +29,7 @@ DAEMON: Final = (
     "scheduler/managed_databases/guest_protocol.py",
     "scheduler/requests/answers/database_contents.py",
 )
-PACKAGES: Final = ("pgbackrest", "netcat-openbsd", "tzdata", "libc-bin", "coreutils")
+PACKAGES: Final = ("pgbackrest", "netcat-openbsd", "tzdata", "libc-bin")
 PROGRAMS: Final = (
     "qemu-ga",
     "mkfs.ext4",
@@ -40,7 +40,6 @@ PROGRAMS: Final = (
     "zstd",
     "nc.openbsd",
     "locale",
-    "nice",
 )
 ACCOUNT_ID: Final = 70
 SPARE_MIB: Final = 64

@@ -67,11 +67,11 @@ class Backups:
             self._open()
             kind = "full" if is_full or self._needs_full or not self.known else "incr"
             try:
-                self._machine.run("nice", *self.repository.command("backup", f"--type={kind}"))
+                self._machine.run(*self.repository.command("backup", f"--type={kind}"), niceness=10)
             except ProgramError as error:
                 if error.code in DAMAGE_CODES:
                     self._needs_full = self._is_doubted = True
-                raise GuestError(str(error).replace("nice", "the backup", 1)) from None
+                raise
             self._needs_full, self.backup_error = False, ""
             self._log.say(f"a backup has ended ({kind})")
             moment_s = self.write_moment()
