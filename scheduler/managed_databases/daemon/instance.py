@@ -15,6 +15,7 @@ import shutil
 import time
 import zlib
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from threading import Condition, Event, Thread
 from typing import Any, Final
@@ -127,6 +128,8 @@ class Instance:
     def _read_status(self, call: ReadStatus) -> Status:
         with self._changed:
             if call.now_s and (step_s := self._clock.step_s(time.time(), call.now_s)):
+                if step_s < 0:
+                    self._backups.note_step_back()
                 time.clock_settime(time.CLOCK_REALTIME, time.time() + step_s)
             self._changed.wait_for(lambda: self._token() != call.seen, min(call.wait_s, WAIT_S_MAX))
             status = replace(self._status, token=self._token(), jobs=self._jobs.latest())
@@ -214,13 +217,14 @@ class Instance:
             # The last log must reach the archive even if the settings are unusable.
             settings = {} if self._status.phase is Phase.FAILED else (self._applied or wanted).settings
             phase, wanted = Phase.STOPPED, replace(wanted, allowed=(), settings=settings)
-        if JobKind.RESTART in wishes or not self._server.is_running or self._status.phase not in _UP:
+        # A reload would not shut out a client that is still logging in.
+        if JobKind.RESTART in wishes or not self._server.is_running or self._status.phase is not phase:
             self._start_engine(wanted, phase)
-        elif wanted != self._applied or phase is not self._status.phase:
+        elif wanted != self._applied:
             self._backups.configure(wanted)
             needs_restart, error = self._server.reload(wanted)
             self._applied = wanted
-            self._set(phase=phase, digest=wanted.digest, needs_restart=needs_restart, error=error)
+            self._set(digest=wanted.digest, needs_restart=needs_restart, error=error)
             self._wake_backups.set()
 
     def _start_engine(self, wanted: Configure, phase: Phase) -> None:
@@ -230,7 +234,13 @@ class Instance:
         self._server.stop()
         self._volume.keep_reserve(is_starting=True)
         self._backups.configure(wanted)
-        self._server.start(wanted)
+        try:
+            self._server.start(wanted)
+        except GuestError:
+            if wanted.bucket and not self._server.is_running:
+                with suppress(GuestError):
+                    self._backups.archive_without_engine()
+            raise
         self._contents.close_system_databases()
         self._applied = wanted
         self._set(phase=phase, activity="", error="")

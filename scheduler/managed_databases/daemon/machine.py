@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import subprocess
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from threading import Event
@@ -59,13 +60,14 @@ class Machine:
         stdout: Stream = subprocess.PIPE,
         stderr: Stream = subprocess.PIPE,
         as_root: bool = False,
+        variables: Mapping[str, str] | None = None,
     ) -> subprocess.Popen[bytes]:
         """The program is interrupted when the calling thread ends, so that a new daemon finds none of the old one's."""
         self.pause(0)
         user, group = self.account
         is_same = as_root or user == os.getuid()
         account = () if is_same else (f"--reuid={user}", f"--regid={group}", "--clear-groups")
-        environment = {"PATH": f"{self.programs}:/usr/sbin:/usr/bin", "TZ": "UTC"}
+        environment = {"PATH": f"{self.programs}:/usr/sbin:/usr/bin", "TZ": "UTC", **(variables or {})}
         return subprocess.Popen(
             ("setpriv", "--pdeathsig=INT", *account, *command),
             stdin=stdin,

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
+import struct
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -12,6 +14,7 @@ import psycopg
 import pytest
 
 from scheduler.managed_databases.daemon.errors import GuestError
+from scheduler.managed_databases.daemon.postgresql import backups
 from scheduler.managed_databases.guest_protocol import (
     Add,
     ChangeUser,
@@ -152,7 +155,12 @@ def test_any_moment_is_restored(shop: LocalDaemon, make: Make, store: SecureStor
     shop.sql("ann", "shop", "INSERT INTO t DEFAULT VALUES")
     before_s = time.time()
     shop.sql("ann", "shop", "DROP TABLE t")
-    last = shop.job(JobKind.FINISH)
+    with socket.create_connection(("127.0.0.1", shop.port)) as logging_in:
+        logging_in.sendall(struct.pack("!II", 8, 80877103))  # asks for TLS
+        assert logging_in.recv(1) == b"S"
+        last = shop.job(JobKind.FINISH)
+        logging_in.setblocking(False)
+        assert logging_in.recv(1) == b""
     refuses(shop, "ann", "shop", "no pg_hba.conf entry")
     assert float(store.s3.get_object(Bucket=shop.wanted.bucket, Key="repo/moment")["Body"].read()) == last.moment_s
 
@@ -169,7 +177,7 @@ def test_any_moment_is_restored(shop: LocalDaemon, make: Make, store: SecureStor
     test.configure(bucket="")
     assert test.sql("ann", "shop", "SELECT count(*) FROM t") == 3
     early = make(Source("restore", copy.wanted.bucket, "repo", before_s))
-    assert "unable to find backup set" in early.configure(Phase.FAILED).error
+    assert "no base backup before that moment" in early.configure(Phase.FAILED).error
 
 
 def test_a_damaged_repository_is_begun_anew(shop: LocalDaemon, store: SecureStore) -> None:
@@ -186,11 +194,70 @@ def test_a_damaged_repository_is_begun_anew(shop: LocalDaemon, store: SecureStor
     assert ([each.is_full for each in status.backups], status.archive_error) == ([True, True], "")
 
 
+def test_no_moment_rests_on_a_broken_log(shop: LocalDaemon, store: SecureStore) -> None:
+    """A lost segment and a clock that has stepped back each bring a full backup first, also without clients."""
+    shop.job(JobKind.ARCHIVE)
+    listed = store.s3.list_objects_v2(Bucket=shop.wanted.bucket, Prefix="repo/archive/db/")["Contents"]
+    store.s3.delete_object(
+        Bucket=shop.wanted.bucket, Key=max(each["Key"] for each in listed if each["Key"].endswith(".zst"))
+    )
+    shop.job(JobKind.FINISH)
+    before = shop.wait(bool).backups
+    assert [each.is_full for each in before] == [True, True]
+
+    shop.instance._backups.note_step_back()
+    shop.instance.stop()
+    shop.start()
+    shop.job(JobKind.FINISH)
+    (backup,) = shop.wait(bool).backups
+    assert backup.ended_s > before[-1].ended_s
+
+
+def test_an_engine_that_cannot_start_gets_room(shop: LocalDaemon, store: SecureStore) -> None:
+    """The daemon archives the waiting log, and removes what recovery does not need."""
+    shop.job(JobKind.ARCHIVE)
+    shop.call(SetRoot(SECRET))
+    reachable = shop.wanted.store
+    shop.configure(store=replace(reachable, secret_key="wrong"), settings={"work_mem": "plenty"})
+    shop.sql("ann", "shop", "INSERT INTO t DEFAULT VALUES")
+    segment = shop.sql("postgres", "postgres", "SELECT pg_walfile_name(pg_switch_wal() - 1)")
+    shop.instance.stop()
+    assert (shop.machine.data / "pg_wal" / segment).exists()
+    shop.start()
+    shop.configure(Phase.FAILED, store=reachable)
+    assert not (shop.machine.data / "pg_wal" / segment).exists()
+    shop.configure(settings={})
+    shop.job(JobKind.ARCHIVE)
+    assert len(shop.wait(bool).backups) == 1
+    assert shop.sql("ann", "shop", "SELECT count(*) FROM t") == 2
+
+
+def test_a_stalled_archive_is_not_fed(shop: LocalDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A moment gives up though no failure is counted, and a failed backup is not repeated until its log is archived."""
+    shop.job(JobKind.ARCHIVE)
+    shop.call(SetRoot(SECRET))
+    archiver = shop.sql("postgres", "postgres", "SELECT pid FROM pg_stat_activity WHERE backend_type = 'archiver'")
+    monkeypatch.setattr(backups, "STALL_S_MAX", 0.0)
+    os.kill(archiver, signal.SIGSTOP)
+    try:
+        assert "can't be archived" in shop.job(JobKind.ARCHIVE, "failed").text
+        shop.instance._backups.repository.run("stop")
+        shop.job(JobKind.FULL_BACKUP, "failed")
+        with pytest.raises(GuestError, match="waits until its log is archived"):
+            shop.instance._backups.back_up_if_due(0)
+    finally:
+        os.kill(archiver, signal.SIGCONT)
+
+
 def test_only_a_whole_export_is_imported(shop: LocalDaemon, make: Make, store: SecureStore) -> None:
-    """The copy has the users, their rights and the rows."""
+    """The copy has the users, their rights and the rows, whatever a database's owner has set."""
+    shop.call(SetRoot(SECRET))
+    for setting in ("default_transaction_read_only = on", "role = ann"):
+        shop.sql("postgres", "postgres", f"ALTER DATABASE shop SET {setting}")
     name, bucket = shop.job(JobKind.EXPORT).id, shop.wanted.bucket
     copy = make(Source("import", bucket, "repo", name=name))
     copy.configure(bucket="")
+    copy.sql("postgres", "postgres", "ALTER DATABASE shop RESET ALL")
     assert copy.sql("ann", "shop", "INSERT INTO t DEFAULT VALUES RETURNING n") == 2
     refuses(copy, "ann", "postgres", "permission denied")
 

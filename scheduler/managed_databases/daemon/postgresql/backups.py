@@ -7,13 +7,15 @@ Idea: note the time, commit, and wait until that commit is archived. Only then w
 Invariants:
 - A moment is written only while the repository has a backup that pgBackRest would choose for it.
 - Backups expire only after a later moment was written. So whatever moment follows, its view has a backup for it.
-- While the archive fails, no further segment is closed for a moment: that would fill the disk.
+- While the archive fails, no further segment is closed for a moment or a scheduled backup: that would fill the disk.
+- After the clock has stepped back, the repository is begun anew before the next moment. Recovery from an older backup would
+  end early, at a commit from the future. pgBackRest also refuses a backup whose label is not the latest.
 """
 
 from __future__ import annotations
 
 import json
-import os
+import re
 import time
 from collections.abc import Sequence
 from threading import RLock
@@ -21,12 +23,15 @@ from typing import Final
 
 from scheduler.managed_databases.daemon.errors import GuestError, ProgramError
 from scheduler.managed_databases.daemon.log import Log
-from scheduler.managed_databases.daemon.machine import Machine
+from scheduler.managed_databases.daemon.machine import Machine, replace_file
 from scheduler.managed_databases.daemon.postgresql.connection import Connection, connect
 from scheduler.managed_databases.daemon.postgresql.pgbackrest import Repository
 from scheduler.managed_databases.guest_protocol import EXPORTS_PATH, MOMENT_OBJECT, REPOSITORY_PATH, Backup, Configure
 
 MOMENT_EVERY_S: Final = 60.0
+CHECK_EVERY_S: Final = 3600.0
+"""How often the whole archive is listed, to find a lost segment."""
+STALL_S_MAX: Final = 600.0
 DAY_S: Final = 86400
 FULL_EVERY_S: Final = 7 * DAY_S
 DAMAGE_CODES: Final = (26, 28, 29, 40, 44, 51, 55)
@@ -44,8 +49,9 @@ class Backups:
         self._machine, self._log = machine, log
         self.repository = Repository(machine, "own")
         self._backing_up, self._archiving = RLock(), RLock()
-        self._awaited_segment = ""
-        self._moment_due_s = 0.0
+        self._stepped_file, self._statuses = machine.volume / "stepped-back", machine.data / "pg_wal/archive_status"
+        self._awaited_segment = self._failed_backup_segment = ""
+        self._moment_due_s = self._check_due_s = 0.0
         self._needs_full = self._is_doubted = False
         self.known: tuple[Backup, ...] = ()
         self.archive_error = self.backup_error = ""
@@ -54,10 +60,30 @@ class Backups:
         if wanted.bucket:
             self.repository.configure(wanted.store, wanted.bucket, REPOSITORY_PATH)
 
+    def note_step_back(self) -> None:
+        if self._machine.data.exists():
+            replace_file(self._stepped_file, b"")
+
+    def archive_without_engine(self) -> None:
+        """Makes room for recovery: the engine archives and removes its log only after that."""
+        log = self._statuses.parent
+        for name in self._waiting():
+            if (log / name).exists():
+                self.repository.run("archive-push", str(log / name))
+            (self._statuses / f"{name}.ready").rename(self._statuses / f"{name}.done")
+        control = self._machine.run("pg_controldata", self._machine.data)
+        if "WARNING" not in control and (needed := re.search(r"REDO WAL file: +(\w{24})", control)):
+            for done in self._statuses.glob("?" * 24 + ".done"):
+                if done.stem < needed[1]:
+                    (log / done.stem).unlink(missing_ok=True)
+                    done.unlink()
+
     def back_up_if_due(self, every_s: float) -> None:
         with self._backing_up:
             self._open()
             if not self.known or self._needs_full or time.time() - self.known[-1].ended_s >= every_s:
+                if self._is_waiting(self._failed_backup_segment):
+                    raise GuestError("the last backup has failed, and the next waits until its log is archived")
                 self.back_up(is_full=is_full_due(self.known, time.time()))
             self.backup_error = ""
 
@@ -69,6 +95,7 @@ class Backups:
             try:
                 self._machine.run(*self.repository.command("backup", f"--type={kind}"), niceness=10)
             except ProgramError as error:
+                self._failed_backup_segment = max(self._waiting(), default="")
                 if error.code in DAMAGE_CODES:
                     self._needs_full = self._is_doubted = True
                 raise
@@ -81,18 +108,25 @@ class Backups:
             return moment_s, stored_bytes
 
     def archive(self) -> float:
-        """Writes a moment. If there is no base backup yet, it waits for one."""
-        if not self.known:
-            self.back_up_if_due(float("inf"))
-        return self.write_moment()
+        """Writes a moment. If no base backup leads to it, it waits for one."""
+        if self._is_open() and not self._needs_full:
+            try:
+                return self.write_moment(is_checked=True)
+            except GuestError:
+                if not self._needs_full:
+                    raise
+        self.back_up_if_due(float("inf"))
+        return self.write_moment(is_checked=True)
 
     def write_moment_if_due(self) -> None:
         with self._archiving:
             if self.known and time.monotonic() >= self._moment_due_s:
                 self.write_moment()
 
-    def write_moment(self) -> float:
+    def write_moment(self, *, is_checked: bool = False) -> float:
         with self._archiving:
+            if is_checked:
+                self._check_due_s = 0.0
             try:
                 moment_s = self._write_moment()
             except GuestError as error:
@@ -121,39 +155,66 @@ class Backups:
             connection.query("SELECT pg_current_xact_id()")
             (self._awaited_segment,) = connection.column("SELECT pg_walfile_name(pg_switch_wal() - 1)")
             self._await_archive(connection)
+        if time.monotonic() >= self._check_due_s:
+            if not self.repository.has_log_until(self._awaited_segment):
+                self._needs_full = True
+                raise GuestError("the archive has lost a part of the log; a new base backup is being taken")
+            self._check_due_s = time.monotonic() + CHECK_EVERY_S
+        if self._has_stepped_back():
+            raise GuestError("the clock has stepped back; a new base backup is being taken")
         self.repository.run("repo-put", MOMENT_OBJECT, given=moment.encode())
         return float(moment)
 
+    def _has_stepped_back(self) -> bool:
+        return self._stepped_file.exists() or any(each.ended_s > time.time() + 1 for each in self.known)
+
+    def _waiting(self) -> list[str]:
+        return sorted(each.stem for each in self._statuses.glob("*.ready"))
+
     def _is_waiting(self, segment: str) -> bool:
         """Whether this segment or an earlier one is not archived yet."""
-        names = os.listdir(self._machine.data / "pg_wal/archive_status")
-        return any(name.endswith(".ready") and name.partition(".")[0] <= segment for name in names)
+        return any(name[:24] <= segment for name in self._waiting())
 
     def _await_archive(self, connection: Connection) -> None:
         failures = "SELECT failed_count FROM pg_stat_get_archiver()"
         # One failure can be that of an attempt from before.
         tolerated = int(connection.column(failures)[0]) + 1
-        while self._is_waiting(self._awaited_segment):
-            if int(connection.column(failures)[0]) > tolerated:
+        oldest, give_up_s = "", 0.0
+        while (waiting := self._waiting()) and waiting[0][:24] <= self._awaited_segment:
+            if waiting[0] != oldest:
+                oldest, give_up_s = waiting[0], time.monotonic() + STALL_S_MAX
+            # A command that dies by a signal is not counted as a failure.
+            if int(connection.column(failures)[0]) > tolerated or time.monotonic() > give_up_s:
                 errors = [each.partition("ERROR: [")[2].partition("\n")[0] for each in self._log.entries()]
                 reason = next((f"[{each}" for each in reversed(errors) if each), "see the log")
                 raise GuestError(f"the write-ahead log can't be archived: {reason[:500]}")
             self._machine.pause(0.25)
 
+    def _is_open(self) -> bool:
+        return bool(self.known) and not self._is_doubted and not self._has_stepped_back()
+
     def _open(self) -> None:
         """Creates the repository, and begins it anew if it is damaged. The store keeps what this hides."""
-        if self.known and not self._is_doubted:
+        if self._is_open():
             return
         try:
             self.repository.run("stanza-create")
         except ProgramError as error:
             if error.code not in DAMAGE_CODES:
                 raise
-            self._log.say(f"the repository is damaged, and is begun anew: {error}")
+            self._begin_anew(f"it is damaged: {error}")
+        self.known, self._is_doubted = self.repository.backups(), False
+        if self._has_stepped_back():
+            self._begin_anew("the clock has stepped back")
+
+    def _begin_anew(self, reason: str) -> None:
+        self._log.say(f"the repository is begun anew, because {reason}")
+        with self._archiving:
+            self.known = ()
             for folder in ("backup", "archive"):
                 self.repository.run("repo-rm", "--recurse", folder)
             self.repository.run("stanza-create")
-        self.known, self._is_doubted = self.repository.backups(), False
+            self._stepped_file.unlink(missing_ok=True)
 
     def _expire(self) -> None:
         self.repository.run("expire")

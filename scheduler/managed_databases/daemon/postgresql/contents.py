@@ -36,6 +36,11 @@ _RESERVED_DATABASE: Final = re.compile("postgres|template[01]")
 _VERIFIER: Final = re.compile(r"SCRAM-SHA-256\$\d+:[A-Za-z0-9+/=]+\$[A-Za-z0-9+/]{43}=:[A-Za-z0-9+/]{43}=")
 _LISTED: Final = "NOT datistemplate AND datname <> 'postgres'"
 _OWN_SCHEMA: Final = "nspname !~ '^pg_' AND nspname <> 'information_schema'"
+_READ_OTHER_PAGES: Final = """
+    CREATE FUNCTION pg_temp.read(regclass, text, text, int8, int8) RETURNS int8 AS 'pg_prewarm', 'pg_prewarm' LANGUAGE C;
+    SELECT sum(pg_temp.read(oid, 'buffer', 'main', NULL, NULL)) FROM pg_class
+    WHERE relkind IN ('i', 'm', 't') AND relpersistence <> 't'"""
+"""Of indexes, materialized views and long values. A temporary function leaves no extension behind."""
 
 
 class Contents:
@@ -83,6 +88,7 @@ class Contents:
                 for table, is_own in tables:
                     connection.query(f"COPY {table} TO '/dev/null'")
                     table_count += is_own == "t"
+                connection.query(_READ_OTHER_PAGES)
         return f"{database_count} database{'s' * (database_count != 1)}, {table_count} table{'s' * (table_count != 1)}"
 
     def _add(self, connection: Connection, call: Add) -> None:

@@ -14,19 +14,24 @@ from typing import IO, Final
 
 from scheduler.managed_databases.daemon.errors import GuestError
 from scheduler.managed_databases.daemon.machine import Machine, Stream, check_exit
-from scheduler.managed_databases.daemon.postgresql.connection import SUPERUSER
+from scheduler.managed_databases.daemon.postgresql.connection import SESSION, SUPERUSER
 from scheduler.managed_databases.daemon.postgresql.pgbackrest import Repository
 from scheduler.managed_databases.guest_protocol import EXPORTS_PATH
 
 END: Final = b"--\n-- PostgreSQL database cluster dump complete\n--\n\n"
 EXISTING_ROLE: Final = f'CREATE ROLE "{SUPERUSER}";\n'.encode()
 CHUNK_BYTES: Final = 1 << 20
+LOCK_WAIT_MS: Final = 120_000
+_OPTIONS: Final = " ".join(f"--{k}={v}".replace(" ", r"\ ") for k, v in SESSION.items() if k != "client_encoding")
+"""Each database is dumped in its own encoding."""
 
 
 def export(repository: Repository, name: str) -> None:
     machine = repository.machine
     with _pipeline(machine) as pipeline:
-        dump = pipeline.add("pg_dumpall", *_client(machine), "--quote-all-identifiers")
+        dump = pipeline.add(
+            "pg_dumpall", *_client(machine), "--quote-all-identifiers", f"--lock-wait-timeout={LOCK_WAIT_MS}"
+        )
         packer = pipeline.add("zstd", "-q", "-1", stdin=subprocess.PIPE)
         pipeline.add(*repository.command("repo-put", f"{EXPORTS_PATH}/{name}"), stdin=_output(packer))
         _output(packer).close()
@@ -44,7 +49,8 @@ def load(repository: Repository, name: str) -> None:
         _copy(
             _output(unpacker), pipeline.add("psql", *_client(machine), *options, stdin=subprocess.PIPE), EXISTING_ROLE
         )
-    machine.run("vacuumdb", *_client(machine), "--all", "--analyze-only", "--quiet")
+    with _pipeline(machine) as pipeline:
+        pipeline.add("vacuumdb", *_client(machine), "--all", "--analyze-only", "--quiet")
 
 
 def _client(machine: Machine) -> tuple[str, ...]:
@@ -77,7 +83,7 @@ class _Pipeline:
 
     def add(self, *command: str, stdin: Stream = subprocess.DEVNULL) -> subprocess.Popen[bytes]:
         errors = self._files.enter_context(tempfile.TemporaryFile(dir=self._machine.home))  # noqa: SIM115
-        process = self._machine.start(*command, stdin=stdin, stderr=errors)
+        process = self._machine.start(*command, stdin=stdin, stderr=errors, variables={"PGOPTIONS": _OPTIONS})
         self.stages.append((command[0], process, errors))
         return process
 

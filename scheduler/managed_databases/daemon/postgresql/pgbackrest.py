@@ -47,6 +47,11 @@ def usable_backups(stanza: dict[str, Any]) -> tuple[Backup, ...]:
     )
 
 
+def _segment_number(name: str) -> int:
+    """A repository has one timeline, and segments of 16 MiB."""
+    return int(name[8:16], 16) * 256 + int(name[16:24], 16)
+
+
 @dataclass(frozen=True)
 class Repository:
     """The instance's own repository, or the one that its data comes from. Each has a configuration file."""
@@ -100,8 +105,18 @@ class Repository:
 
     def backups(self) -> tuple[Backup, ...]:
         """Raises GuestError if the repository can't be read. One that does not exist has none."""
+        return usable_backups(self._info())
+
+    def has_log_until(self, segment: str) -> bool:
+        """Whether the archive has every segment from the newest backup's start to this one."""
+        first = max((_segment_number(each["archive"]["start"]) for each in self._info()["backup"]), default=0)
+        names = re.findall(r"/([0-9A-F]{24})-", self.run("repo-ls", "--recurse", f"archive/{STANZA}"))
+        return set(map(_segment_number, names)).issuperset(range(first, _segment_number(segment) + 1))
+
+    def _info(self) -> dict[str, Any]:
+        stanza: dict[str, Any]
         (stanza,) = json.loads(self.run("info", "--output=json"))
         status = stanza["repo"][0]["status"]
         if status["code"] == 99:  # any error; `info` itself succeeds
             raise GuestError(f"the repository can't be read: {status['message'].splitlines()[0][:500]}")
-        return usable_backups(stanza)
+        return stanza

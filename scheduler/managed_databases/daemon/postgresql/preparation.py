@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from scheduler.managed_databases.daemon.errors import GuestError
+from scheduler.managed_databases.daemon.errors import GuestError, ProgramError
 from scheduler.managed_databases.daemon.machine import Machine
 from scheduler.managed_databases.daemon.postgresql import dumps
 from scheduler.managed_databases.daemon.postgresql.connection import SUPERUSER
@@ -20,6 +20,9 @@ RECOVERY: Final = {
     "hot_standby": "off",  # with it, recovery demands limits as high as the source's
     "max_connections": "10",
     "max_prepared_transactions": "1000",
+    "max_wal_size": "32MB",  # replayed log is removed at each of the source's checkpoints, so it fits the source's disk
+    "min_wal_size": "32MB",
+    "checkpoint_completion_target": "0",
     "recovery_target_action": "promote",
     "recovery_target_timeline": "current",
 }
@@ -55,6 +58,10 @@ def prepare(machine: Machine, server: Server, source: Source, report: Callable[[
                 dumps.load(repository, source.name)
         else:
             raise GuestError(f"this image knows no source {source.kind!r}", "invalid")
+    except ProgramError as error:
+        if "unable to find backup set" in str(error):
+            raise GuestError("there is no base backup before that moment; restore an earlier or a later one") from None
+        raise
     finally:
         server.stop()
 
