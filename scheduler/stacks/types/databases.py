@@ -153,7 +153,7 @@ class Instance(ResourceType):
 
     async def create(self, step: Step) -> Outcome:
         given = step.properties
-        nic = next(iter(given["networks"]), {})
+        nic: Values = next(iter(given["networks"]), {})
         request = CreateDatabase(
             given["name"] or step.default_name,
             step.project,
