@@ -44,7 +44,7 @@ class _SteppedStore:
 
 
 class Process:
-    """One life of a controller. Its clock is `skew_s` ahead, and it knows whether the other nodes agree."""
+    """One life of a controller. Its clock is `skew_s` ahead, and it knows that. Leases follow one shared clock."""
 
     def __init__(self, cloud: Cloud, name: str, skew_s: float) -> None:
         self.cloud, self.name, self.skew_s, self.stalled_until_s = cloud, name, skew_s, 0.0
@@ -57,7 +57,7 @@ class Process:
             async with trio.open_nursery() as self.nursery:
                 self.api = DatabaseCloud(cloud.database, self.nursery)
                 self.api.repositories, self.api.guests = _SteppedStore(cloud.store, self._step), cloud.guests
-                await self.api.start(self.name, self._step, **clock)
+                await self.api.start(self.name, self._step, lease_clock=lambda _: cloud.now_s(), **clock)
                 self.is_ready.set()
         self.is_ready.set()
 

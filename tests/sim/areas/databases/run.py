@@ -68,7 +68,8 @@ class Story:
 
     def _check_failures(self) -> None:
         for record in self.checks.present if self.seen <= HARMLESS else ():
-            if record.fault or record.last_test.passed is False:
+            may_fail = record.source.is_copy and OUTAGE in self.seen  # a failed export is not repeated
+            if (record.fault and not may_fail) or record.last_test.passed is False:
                 raise Violation(f"{record.name} has failed without a reason: {record.fault or record.last_test.text}")
 
     async def _require_none(self, found: Callable[[], list[str]], what: str) -> None:
@@ -269,7 +270,7 @@ OPERATIONS: dict[str, Callable[[Story], Awaitable[None]]] = {
         for kind in ("resize", "grow", "restart", "set", "upgrade", "copy", "test", "back up")
     },
 }
-CRASH, FAILOVER = "a controller crashes", "a controller is replaced"
+CRASH, FAILOVER, OUTAGE = "a controller crashes", "a controller is replaced", "the store is unavailable"
 FAULTS: dict[str, Callable[[Story], Awaitable[None] | None]] = {
     CRASH: partial(Story._crash, returns=True),
     FAILOVER: partial(Story._crash, returns=False),
@@ -277,7 +278,7 @@ FAULTS: dict[str, Callable[[Story], Awaitable[None] | None]] = {
     "two controllers compete": partial(Story._compete, stalls=False),
     "a guest reboots": partial(Story._upset_guest, how="reboot"),
     "a guest hangs": partial(Story._upset_guest, how="hang"),
-    "the store is unavailable": Story._cut_store,
+    OUTAGE: Story._cut_store,
     "a guest lies": partial(Story._upset_guest, how="lie"),
     "the pool fails": Story._fail_pool,
     "a controller's clock is wrong": Story._skew,
