@@ -52,11 +52,11 @@ async def test_older_records_build_nothing_on_a_volume_with_data(autojump_clock)
 
 
 async def test_a_change_ends_if_the_guest_was_shut_down_for_a_forgotten_deletion(autojump_clock):
-    """It never serves clients again."""
+    """The fault names the remedies."""
     async with database_cloud() as cloud:
         cloud.guest(await cloud.create("shop")).is_finished = True
-        await cloud.ask(requests.RestartDatabase("shop", "demo"))
-        assert "restore its backups" in (await cloud.settled("shop")).record.fault
+        await cloud.ask(requests.UpdateDatabase("shop", "demo", retention_days=3))
+        assert "shut down for a deletion" in (await cloud.settled("shop")).record.fault
 
 
 async def test_a_copy_of_a_silent_instance_fails(autojump_clock, monkeypatch):
