@@ -245,6 +245,8 @@ build/ansible/installed: WANTED = ansible==12.3.0 openstacksdk==4.7.1
 build/bmc/installed: WANTED = sushy-tools==2.2.0 virtualbmc==3.3.0
 build/swift/installed: WANTED = swift==2.38.3
 build/tempest/installed: WANTED = tempest==47.0.0
+build/trove/installed: WANTED = tempest==47.0.0 trove-tempest-plugin==2.8.0 eventlet==0.41.4 \
+	python-openstackclient==10.5.0 python-troveclient==8.11.0
 build/%/installed:
 	$(PYTHON) -m venv $(@D)
 	$(@D)/bin/pip install --quiet $(WANTED)

@@ -1,0 +1,1 @@
+"""The clients of Trove's API against real guests: `python -m tests.trove`."""
