@@ -178,6 +178,8 @@ class Worker:
             question = ReadStatus(now_s=tools.now_s() if tools.is_time_agreed() else 0.0)
             step.status = fresh if fresh and not is_new else await call_guest(tools.pools, server, question)
             self._heard_s = trio.current_time()
+            if not step.record.report.phase:
+                self._began_s = self._heard_s
         except ServiceError as failure:
             error = str(failure)
         step.waited_s = trio.current_time() - self._began_s
