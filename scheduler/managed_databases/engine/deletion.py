@@ -35,8 +35,7 @@ _ARCHIVING: Final = "archiving its last transactions"
 async def delete(step: Step, grants: Grants) -> None:
     """Returns once the record is gone. Raises Waiting, ServiceError."""
     instance, record, project = step.instance, step.record, step.record.project
-    may_have_log = record.has_data and not record.tested_id and not record.is_forced
-    if instance.server and instance.server.state is not ServerState.DELETING and may_have_log:
+    if instance.server and instance.server.state is not ServerState.DELETING and await _may_have_log(step):
         await _archive(step, grants)
     if instance.floating:
         await step.ask(DeleteFloatingIp(record.floating_id, project, detach=True))
@@ -55,6 +54,14 @@ async def delete(step: Step, grants: Grants) -> None:
     if not record.tested_id:
         await _start_retention(step)
     await step.tenure.commit(lambda transaction: _forget(transaction, record.id))
+
+
+async def _may_have_log(step: Step) -> bool:
+    """A restored record may not know of data, so the store is asked too."""
+    record, repository = step.record, step.instance.repository
+    if record.tested_id or record.is_forced:
+        return False
+    return record.has_data or (repository is not None and any(await step.tenure.repositories.moments(repository)))
 
 
 async def _archive(step: Step, grants: Grants) -> None:
