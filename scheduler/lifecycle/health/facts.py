@@ -25,7 +25,7 @@ from scheduler.pools.links import PoolLink
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord
 from scheduler.records.balancers import BalancerRecord
-from scheduler.records.databases import DatabaseRecord
+from scheduler.records.databases import DatabaseRecord, RepositoryRecord
 from scheduler.records.host_failures import HostFailuresRecord
 from scheduler.records.networks import PortRecord, RouterRecord
 from scheduler.records.server_cache import ServerCache
@@ -63,6 +63,8 @@ class OtherRecords:
     address_conflicts: Sequence[nodes.Conflict] = ()
     restricts_node_ports: bool = False
     has_databases: bool = False
+    archived: frozenset[str] = frozenset()
+    """The ids of the servers of database instances that can be restored."""
 
 
 @dataclass(frozen=True)
@@ -95,7 +97,8 @@ class CloudFacts:
     def without_backup(self, servers: Iterable[ServerRecord]) -> list[ServerRecord]:
         """The servers that have no good backup."""
         backups = self.other.backups
-        return [server for server in servers if server.id not in backups or not backups[server.id].good_s]
+        plain = (server for server in servers if server.id not in self.other.archived)
+        return [server for server in plain if server.id not in backups or not backups[server.id].good_s]
 
     def names(self, servers: Iterable[ServerRecord]) -> list[str]:
         """With the project, where several use the name."""
@@ -157,6 +160,9 @@ def _read_other(connection: Connection) -> OtherRecords:
         TASKS.c.kind == "restart",
         ~select(later.c.id).where(later.c.subject == TASKS.c.subject, later.c.id > TASKS.c.id).exists(),
     )
+    instances, repositories = store.TABLES[DatabaseRecord], store.TABLES[RepositoryRecord]
+    joined = instances.outerjoin(repositories, instances.c.id == repositories.c.id)
+    databases = connection.execute(select(instances.c.server_id, repositories.c.latest_s).select_from(joined)).all()
     return OtherRecords(
         [router for router in routers if router.id in connected or not router.on_hosts],
         [each for each in store.all_of(connection, BalancerRecord) if each.enabled],
@@ -167,7 +173,8 @@ def _read_other(connection: Connection) -> OtherRecords:
         frozenset(each.id for each in store.all_of(connection, HostFailuresRecord, is_kept_out=True)),
         nodes.conflicts(connection),
         nodes.read_policy(connection).restricted,
-        connection.scalar(select(store.TABLES[DatabaseRecord].c.id).limit(1)) is not None,
+        bool(databases),
+        frozenset(server_id for server_id, latest_s in databases if latest_s),
     )
 
 

@@ -100,7 +100,7 @@ def check_exit(name: str, code: int, errors: bytes) -> None:
     if code:
         text = errors.decode(errors="replace").strip()
         reason = found[1] if (found := _ERROR.search(text)) else text.rpartition("\n")[2] or f"exit code {code}"
-        raise ProgramError(f"{name} failed: {reason[:500]}", code)
+        raise ProgramError(f"{name} failed: {reason[:500].rstrip(':')}", code)
 
 
 def replace_file(path: Path, content: bytes, owner: tuple[int, int] = (-1, -1)) -> None:

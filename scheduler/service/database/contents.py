@@ -6,7 +6,8 @@ from dataclasses import replace
 from typing import Any, Final
 
 from scheduler import references
-from scheduler.errors import RequestError
+from scheduler.drivers.hypervisor import TryAgain
+from scheduler.errors import RequestError, ServiceError
 from scheduler.managed_databases import guest_protocol as guest
 from scheduler.managed_databases.datastores import ENGINES, DatabaseEngine
 from scheduler.managed_databases.guest import call_guest
@@ -24,6 +25,7 @@ from scheduler.service.service import Context, handles
 from scheduler.transactions.operations import TransactionContext
 
 LOG_LINES_MAX: Final = 5000
+_READS: Final = (guest.ReadLog, guest.ListUsers, guest.ListDatabases)
 
 
 async def _open(request: InProject[Any], context: Context) -> tuple[DatabaseRecord, DatabaseEngine]:
@@ -33,7 +35,14 @@ async def _open(request: InProject[Any], context: Context) -> tuple[DatabaseReco
 
 async def _call(context: Context, record: DatabaseRecord, call: guest.GuestCall[A]) -> A:
     server = await context.read(lambda connection: store.find(connection, ServerRecord, record.server_id))
-    return await call_guest(context.pools, server, call)
+    try:
+        return await call_guest(context.pools, server, call)
+    except ServiceError as error:
+        if isinstance(error.__cause__, TryAgain) and not isinstance(call, _READS):
+            raise ServiceError(
+                error.kind, f"{error}; the change may still take effect, so look before you repeat it"
+            ) from error
+        raise
 
 
 @handles(ShowDatabaseLog)

@@ -6,7 +6,8 @@ import trio
 from scheduler.errors import ServiceError
 from scheduler.records.databases import DatabaseBackupState, DatabaseRecord, DatabaseState
 from scheduler.requests import databases as requests
-from tests.support.databases import database_cloud
+from scheduler.requests.stats import ShowCloudHealth
+from tests.support.databases import OPERATOR, database_cloud
 
 pytestmark = pytest.mark.slow
 DAY_S = 86400
@@ -109,3 +110,12 @@ async def test_test_restores_follow_their_schedule_and_leave_nothing(autojump_cl
         assert "test restore failed: pgBackRest can't read" in problem.text
         assert [each.state for each in cloud.world.records(DatabaseRecord)] == [DatabaseState.ACTIVE]
         assert (len(cloud.pool.vms), len(cloud.repositories.buckets), len(cloud.repositories.keys)) == (1, 1, 1)
+
+
+async def test_status_knows_that_an_instance_with_one_copy_has_backups(autojump_clock):
+    """Its server has none of its own."""
+    async with database_cloud() as cloud:
+        await cloud.create("shop")
+        await trio.sleep(15)
+        (concern,) = (await cloud.ask(ShowCloudHealth(), OPERATOR)).concerns
+        assert concern.text == "server shop-db has a disk with a single copy, but a backup"

@@ -125,7 +125,7 @@ def purge(session: Session, name: str, yes: bool, project: str) -> None:
     Its replica at another site stays.
     """
     if not yes:
-        raise UsageError(f"{short(name)!r} could never be restored again; --yes confirms that")
+        raise UsageError(f"a deleted {short(name)!r} could never be restored again; --yes confirms that")
     found = session.send(PurgeDatabaseRepository(name, project))["answer"]
     session.say(found, f"the controller begins to delete the bucket {found['bucket']} within five minutes")
 

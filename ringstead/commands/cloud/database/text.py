@@ -66,7 +66,7 @@ def state_text(details: Fields) -> str:
 def range_text(repository: Fields | None) -> str:
     """The restorable moments. They are rounded inward, so that `restore --to` takes both ends."""
     if not repository or not repository["latest_s"]:
-        return "nothing yet"
+        return "nothing before the first base backup has ended"
     first_s, last_s = repository["earliest_s"], repository["latest_s"]
     if math.ceil(first_s) <= last_s:
         first_s, last_s = math.ceil(first_s), math.floor(last_s)

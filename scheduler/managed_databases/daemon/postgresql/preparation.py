@@ -33,7 +33,7 @@ def check_source(machine: Machine, store: Store, source: Source) -> None:
     if source.kind != "empty":
         repository = Repository(machine, "source")
         repository.configure(store, source.bucket, source.path)
-        repository.run("repo-ls")
+        repository.run("repo-ls", "backup")  # the key reaches only what is below the path, not the path itself
 
 
 def prepare(machine: Machine, server: Server, source: Source, report: Callable[[str], None]) -> None:
