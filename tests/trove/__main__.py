@@ -83,6 +83,7 @@ def _prepare(cluster: GuestCluster, folder: Path) -> clients.Project:
         )
         network = client.get("/network/v2.0/networks?name=fixed").json()["networks"][0]["id"]
         outside = cloud._outside(client, real=True)
+        (folder / "accounts.yaml").write_text(json.dumps(_add_accounts(client)))
     cloud.join_switch(cluster)
     login, settings = cluster.credentials, configparser.RawConfigParser()
     settings.read(cloud.SETTINGS)
@@ -100,7 +101,7 @@ def _prepare(cluster: GuestCluster, folder: Path) -> clients.Project:
         {
             "DEFAULT": {"log_dir": folder},
             "oslo_concurrency": {"lock_path": folder / "locks"},
-            "auth": {f"admin_{key}": login[f"OS_{key.upper()}"] for key in ("username", "password", "project_name")},
+            "auth": {"use_dynamic_credentials": False, "test_accounts_file": folder / "accounts.yaml"},
             "identity": {"uri_v3": f"{cluster.api_url}/identity/v3"},
             "network": {"public_network_id": outside},
             "database": database,
@@ -110,6 +111,18 @@ def _prepare(cluster: GuestCluster, folder: Path) -> clients.Project:
         settings.write(file)
     variables = {name: value for name, value in login.items() if name.startswith("OS_")}
     return clients.Project(variables | MEMBER, small, network, folder)
+
+
+def _add_accounts(client: httpx.Client) -> list[dict[str, object]]:
+    """Two for each module. Tempest would delete projects of its own, which is refused while they have backups."""
+    accounts = []
+    for number, role in enumerate(("member", "admin") * len(PLUGIN_TESTS)):
+        name, password = f"{role}-{number}", MEMBER["OS_PASSWORD"]
+        project = cloud._create(client, "/identity/v3/projects", "project", name=name)
+        user = cloud._create(client, "/identity/v3/users", "user", name=name, password=password)
+        client.put(f"/identity/v3/projects/{project}/users/{user}/roles/{role}").raise_for_status()
+        accounts.append({"username": name, "project_name": name, "password": password, "roles": [role]})
+    return accounts
 
 
 def _tempest(module: str, folder: Path) -> None:
