@@ -67,6 +67,8 @@ class ListDatabases(Request["tuple[DatabaseDetails, ...]"], action="database.lis
 
     project: str = ""
     id: str = ""
+    part_id: str = ""
+    """Only the instance that this server, volume or port is a part of."""
 
 
 class ShowDatabase(Request["DatabaseDetails"], action="database.show"):

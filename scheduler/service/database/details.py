@@ -21,6 +21,7 @@ from scheduler.requests.databases import ListDatabaseRepositories, ListDatabases
 from scheduler.service.disk_safety import SafetyView
 from scheduler.service.server_details import server_details
 from scheduler.service.service import Context, handles
+from scheduler.transactions.database_parts import instance_of
 from scheduler.transactions.display_names import displayed
 
 WAIT_S_MAX: Final = 20.0
@@ -63,7 +64,10 @@ def describer(context: Context, connection: Connection) -> Callable[[DatabaseRec
 @handles(ListDatabases)
 async def list_databases(request: ListDatabases, context: Context) -> tuple[DatabaseDetails, ...]:
     def read(connection: Connection) -> tuple[DatabaseDetails, ...]:
-        records = store.of_project(connection, DatabaseRecord, request.project, request.id)
+        owner = instance_of(connection, request.part_id)
+        if request.part_id and owner is None:
+            return ()
+        records = store.of_project(connection, DatabaseRecord, request.project, owner.id if owner else request.id)
         shown = context.visible("database", (each for each in records if not each.tested_id))
         return tuple(map(describer(context, connection), shown)) if shown else ()
 

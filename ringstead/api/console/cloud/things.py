@@ -171,9 +171,9 @@ async def history(visit: Visit, record: Owned) -> Block:
 
 async def database_notices(visit: Visit, record: Owned) -> list[Block]:
     """Says which database instance a server or volume is a part of, if any."""
-    owners = [one.record for one in await visit.ask(ListDatabases(record.project)) if record.id in one.record.part_ids]
+    owners = await visit.ask(ListDatabases(record.project, part_id=record.id))
     text = "It is a part of a database instance, so change it there"
-    return [Notice(text, details=[link(owner, "/databases/show")]) for owner in owners]
+    return [Notice(text, details=[link(owner.record, "/databases/show")]) for owner in owners]
 
 
 # ---------------------------------------------------------------------------------------------------------------- forms
