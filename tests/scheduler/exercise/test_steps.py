@@ -47,6 +47,7 @@ NOT_ON_POOLS = {
     "ImportVerbs": "the simulator's pools lack it",
     "InstantVerbs": "the simulator's pools lack it",
     "LimitVerbs": "the simulator's pools lack it",
+    "ProgramVerbs": "the simulator's pools lack it",
     "RevertVerbs": "the simulator's pools lack it",
     "StorageVerbs": "it would affect other servers",
     "RingVerbs": "it would affect other servers",
