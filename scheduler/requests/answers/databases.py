@@ -67,8 +67,8 @@ class Setting:
 
     name: str
     type: Literal["integer", "float", "boolean", "string"]
-    low: float = 0
-    high: float = 0
+    low: float = 0.0
+    high: float = 0.0
     unit: str = ""
     choices: tuple[str, ...] = ()
     needs_restart: bool = False
