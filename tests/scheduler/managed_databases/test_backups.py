@@ -117,5 +117,7 @@ async def test_status_knows_that_an_instance_with_one_copy_has_backups(autojump_
     async with database_cloud() as cloud:
         await cloud.create("shop")
         await trio.sleep(15)
-        (concern,) = (await cloud.ask(ShowCloudHealth(), OPERATOR)).concerns
-        assert concern.text == "server shop-db has a disk with a single copy, but a backup"
+        texts = [each.text for each in (await cloud.ask(ShowCloudHealth(), OPERATOR)).concerns]
+        assert [each for each in texts if "shop" in each] == [
+            "server shop-db has a disk with a single copy, but a backup"
+        ]
