@@ -16,7 +16,8 @@ async def test_a_volume_is_made_once(rig: Rig) -> None:
     made = await rig.volume(sr=rig.shared)
     assert (made.disk_id, made.name, made.sr, made.size_bytes) == ("v1", "disk v1", rig.shared, DISK_BYTES)
     assert (made.server_id, made.snapshot_of, made.unfinished) == ("", "", False)
-    assert await rig.volume(sr=rig.shared) == made
+    again = await rig.volume(sr=rig.shared)
+    assert replace(again, replication=made.replication) == made  # the figures of its copies change by themselves
     assert await rig.read("v1") == bytes(DISK_BYTES)
     await rig.write("v1", b"used")
     assert (await rig.volume(sr=rig.shared)).uuid == made.uuid
