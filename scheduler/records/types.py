@@ -479,6 +479,7 @@ class TaskData(JsonFields):
     """How often in a row a stage that only success ends was refused. Somebody has to do something first."""
     held: str | None = None
     """Why it waits for the operator. This and the fields below belong to `scheduler.tasks.holds`."""
+    was_held: bool = field(default=False, metadata=OMIT_DEFAULT)
     marks: tuple[str, ...] = ()
     """The nonces of its marks."""
     cleared_marks: tuple[str, ...] = ()

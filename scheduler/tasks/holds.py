@@ -117,7 +117,7 @@ def with_cleared(task: TaskRecord, marks: Iterable[Mark]) -> TaskRecord:
 
 def released(task: TaskRecord) -> TaskRecord:
     """The task, due at once."""
-    return replace(task, data=replace(task.data, held=None, begun=False), not_before_s=0.0, error="")
+    return replace(task, data=replace(task.data, held=None, was_held=True, begun=False), not_before_s=0.0, error="")
 
 
 def _created_ms(task: TaskRecord) -> int:

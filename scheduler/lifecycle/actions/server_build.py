@@ -67,6 +67,7 @@ from scheduler.tasks.machine import (
 from scheduler.tasks.task_data.servers import BuildData
 from scheduler.tasks.task_kinds import TaskKind, always
 from scheduler.tasks.tools import Job, Outcome, mac_of
+from scheduler.transactions.database_parts import instance_of
 
 
 async def claim_server(job: Job) -> Outcome:
@@ -256,6 +257,15 @@ async def start_server(job: Job) -> Outcome:
     return Outcome(changes=[state_change(server.id, state)])
 
 
+async def roll_back(job: Job) -> Outcome:
+    """A held build may have succeeded long ago. That of a database is held again, because its volume may have data."""
+    task = job.task
+    if task.data.was_held and await job.tools.database.look_up(lambda c: instance_of(c, task.subject)):
+        cause = f"it was held before. It has now failed, and keeps the database's volume: {task.data.reason}"
+        return Outcome(Event.ARRIVED, data=TaskData(held=cause))
+    return await destroy_server(job)
+
+
 def _describe(task: TaskRecord) -> str:
     return "create clone" if clones.is_clone(task) else ""
 
@@ -293,7 +303,7 @@ KINDS: Final = (
         create=on_host(create_server, "creating the VM and its disk", "attach", "undo").after(Event.ARRIVED, "start"),
         attach=step(attach_volumes, "attaching volumes", "start", Go("undo", again=False), exhausted=Event.NEXT),
         start=on_host(start_server, "starting the server", DONE, "undo"),
-        undo=until_done(destroy_server, "rolling back", "release"),
+        undo=until_done(roll_back, "rolling back", "release").after(Event.ARRIVED, "claim"),
         release=until_done(release_server, "freeing capacity", DECIDE, changes_pool=False),
     ),
 )

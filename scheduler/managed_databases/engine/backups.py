@@ -27,13 +27,25 @@ from scheduler.records.databases import (
 from scheduler.transactions.operations import TransactionContext
 
 
+def repository_of(step: Step) -> RepositoryRecord:
+    """Its record, or the one that it would get."""
+    record, instance = step.record, step.instance
+    return instance.repository or RepositoryRecord(
+        record.id, record.name, record.project, bucket_of(record.id), instance.description()
+    )
+
+
+async def has_backups(step: Step) -> bool:
+    """The store's answer. A restored record may know neither of data nor of the repository."""
+    return any(await step.tenure.repositories.moments(repository_of(step)))
+
+
 async def store_description(step: Step, description: RepositoryDescription) -> None:
     """Create the repository, or change its description, unless the record shows that this was done."""
     record, known = step.record, step.instance.repository
     if known and known.description == description:
         return
-    new = RepositoryRecord(record.id, record.name, record.project, bucket_of(record.id), description)
-    wanted = replace(known, name=record.name, description=description) if known else new
+    wanted = replace(repository_of(step), name=record.name, description=description)
 
     def note(transaction: TransactionContext) -> None:
         if not store.change(

@@ -57,11 +57,10 @@ async def delete(step: Step, grants: Grants) -> None:
 
 
 async def _may_have_log(step: Step) -> bool:
-    """A restored record may not know of data, so the store is asked too."""
-    record, repository = step.record, step.instance.repository
+    record = step.record
     if record.tested_id or record.is_forced:
         return False
-    return record.has_data or (repository is not None and any(await step.tenure.repositories.moments(repository)))
+    return record.has_data or await backups.has_backups(step)
 
 
 async def _archive(step: Step, grants: Grants) -> None:
@@ -78,8 +77,7 @@ async def _archive(step: Step, grants: Grants) -> None:
         ):
             await configure(step, grants)
         job = await step.run_job(step.record.operation_id, JobKind.FINISH, _ARCHIVING)
-        if step.instance.repository:
-            await step.tenure.repositories.view(step.instance.repository, job.moment_s)
+        await step.tenure.repositories.view(backups.repository_of(step), job.moment_s)
     except ServiceError as error:
         with suppress(ServiceError):
             await step.call(StartJob(step.record.operation_id, JobKind.FINISH))

@@ -3,11 +3,14 @@
 import pytest
 import trio
 
+from ringstead.control_data import held_tasks
+from scheduler.drivers.hypervisor import NextHost, Refused
 from scheduler.managed_databases.engine.lease import LEASE_S
 from scheduler.records.databases import DatabaseRecord, DatabaseState
 from scheduler.records.types import TaskRecord
 from scheduler.requests import databases as requests
-from tests.support.databases import GIB, database_cloud
+from scheduler.requests.tasks import RunTask
+from tests.support.databases import GIB, OPERATOR, database_cloud
 
 pytestmark = pytest.mark.slow
 
@@ -49,6 +52,50 @@ async def test_older_records_build_nothing_on_a_volume_with_data(autojump_clock)
         assert "`ringstead reconcile`" in (await cloud.settled("shop")).record.fault
         assert cloud.world.records(TaskRecord) == []
         assert shop.record.volume_id in {disk.disk_id for disk in cloud.pool.disks.values()}
+
+
+async def test_older_records_build_nothing_while_the_volumes_host_is_away(autojump_clock):
+    """The backups show that the instance has had data."""
+    async with database_cloud() as cloud:
+        await cloud.ask(SHOP)
+        saved, _ = cloud.world.save(), await cloud.settled("shop")
+        cloud.scope.cancel()
+        cloud.world.go_back(saved)
+        cloud.pool.vms.clear()
+        cloud.pool.disks.clear()
+        await cloud.start()
+        assert "`ringstead database recover`" in (await cloud.settled("shop")).record.fault
+        assert cloud.world.records(TaskRecord) == []
+
+
+@pytest.mark.parametrize("stage", ["create", "start", "undo"])
+async def test_a_held_build_is_not_rolled_back(autojump_clock, stage):
+    """The restored records are from that stage. When the build fails it is held again, and can still succeed."""
+    saved, errors = {}, [NextHost("the host is full")]
+
+    async def step(verb, *_):
+        if verb != "database":
+            for task in cloud.world.records(TaskRecord):
+                saved.setdefault(task.stage, cloud.world.save())
+        if verb == "power" and errors:
+            raise errors.pop()
+
+    async with database_cloud() as cloud:
+        cloud.scope.cancel()
+        await cloud.start(step=step)
+        await cloud.create("shop")
+        cloud.scope.cancel()
+        disks = {*cloud.pool.disks}
+        cloud.world.go_back(held_tasks.with_tasks_held(saved[stage], held_tasks.RESTORED))
+        errors.append(Refused("the host is full"))
+        await cloud.start(step=step)
+        await cloud.ask(RunTask(1), OPERATOR)
+        await trio.sleep(30)
+        assert "keeps the database's volume: the host is full" in (await cloud.show("shop")).record.fault
+        errors.clear()
+        await cloud.ask(RunTask(1), OPERATOR)
+        assert (await cloud.settled("shop")).is_healthy
+        assert {*cloud.pool.disks} == disks
 
 
 async def test_a_change_ends_if_the_guest_was_shut_down_for_a_forgotten_deletion(autojump_clock):
