@@ -56,11 +56,12 @@ SET_UP: Final = (
 )
 PROLOGUE: Final = """cd /; PATH=$(echo /usr/lib/postgresql/*/bin):/usr/sbin:/usr/bin; PGDATA=/volume/hand/data
 export PATH PGDATA PGHOST=/tmp
-pg() { setpriv --reuid=postgres --regid=postgres --clear-groups "$@"; }
+pg() { /usr/sbin/setpriv --reuid=postgres --regid=postgres --clear-groups "$@"; }
 rest() { pg pgbackrest --config=/volume/hand/rest.conf --stanza=db "$@"; }
 start() { pg pg_ctl -s -w -t 900 -l /volume/hand/log start </dev/null >/dev/null 2>&1; }
 """
-INITDB: Final = "install -d -o postgres /volume/hand; pg initdb -k -A trust -E UTF8 --locale=C.UTF-8 >/dev/null"
+INITDB: Final = """mkdir /volume/hand; chown postgres /volume/hand
+pg initdb -k -A trust -E UTF8 --locale=C.UTF-8 >/dev/null"""
 FORMAT: Final = "disk=/dev/disk/by-id/virtio-{0}; mkfs.ext4 -q $disk; mount -t ext4 $disk /volume; chmod 755 /volume"
 TAKE_OVER: Final = f"""kill -STOP $(cat /run/ringstead.pid); kill -INT $(head -1 /volume/engine/data/postmaster.pid)
 while [ -e /volume/engine/data/postmaster.pid ]; do sleep 1; done
@@ -113,7 +114,7 @@ class Bench:
 
     def create(self, number: int) -> None:
         """Once each way."""
-        volume = self.ringstead(f"volume create hand{number} --size 2G --storage {self._storage} --wait")
+        volume = self.ringstead(f"volume create hand{number} --size 2G --storage {self._storage} --wait")["volume"]
         server = f"hand{number} --flavor db --image postgresql-15.0 --network lan --storage {self._storage}"
         with self.timed("boot and initdb by hand"):
             self.ringstead(f"server create {server} --volume hand{number} --wait")
@@ -183,8 +184,8 @@ def _rate(client: Callable[..., str], seconds: int) -> float:
     return rate
 
 
-def _shell(domain: Any, script: str) -> None:
-    """Run a script in a guest, as soon as its agent answers."""
+def _shell(domain: Any, script: str) -> str:
+    """Run a script in a guest, as soon as its agent answers. Returns its output."""
 
     def ask(command: str, **arguments: object) -> Any:
         with suppress(libvirt.libvirtError):
@@ -197,6 +198,7 @@ def _shell(domain: Any, script: str) -> None:
     ended = _until(lambda: status if (status := ask("guest-exec-status", pid=pid)).get("exited") else None)
     if ended.get("exitcode") != 0:
         raise SystemFailed(f"in the guest: {base64.b64decode(ended.get('err-data', '')).decode()}")
+    return base64.b64decode(ended.get("out-data", "")).decode()
 
 
 def _until(found: Callable[[], Any], pause_s: float = POLL_S) -> Any:
