@@ -1,6 +1,6 @@
 """Creating, restoring and loading a managed PostgreSQL, beside the same work by hand.
 
-    python -m bench.databases [--rounds 3] [--seconds 30] [--storage ring] [--folder DIR]
+    python -m bench.databases [--rounds 3] [--seconds 70] [--storage ring] [--folder DIR]
 
 Needs root, pgbench, `build/postgresql.qcow2`, and the packages of `ringstead up --hypervisor libvirt`. Exits with 1 if a
 target is missed.
@@ -8,7 +8,8 @@ target is missed.
 By hand, the same image boots with the same flavor and storage, and the guest agent runs each command. Its volume exists
 beforehand, and it gets no certificate, user or repository. Only database guests reach the store. So for restores and
 pgbench, the hand-made guest is a second instance whose daemon is stopped, and whose PostgreSQL is made anew by hand with
-the same settings. While one guest is measured, the other is paused.
+the same settings. While one guest is measured, the other is paused. A run of pgbench spans a minute, so that it includes
+an archived segment and a restorable moment.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ from bench.systems.base import SystemFailed, await_lines, wait_s
 from bench.systems.ringstead import Ringstead
 from ringstead.one_machine.hosts.entering import noted_pid
 from ringstead.one_machine.hosts.folder import HostsFolder
+from scheduler.drivers.capabilities import GUEST_PROGRAM
 
 TIME_RATIO_MAX: Final = 1.3
 RATE_RATIO_MIN: Final = 0.9
@@ -62,8 +64,12 @@ start() { pg pg_ctl -s -w -t 900 -l /volume/hand/log start </dev/null >/dev/null
 """
 INITDB: Final = """mkdir /volume/hand; chown postgres /volume/hand
 pg initdb -k -A trust -E UTF8 --locale=C.UTF-8 >/dev/null"""
-FORMAT: Final = "disk=/dev/disk/by-id/virtio-{0}; mkfs.ext4 -q $disk; mount -t ext4 $disk /volume; chmod 755 /volume"
-TAKE_OVER: Final = f"""kill -STOP $(cat /run/ringstead.pid); kill -INT $(head -1 /volume/engine/data/postmaster.pid)
+FORMAT: Final = """disk=/dev/disk/by-id/virtio-{0}; mkfs.ext4 -q -E nodiscard,lazy_itable_init=1,lazy_journal_init=1 $disk
+mount -t ext4 -o noatime,noinit_itable $disk /volume; chmod 755 /volume"""
+END_AGENT: Final = "(sleep 3; killall qemu-ga) </dev/null >/dev/null 2>&1 &"
+"""The controller's questions must cost the hand-made guest nothing."""
+TAKE_OVER: Final = f"""rm {GUEST_PROGRAM}
+kill -STOP $(cat /run/ringstead.pid); kill -INT $(head -1 /volume/engine/data/postmaster.pid)
 while [ -e /volume/engine/data/postmaster.pid ]; do sleep 1; done
 {INITDB}
 sed 's,^repo1-path=.*,&/hand,; s,^pg1-path=.*,pg1-path='$PGDATA',; s,^pg1-socket-path=.*,pg1-socket-path=/tmp,' \\
@@ -114,11 +120,11 @@ class Bench:
 
     def create(self, number: int) -> None:
         """Once each way."""
-        volume = self.ringstead(f"volume create hand{number} --size 2G --storage {self._storage} --wait")["volume"]
+        made = self.ringstead(f"volume create hand{number} --size 2G --storage {self._storage} --wait")
         server = f"hand{number} --flavor db --image postgresql-15.0 --network lan --storage {self._storage}"
         with self.timed("boot and initdb by hand"):
             self.ringstead(f"server create {server} --volume hand{number} --wait")
-            _shell(self.domain(f"hand{number}"), f"{FORMAT.format(volume['id'][:20])}\n{INITDB}")
+            _shell(self.domain(f"hand{number}"), f"{FORMAT.format(made['volume']['id'][:20])}\n{INITDB}")
         self.ringstead(f"server delete hand{number} --wait")
         with self.timed("database create"):
             self.ringstead(f"database create new{number} {self._options} --wait")
@@ -135,6 +141,7 @@ class Bench:
 
     def restore_and_load(self, rounds: int, seconds: int) -> None:
         """Each restore has a full backup of pgbench's tables, and the log of 1,000 of its transactions."""
+        say("preparing two guests with data and backups; this takes minutes")
         hand, at_hand = self.instance("hand")
         _shell(hand, TAKE_OVER)
         at_hand("pgbench", "-iq", f"-s{SCALE}")
@@ -154,6 +161,8 @@ class Bench:
                 _shell(hand, "pg pg_ctl -s -m immediate stop; rm -r $PGDATA; sync; echo 3 >/proc/sys/vm/drop_caches")
                 with self.timed("pgBackRest by hand"):
                     _shell(hand, RESTORE.format(moment))
+        with _alone(hand, ours):
+            _shell(hand, END_AGENT)
         for _ in range(rounds):
             self.figures["pgbench"].append(_rate(at_ours, seconds))
             with _alone(hand, ours):
@@ -180,12 +189,12 @@ def _work(client: Callable[..., str]) -> str:
 def _rate(client: Callable[..., str], seconds: int) -> float:
     client("pgbench", f"-c{CLIENTS}", "-T5")  # fills the caches
     rate = float(re.findall(r"tps = ([0-9.]+)", client("pgbench", "-n", f"-c{CLIENTS}", f"-T{seconds}"))[-1])
-    say(f"{rate:.0f} transactions a second")
+    say(f"{rate:.1f} transactions a second")
     return rate
 
 
-def _shell(domain: Any, script: str) -> str:
-    """Run a script in a guest, as soon as its agent answers. Returns its output."""
+def _shell(domain: Any, script: str) -> None:
+    """Run a script in a guest, as soon as its agent answers."""
 
     def ask(command: str, **arguments: object) -> Any:
         with suppress(libvirt.libvirtError):
@@ -198,7 +207,6 @@ def _shell(domain: Any, script: str) -> str:
     ended = _until(lambda: status if (status := ask("guest-exec-status", pid=pid)).get("exited") else None)
     if ended.get("exitcode") != 0:
         raise SystemFailed(f"in the guest: {base64.b64decode(ended.get('err-data', '')).decode()}")
-    return base64.b64decode(ended.get("out-data", "")).decode()
 
 
 def _until(found: Callable[[], Any], pause_s: float = POLL_S) -> Any:
@@ -238,7 +246,7 @@ def main() -> int:
         prog="python -m bench.databases", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--rounds", type=int, default=3, choices=range(1, 101), metavar="N")
-    parser.add_argument("--seconds", type=int, default=30, choices=range(1, 3601), metavar="N", help="of each pgbench")
+    parser.add_argument("--seconds", type=int, default=70, choices=range(1, 3601), metavar="N", help="of each pgbench")
     parser.add_argument("--storage", default="ring", choices=("ring", "local"))
     parser.add_argument("--folder", type=Path, help="where the data goes")
     arguments = parser.parse_args()
