@@ -32,6 +32,7 @@ class DatabaseSource(JsonFields):
     moment_s   what it is restored to; 0 for a copy
     is_copy    the old instance exports its data, so that a newer major version can import it
     view       the path in `bucket` that shows the repository as it was at one time
+    is_sent    the guest may have been told to read it
     """
 
     repository_id: str = ""
@@ -40,6 +41,7 @@ class DatabaseSource(JsonFields):
     is_copy: bool = False
     bucket: str = ""
     view: str = ""
+    is_sent: bool = False
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -153,6 +155,11 @@ class DatabaseRecord:
     @property
     def is_reading_source(self) -> bool:
         return bool(self.source.repository_id) and self.state is DatabaseState.BUILDING and not self.has_data
+
+    @property
+    def may_have_data(self) -> bool:
+        """A silent guest may have finished its restore, and then lets the restored users in."""
+        return self.has_data or (self.source.is_sent and not self.report.phase)
 
     @property
     def part_ids(self) -> tuple[str, ...]:

@@ -22,8 +22,9 @@ from scheduler.first_boot.guest import GuestInterface
 from scheduler.first_boot.servers import drive_spec, guest_of
 from scheduler.lifecycle.actions.backups import part_of
 from scheduler.lifecycle.actions.drive import refresh_drive
+from scheduler.lifecycle.actions.held_builds import require_no_hidden_volume, roll_back
 from scheduler.lifecycle.actions.networks import put_nics, read_ports_to_build, unfit_for
-from scheduler.lifecycle.actions.server_delete import destroy_server, free_volumes, release_server
+from scheduler.lifecycle.actions.server_delete import free_volumes, release_server
 from scheduler.lifecycle.actions.servers import read_server, state_change
 from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.clones import steps as clones
@@ -67,7 +68,6 @@ from scheduler.tasks.machine import (
 from scheduler.tasks.task_data.servers import BuildData
 from scheduler.tasks.task_kinds import TaskKind, always
 from scheduler.tasks.tools import Job, Outcome, mac_of
-from scheduler.transactions.database_parts import instance_of
 
 
 async def claim_server(job: Job) -> Outcome:
@@ -130,6 +130,7 @@ async def create_server(job: Job) -> Outcome:
     held, _ = await job.holds(server.id)
     if held is None or held.host is None:
         return Outcome(Event.NEXT, f"server {server.id} has no claim")
+    await require_no_hidden_volume(job)
     image = await from_image.read_image(job, server.image_id) if server.image_id else None
     pool_id = job.task.data.pool
     managed = await job.tools.database.look_up(lambda connection: read_ports_to_build(connection, server.id))
@@ -255,15 +256,6 @@ async def start_server(job: Job) -> Outcome:
         state = STATES[(await hypervisor.power(server.id, PowerAction.START, held.host.host_id)).power]
     await clones.tidy(job)  # not earlier, because another host needs the snapshots if this one cannot start it
     return Outcome(changes=[state_change(server.id, state)])
-
-
-async def roll_back(job: Job) -> Outcome:
-    """A held build may have succeeded long ago. That of a database is held again, because its volume may have data."""
-    task = job.task
-    if task.data.was_held and await job.tools.database.look_up(lambda c: instance_of(c, task.subject)):
-        cause = f"it was held before. It has now failed, and keeps the database's volume: {task.data.reason}"
-        return Outcome(Event.ARRIVED, data=TaskData(held=cause))
-    return await destroy_server(job)
 
 
 def _describe(task: TaskRecord) -> str:

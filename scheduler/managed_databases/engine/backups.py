@@ -35,9 +35,13 @@ def repository_of(step: Step) -> RepositoryRecord:
     )
 
 
-async def has_backups(step: Step) -> bool:
-    """The store's answer. A restored record may know neither of data nor of the repository."""
-    return any(await step.tenure.repositories.moments(repository_of(step)))
+async def note_backups(step: Step) -> None:
+    """Backups prove that the volume has held data. The record may be too old to know, or the guest may be silent."""
+    if step.record.has_data or step.record.tested_id:
+        return
+    if any(await step.tenure.repositories.moments(repository := repository_of(step))):
+        await store_description(step, repository.description)
+        await step.note(has_data=True)
 
 
 async def store_description(step: Step, description: RepositoryDescription) -> None:

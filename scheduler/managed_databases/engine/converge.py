@@ -15,7 +15,7 @@ from scheduler.errors import ErrorKind, ServiceError
 from scheduler.managed_databases import secrets
 from scheduler.managed_databases.datastores import ENGINES
 from scheduler.managed_databases.engine import parts
-from scheduler.managed_databases.engine.backups import store_description
+from scheduler.managed_databases.engine.backups import note_backups, store_description
 from scheduler.managed_databases.engine.step import Step, Waiting, is_final
 from scheduler.managed_databases.guest import call_guest
 from scheduler.managed_databases.guest_protocol import Configure, JobKind, Phase, ReadStatus, Source, Store
@@ -42,6 +42,7 @@ async def converge(step: Step, grants: Grants) -> None:
     """Returns once the instance runs as its record says. Raises Waiting, ServiceError."""
     record = step.record
     await parts.converge_access(step)
+    await note_backups(step)
     await parts.create_server(step)
     if record.source.is_copy and not record.source.view:
         await _export(step)
@@ -90,6 +91,8 @@ async def configure(step: Step, grants: Grants) -> str:
     )
     digest = tenure.secrets.digest(json.dumps(asdict(wanted), sort_keys=True))
     if step.status is not None and step.status.digest != digest:
+        if reads:
+            await step.note(source=replace(record.source, is_sent=True))
         await step.call(replace(wanted, digest=digest))
     return digest
 

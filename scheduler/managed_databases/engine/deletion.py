@@ -35,7 +35,7 @@ _ARCHIVING: Final = "archiving its last transactions"
 async def delete(step: Step, grants: Grants) -> None:
     """Returns once the record is gone. Raises Waiting, ServiceError."""
     instance, record, project = step.instance, step.record, step.record.project
-    if instance.server and instance.server.state is not ServerState.DELETING and await _may_have_log(step):
+    if await _may_have_log(step):
         await _archive(step, grants)
     if instance.floating:
         await step.ask(DeleteFloatingIp(record.floating_id, project, detach=True))
@@ -57,14 +57,20 @@ async def delete(step: Step, grants: Grants) -> None:
 
 
 async def _may_have_log(step: Step) -> bool:
-    record = step.record
-    if record.tested_id or record.is_forced:
+    record, server = step.record, step.instance.server
+    # A server without a record and without tasks was not deleted. The records may be older than its build.
+    is_deleted = server.state is ServerState.DELETING if server else bool(await step.tasks(record.server_id))
+    if is_deleted or record.tested_id or record.is_forced:
         return False
-    return record.has_data or await backups.has_backups(step)
+    await backups.note_backups(step)
+    return step.record.may_have_data
 
 
 async def _archive(step: Step, grants: Grants) -> None:
     """Returns once the store has all that was committed."""
+    if (server := step.instance.server) is None or server.state is ServerState.BUILDING:
+        reason = f"the records show no finished server; see `ringstead {'task list' if server else 'reconcile'}`"
+        raise Waiting(_ARCHIVING, fault=_unarchived(reason), pause_s=RETRY_S)
     try:
         await parts.grow_volume(step)
         await parts.start_server(step)

@@ -13,7 +13,6 @@ from scheduler.errors import ErrorKind, ServiceError
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.servers.new_server import BlockDevice, NewServer
 from scheduler.managed_databases.datastores import ENGINES
-from scheduler.managed_databases.engine.backups import has_backups
 from scheduler.managed_databases.engine.step import Step, Waiting
 from scheduler.managed_databases.instances import free_host_name, part_name, root_bytes
 from scheduler.networks.operations.notes import Notes
@@ -73,9 +72,10 @@ async def create_server(step: Step) -> None:
     """Returns once the server has been built. Its volume is part of the build, so that both fit on one host."""
     record, server, stage = step.record, step.instance.server, "creating its server"
     if server is None and record.has_data:
-        raise ServiceError(ErrorKind.CONFLICT, "its server is gone; restore the instance from its backups")
+        message = "its server has no record; see `ringstead reconcile`, or restore the instance from its backups"
+        raise ServiceError(ErrorKind.CONFLICT, message)
     if server is None:
-        await _require_no_disk(step)
+        _require_no_disk(step)
         host_name, disk_bytes = await step.read(lambda c: (free_host_name(c, record), root_bytes(c, record.image_id)))
         wanted = NewServer(
             f"{displayed(record)[:252]}-db",  # Trove's clients search for the instance's whole name
@@ -103,7 +103,7 @@ async def create_server(step: Step) -> None:
         await step.ask(SetServer(server.id, record.project, Restart.ALWAYS.value))
 
 
-async def _require_no_disk(step: Step) -> None:
+def _require_no_disk(step: Step) -> None:
     """The records may be older than the hosts. A build would take over the volume, and its rollback would delete it."""
     for link in step.tenure.tools.pools.links.values():
         if link.inventory is None and program_verbs(link.hypervisor):
@@ -111,9 +111,6 @@ async def _require_no_disk(step: Step) -> None:
         if link.inventory and any(disk.disk_id == step.record.volume_id for disk in link.inventory.disks):
             message = "the hosts have its volume, but the controller's records are older; see `ringstead reconcile`"
             raise ServiceError(ErrorKind.CONFLICT, message)
-    if await has_backups(step):  # the volume's host may be away
-        message = "the store has its backups, but the controller's records are older; run `ringstead database recover`"
-        raise ServiceError(ErrorKind.CONFLICT, message)
 
 
 async def change_server(step: Step) -> None:

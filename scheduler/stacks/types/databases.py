@@ -147,7 +147,7 @@ class Instance(ResourceType):
 
     async def data_at_risk(self, resource: Resource) -> str:
         details = await _details(resource)
-        if details is None or not details.record.has_data or details.record.state is DatabaseState.DELETING:
+        if details is None or not details.record.may_have_data or details.record.state is DatabaseState.DELETING:
             return ""
         return f"database instance {shown_name(details.record)}"
 

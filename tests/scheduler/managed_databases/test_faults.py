@@ -1,5 +1,7 @@
 """Faults that the simulator's area `databases` meets only in rare seeds."""
 
+from dataclasses import replace
+
 import pytest
 import trio
 
@@ -10,6 +12,7 @@ from scheduler.records.databases import DatabaseRecord, DatabaseState
 from scheduler.records.types import TaskRecord
 from scheduler.requests import databases as requests
 from scheduler.requests.tasks import RunTask
+from tests.support.database_models import ModelGuest
 from tests.support.databases import GIB, OPERATOR, database_cloud
 
 pytestmark = pytest.mark.slow
@@ -47,6 +50,7 @@ async def test_older_records_build_nothing_on_a_volume_with_data(autojump_clock)
         saved, shop = cloud.world.save(), await cloud.settled("shop")
         cloud.scope.cancel()
         cloud.world.go_back(saved)
+        cloud.repositories.buckets.clear()  # or the backups would show the data
         await cloud.start()
         cloud.controller.tools.pools.links["p1"].inventory = None
         assert "`ringstead reconcile`" in (await cloud.settled("shop")).record.fault
@@ -55,7 +59,7 @@ async def test_older_records_build_nothing_on_a_volume_with_data(autojump_clock)
 
 
 async def test_older_records_build_nothing_while_the_volumes_host_is_away(autojump_clock):
-    """The backups show that the instance has had data."""
+    """The backups show that the instance has had data. They can be restored, and a deletion needs force."""
     async with database_cloud() as cloud:
         await cloud.ask(SHOP)
         saved, _ = cloud.world.save(), await cloud.settled("shop")
@@ -64,8 +68,61 @@ async def test_older_records_build_nothing_while_the_volumes_host_is_away(autoju
         cloud.pool.vms.clear()
         cloud.pool.disks.clear()
         await cloud.start()
-        assert "`ringstead database recover`" in (await cloud.settled("shop")).record.fault
+        assert "restore the instance" in (await cloud.settled("shop")).record.fault
         assert cloud.world.records(TaskRecord) == []
+        await cloud.create("again", source="shop")
+        await assert_deletion_waits(cloud, "shop")
+        await cloud.delete("shop", force=True)
+
+
+async def assert_deletion_waits(cloud, name):
+    await cloud.ask(requests.DeleteDatabase(name, "demo"))
+    await trio.sleep(40)
+    assert "--force" in (await cloud.show(name)).record.fault
+
+
+async def test_a_held_build_makes_no_second_volume(autojump_clock):
+    """The host that has the first one is away."""
+    saved = []
+
+    async def step(*_):
+        if not saved and cloud.world.records(TaskRecord):
+            saved.append(cloud.world.save())
+
+    async with database_cloud() as cloud:
+        cloud.scope.cancel()
+        await cloud.start(step=step)
+        await cloud.create("shop")
+        cloud.scope.cancel()
+        cloud.world.go_back(held_tasks.with_tasks_held(saved[0], held_tasks.RESTORED))
+        host = cloud.pool.vms.popitem()[1].host
+        cloud.pool.hosts[host] = replace(cloud.pool.hosts[host], live=False)
+        cloud.pool.disks.clear()
+        await cloud.start()
+        await cloud.ask(RunTask(1), OPERATOR)
+        await trio.sleep(30)
+        assert "a host that does not answer" in (await cloud.show("shop")).record.fault
+        assert not cloud.pool.disks
+        await assert_deletion_waits(cloud, "shop")
+
+
+async def test_a_restore_whose_guest_fell_silent_may_have_data(autojump_clock, monkeypatch):
+    """The guest has its source, so its users may have committed since. It has taken no backup yet."""
+    answer = ModelGuest.answer
+
+    def fall_silent(guest, verb, call):
+        guest.is_silent |= verb == "Configure" and bool(call["source"])
+        return answer(guest, verb, call)
+
+    async with database_cloud() as cloud:
+        await cloud.create("shop")
+        await cloud.delete("shop")
+        monkeypatch.setattr(ModelGuest, "answer", fall_silent)
+        monkeypatch.setattr(ModelGuest, "_archive", lambda _: False)
+        await cloud.ask(requests.CreateDatabase("again", "demo", source="shop"))
+        await trio.sleep(10)
+        assert not (await cloud.show("again")).record.has_data
+        await assert_deletion_waits(cloud, "again")
 
 
 @pytest.mark.parametrize("stage", ["create", "start", "undo"])

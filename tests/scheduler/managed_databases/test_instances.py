@@ -200,7 +200,7 @@ async def test_a_volume_that_has_held_data_is_not_filled_again(autojump_clock):
         with cloud.world.engine.begin() as connection:
             store.remove(connection, ServerRecord, shop.record.server_id)
         await cloud.ask(requests.RestartDatabase("shop", "demo"))
-        assert "server is gone" in (await cloud.settled("shop")).record.fault
+        assert "server has no record" in (await cloud.settled("shop")).record.fault
         assert (guest.creation_count, len(cloud.world.records(VolumeRecord))) == (1, 1)
 
 
