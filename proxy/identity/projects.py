@@ -165,7 +165,9 @@ class Projects:
                 page = await store.list_containers(account, ListQuery(limit=1))
                 if page.items:
                     where = f" in the account {account}" if account.startswith(SERVICE_PREFIX) else ""
-                    raise Conflict(f"project {name} still has buckets{where}; delete them first")
+                    is_database = page.items[0].name.startswith(b"database-")
+                    how = ". `ringstead database purge` deletes a database's backups" if is_database else ""
+                    raise Conflict(f"project {name} still has buckets{where}; delete them first{how}")
                 if page.account.consistency.degraded:
                     raise Unavailable(f"too few devices answer to show that project {name} has no buckets; retry")
 

@@ -111,6 +111,13 @@ async def test_a_degraded_listing_does_not_show_that_a_project_is_empty() -> Non
             await world.projects.check_deletable("old")
 
 
+async def test_backups_that_stop_a_deletion_are_named(world: World) -> None:
+    """Members can't delete that bucket, so the refusal says what does."""
+    await world.identity.store.create_container("AUTH_old", b"database-1", {})
+    with pytest.raises(Conflict, match="ringstead database purge"):
+        await world.projects.check_deletable("old")
+
+
 async def test_a_bucket_that_is_created_meanwhile_stops_the_deletion(world: World) -> None:
     """A later project would inherit it. Enabling the project makes it usable again."""
     with pytest.raises(Conflict, match="still has buckets"):
