@@ -47,13 +47,14 @@ def with_kills(ringstead: Operator, line: str) -> tuple[dict, list[str]]:
                 True,
             )
             assert not (is_settled and fault), fault
-            if stage not in stages and not is_settled:
+            if stage not in stages and not is_settled and cluster.processes("controller")[0].pid:
                 stages.append(stage)
                 cluster.kill("controller")
             return is_settled
         return False
 
     until(has_ended, lambda: stages, poll_s=0.05, timeout_s=900)
+    cluster.wait_ready()
     until(lambda: ringstead.attempt("database list").code == 0, "the controller answers", poll_s=1)
     print(f"killed at {stages}")
     return answer, stages
@@ -65,7 +66,7 @@ def test_create_resize_restore_and_delete_finish_by_themselves(ringstead: Operat
     assert {"creating its server", "waiting for its guest"} <= {*stages}
     client = Client(noted_pid(ringstead.cluster.folder.switch), tmp_path, created["login"])
     shop = ringstead.json("database show shop")
-    assert shop["survives_host"] is False
+    until(lambda: ringstead.json("database show shop")["survives_host"] is False, "it has one copy", poll_s=1)
     client.column(shop, "CREATE TABLE kept AS SELECT 42 AS number")
 
     ringstead("flavor create larger --memory 640M --vcpus 1 --disk 1G")
