@@ -46,6 +46,8 @@ async def find_source(request: CreateDatabase, context: Context) -> tuple[Reposi
         await _archive_now(context, repository.id)
         earliest_s, latest_s = await repositories.moments(repository)
     await context.read(lambda connection: note_moments(connection, repository.id, earliest_s, latest_s))
+    if not latest_s and repository.description.deleted_s:
+        raise WrongStateForThis(f"{repository.name} was deleted and has no backup, so it can't be restored")
     if not latest_s:
         raise WrongStateForThis(
             f"{repository.name} has no backup yet; wait until `ringstead database show` gives a range"
