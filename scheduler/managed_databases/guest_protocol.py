@@ -31,7 +31,7 @@ MOMENT_OBJECT: Final = "moment"
 """Below the repository's path: seconds since 1970 as decimal text. A version of this object says that the repository
 then had a base backup from before that moment, and the log up to a commit after it."""
 EXPORTS_PATH: Final = "exports"
-"""Below the repository's path: an export, under the id of its job."""
+"""Below the repository's path: the pieces of an export, under the id of its job."""
 
 
 class GuestCall(Generic[A]):

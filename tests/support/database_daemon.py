@@ -50,8 +50,8 @@ from tests.support.waiting import until
 TIMEOUT_S = 800
 PROGRAMS = max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
 needs_postgresql = pytest.mark.skipif(
-    not (PROGRAMS and shutil.which("pgbackrest") and shutil.which("zstd")),
-    reason="needs PostgreSQL, pgbackrest and zstd",
+    not (PROGRAMS and shutil.which("pgbackrest")),
+    reason="needs PostgreSQL and pgbackrest",
 )
 
 

@@ -37,7 +37,6 @@ PROGRAMS: Final = (
     "resize2fs",
     "pgbackrest",
     "setpriv",
-    "zstd",
     "nc.openbsd",
     "locale",
 )

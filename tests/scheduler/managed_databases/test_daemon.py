@@ -13,8 +13,9 @@ from dataclasses import replace
 import psycopg
 import pytest
 
-from scheduler.managed_databases.daemon.errors import GuestError
-from scheduler.managed_databases.daemon.postgresql import backups
+from scheduler.managed_databases.daemon.errors import GuestError, ProgramError
+from scheduler.managed_databases.daemon.postgresql import backups, dumps, pgbackrest
+from scheduler.managed_databases.daemon.postgresql.connection import connect
 from scheduler.managed_databases.guest_protocol import (
     Add,
     ChangeUser,
@@ -249,8 +250,9 @@ def test_a_stalled_archive_is_not_fed(shop: LocalDaemon, monkeypatch: pytest.Mon
         os.kill(archiver, signal.SIGCONT)
 
 
-def test_only_a_whole_export_is_imported(shop: LocalDaemon, make: Make, store: SecureStore) -> None:
+def test_only_a_whole_export_is_imported(shop: LocalDaemon, make: Make, store: SecureStore, monkeypatch) -> None:
     """The copy has the users, their rights and the rows, whatever a database's owner has set."""
+    monkeypatch.setattr(dumps, "PIECE_BYTES", 2000)
     shop.call(SetRoot(SECRET))
     for setting in ("default_transaction_read_only = on", "role = ann"):
         shop.sql("postgres", "postgres", f"ALTER DATABASE shop SET {setting}")
@@ -261,6 +263,32 @@ def test_only_a_whole_export_is_imported(shop: LocalDaemon, make: Make, store: S
     assert copy.sql("ann", "shop", "INSERT INTO t DEFAULT VALUES RETURNING n") == 2
     refuses(copy, "ann", "postgres", "permission denied")
 
-    whole = store.s3.get_object(Bucket=bucket, Key=f"repo/exports/{name}")["Body"].read()
-    store.s3.put_object(Bucket=bucket, Key="repo/exports/cut", Body=whole[:-20])
-    assert not make(Source("import", bucket, "repo", name="cut")).configure(Phase.FAILED).has_data
+    key, repository = f"repo/exports/{name}.000001.gz", shop.instance._backups.repository
+    whole = store.s3.get_object(Bucket=bucket, Key=key)["Body"].read()
+    dumps.export(repository, name)
+    for body, words in ((whole, "replaced"), (whole[:-20], "damaged")):
+        store.s3.put_object(Bucket=bucket, Key=key, Body=body)
+        with pytest.raises(GuestError, match=words):
+            list(dumps._pieces(repository, name))
+    store.s3.delete_object(Bucket=bucket, Key=key)
+    assert not make(Source("import", bucket, "repo", name=name)).configure(Phase.FAILED).has_data
+
+
+def test_an_export_uploads_only_what_it_has(shop: LocalDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
+    """No transfer waits for the dump, and one that fails is repeated. A dump that fails leaves no last piece."""
+    monkeypatch.setattr(dumps, "RETRY_S", 0.0)
+    repository, run, errors = shop.instance._backups.repository, pgbackrest.Repository.run, [ProgramError("503", 39)]
+
+    def fail_once(self, *arguments, **more):
+        if errors and arguments[-1].endswith(".gz"):
+            raise errors.pop()
+        return run(self, *arguments, **more)
+
+    monkeypatch.setattr(pgbackrest.Repository, "run", fail_once)
+    with connect(shop.machine, "shop") as holder, monkeypatch.context() as briefly:
+        holder.query("BEGIN; LOCK public.t")
+        briefly.setattr(dumps, "LOCK_WAIT_MS", 100)
+        assert "pg_dumpall failed" in shop.job(JobKind.EXPORT, "failed").text
+    assert errors
+    assert b"CREATE TABLE" in b"".join(dumps._pieces(repository, shop.job(JobKind.EXPORT).id))
+    assert not errors
