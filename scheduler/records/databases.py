@@ -158,8 +158,8 @@ class DatabaseRecord:
 
     @property
     def may_have_data(self) -> bool:
-        """A silent guest may have finished its restore, and then lets the restored users in."""
-        return self.has_data or (self.source.is_sent and not self.report.phase)
+        """A guest may have finished its restore unseen, and then lets the restored users in."""
+        return self.has_data or self.source.is_sent
 
     @property
     def part_ids(self) -> tuple[str, ...]:

@@ -44,7 +44,7 @@ async def converge(step: Step, grants: Grants) -> None:
     await parts.converge_access(step)
     await note_backups(step)
     await parts.create_server(step)
-    if record.source.is_copy and not record.source.view:
+    if record.source.is_copy and not (record.source.view or step.record.has_data):
         await _export(step)
     try:
         if not record.tested_id:
@@ -171,9 +171,13 @@ async def _restart(step: Step, digest: str) -> None:
 async def _await_guest(step: Step, digest: str) -> None:
     record, status = step.record, step.status
     if status is None:
-        if step.silent_s > SILENT_S_MAX:
-            raise ServiceError(ErrorKind.CONFLICT, f"its guest has not answered for {SILENT_S_MAX / 60:.0f} minutes")
-        raise Waiting("waiting for its guest")
+        is_overdue = step.silent_s > SILENT_S_MAX
+        fault = f"its guest has not answered for {SILENT_S_MAX / 60:.0f} minutes" if is_overdue else ""
+        # A failed creation is never looked at again, but this guest may return with its restore finished.
+        is_undecided = record.may_have_data and not (record.has_data or record.tested_id)
+        if is_overdue and not is_undecided:
+            raise ServiceError(ErrorKind.CONFLICT, fault)
+        raise Waiting("waiting for its guest", fault=fault)
     overdue = (status.error or "its guest makes no progress") if step.waited_s > PATIENCE_S else ""
     if status.digest != digest:
         raise Waiting("configuring its guest", fault=overdue)

@@ -63,7 +63,8 @@ async def _may_have_log(step: Step) -> bool:
     if is_deleted or record.tested_id or record.is_forced:
         return False
     await backups.note_backups(step)
-    return step.record.may_have_data
+    is_volume_mounted = step.status is not None and step.status.disk_bytes > 0
+    return step.record.has_data if is_volume_mounted else step.record.may_have_data
 
 
 async def _archive(step: Step, grants: Grants) -> None:

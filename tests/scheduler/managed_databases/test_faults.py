@@ -8,6 +8,8 @@ import trio
 from ringstead.control_data import held_tasks
 from scheduler.drivers.hypervisor import NextHost, Refused
 from scheduler.managed_databases.engine.lease import LEASE_S
+from scheduler.managed_databases.guest_protocol import Phase, Status
+from scheduler.records import store
 from scheduler.records.databases import DatabaseRecord, DatabaseState
 from scheduler.records.types import TaskRecord
 from scheduler.requests import databases as requests
@@ -119,10 +121,19 @@ async def test_a_restore_whose_guest_fell_silent_may_have_data(autojump_clock, m
         await cloud.delete("shop")
         monkeypatch.setattr(ModelGuest, "answer", fall_silent)
         monkeypatch.setattr(ModelGuest, "_archive", lambda _: False)
+        monkeypatch.setattr("scheduler.managed_databases.engine.converge.SILENT_S_MAX", 10)
         await cloud.ask(requests.CreateDatabase("again", "demo", source="shop"))
-        await trio.sleep(10)
-        assert not (await cloud.show("again")).record.has_data
+        await trio.sleep(40)
+        again = await cloud.show("again")
+        assert (again.record.has_data, again.record.state) == (False, DatabaseState.BUILDING)
+        assert "has not answered" in again.record.fault
         await assert_deletion_waits(cloud, "again")
+
+        monkeypatch.setattr(ModelGuest, "answer", answer)
+        monkeypatch.setattr(ModelGuest, "status", lambda *_: Status(Phase.STARTING))  # its volume is not mounted yet
+        cloud.guest(again).is_silent = False
+        await trio.sleep(40)
+        assert (await cloud.show("again")).record.report.phase == "starting"
 
 
 @pytest.mark.parametrize("stage", ["create", "start", "undo"])
@@ -172,6 +183,19 @@ async def test_a_copy_of_a_silent_instance_fails(autojump_clock, monkeypatch):
         await cloud.ask(requests.UpgradeDatabase("shop", "demo", "16", "new"))
         assert (await cloud.settled("new")).record.state is DatabaseState.ERROR
         await cloud.delete("shop", force=True)
+
+
+async def test_a_finished_copy_needs_no_export(autojump_clock):
+    """The records are from before its export, and its source is gone."""
+    async with database_cloud() as cloud:
+        await cloud.create("shop")
+        await cloud.add_image("16.1")
+        new = (await cloud.do(requests.UpgradeDatabase("shop", "demo", "16", "new"))).record
+        await cloud.delete("shop")
+        with cloud.world.engine.begin() as connection:
+            store.change(connection, DatabaseRecord, new.id, source=replace(new.source, view=""))
+        await cloud.ask(requests.RestartDatabase("new", "demo"))
+        assert not (await cloud.settled("new")).record.fault
 
 
 async def test_a_wrong_clock_starts_no_test_restore(autojump_clock):
