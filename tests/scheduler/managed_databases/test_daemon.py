@@ -7,13 +7,15 @@ import signal
 import socket
 import struct
 import time
+import tracemalloc
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from unittest.mock import Mock
 
 import psycopg
 import pytest
 
-from scheduler.managed_databases.daemon.errors import GuestError, ProgramError
+from scheduler.managed_databases.daemon.errors import GuestError
 from scheduler.managed_databases.daemon.postgresql import backups, dumps, pgbackrest
 from scheduler.managed_databases.daemon.postgresql.connection import connect
 from scheduler.managed_databases.guest_protocol import (
@@ -253,6 +255,8 @@ def test_a_stalled_archive_is_not_fed(shop: LocalDaemon, monkeypatch: pytest.Mon
 def test_only_a_whole_export_is_imported(shop: LocalDaemon, make: Make, store: SecureStore, monkeypatch) -> None:
     """The copy has the users, their rights and the rows, whatever a database's owner has set."""
     monkeypatch.setattr(dumps, "PIECE_BYTES", 2000)
+    monkeypatch.setattr(dumps, "TRY_COUNT", 1)
+    monkeypatch.setattr(dumps, "RETRY_S", 0.0)
     shop.call(SetRoot(SECRET))
     for setting in ("default_transaction_read_only = on", "role = ann"):
         shop.sql("postgres", "postgres", f"ALTER DATABASE shop SET {setting}")
@@ -277,18 +281,30 @@ def test_only_a_whole_export_is_imported(shop: LocalDaemon, make: Make, store: S
 def test_an_export_uploads_only_what_it_has(shop: LocalDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
     """No transfer waits for the dump, and one that fails is repeated. A dump that fails leaves no last piece."""
     monkeypatch.setattr(dumps, "RETRY_S", 0.0)
-    repository, run, errors = shop.instance._backups.repository, pgbackrest.Repository.run, [ProgramError("503", 39)]
+    repository, command = shop.instance._backups.repository, pgbackrest.Repository.command
+    errors = {"repo-put": ("false",), "repo-get": ("false",)}
 
-    def fail_once(self, *arguments, **more):
-        if errors and arguments[-1].endswith(".gz"):
-            raise errors.pop()
-        return run(self, *arguments, **more)
+    def fail_once(self, *arguments):
+        return (arguments[-1].endswith(".gz") and errors.pop(arguments[0], ())) or command(self, *arguments)
 
-    monkeypatch.setattr(pgbackrest.Repository, "run", fail_once)
+    monkeypatch.setattr(pgbackrest.Repository, "command", fail_once)
     with connect(shop.machine, "shop") as holder, monkeypatch.context() as briefly:
         holder.query("BEGIN; LOCK public.t")
         briefly.setattr(dumps, "LOCK_WAIT_MS", 100)
         assert "pg_dumpall failed" in shop.job(JobKind.EXPORT, "failed").text
-    assert errors
+    assert "repo-put" in errors
     assert b"CREATE TABLE" in b"".join(dumps._pieces(repository, shop.job(JobKind.EXPORT).id))
     assert not errors
+
+
+def test_a_failed_export_does_not_read_the_rest_of_the_dump(shop: LocalDaemon, monkeypatch) -> None:
+    """pg_dump outlives pg_dumpall."""
+    shop.sql("ann", "shop", "CREATE TABLE wide AS SELECT repeat('x', 1000000) FROM generate_series(1, 60)")
+    monkeypatch.setattr(dumps, "PIECE_BYTES", 100_000)
+    monkeypatch.setattr(dumps, "_put", Mock(side_effect=GuestError("the store is away")))
+    tracemalloc.start()
+    try:
+        assert "away" in shop.job(JobKind.EXPORT, "failed").text
+        assert tracemalloc.get_traced_memory()[1] < 30 << 20
+    finally:
+        tracemalloc.stop()

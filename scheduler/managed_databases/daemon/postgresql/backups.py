@@ -14,7 +14,6 @@ Invariants:
 
 from __future__ import annotations
 
-import json
 import re
 import time
 from collections.abc import Sequence
@@ -26,14 +25,13 @@ from scheduler.managed_databases.daemon.log import Log
 from scheduler.managed_databases.daemon.machine import Machine, replace_file
 from scheduler.managed_databases.daemon.postgresql.connection import Connection, connect
 from scheduler.managed_databases.daemon.postgresql.pgbackrest import Repository
-from scheduler.managed_databases.guest_protocol import EXPORTS_PATH, MOMENT_OBJECT, REPOSITORY_PATH, Backup, Configure
+from scheduler.managed_databases.guest_protocol import MOMENT_OBJECT, REPOSITORY_PATH, Backup, Configure
 
 MOMENT_EVERY_S: Final = 60.0
 CHECK_EVERY_S: Final = 3600.0
 """How often the whole archive is listed, to find a lost segment."""
 STALL_S_MAX: Final = 600.0
-DAY_S: Final = 86400
-FULL_EVERY_S: Final = 7 * DAY_S
+FULL_EVERY_S: Final = 7 * 86400
 DAMAGE_CODES: Final = (26, 28, 29, 40, 44, 51, 55)
 """pgBackRest's errors for a wrong checksum, an invalid file or format, leftovers, another cluster, and a missing file."""
 
@@ -219,6 +217,3 @@ class Backups:
     def _expire(self) -> None:
         self.repository.run("expire")
         self.known = self.repository.backups()
-        for name, found in json.loads(self.repository.run("repo-ls", "--output=json", EXPORTS_PATH)).items():
-            if found["type"] == "file" and found["time"] < time.time() - DAY_S:
-                self.repository.run("repo-rm", f"{EXPORTS_PATH}/{name}")

@@ -17,10 +17,10 @@ import subprocess
 import tempfile
 import zlib
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import IO, Final
 
-from scheduler.managed_databases.daemon.errors import GuestError, ProgramError
+from scheduler.managed_databases.daemon.errors import GuestError
 from scheduler.managed_databases.daemon.machine import Machine, check_exit
 from scheduler.managed_databases.daemon.postgresql.connection import SESSION, SUPERUSER
 from scheduler.managed_databases.daemon.postgresql.pgbackrest import Repository
@@ -29,7 +29,8 @@ from scheduler.managed_databases.guest_protocol import EXPORTS_PATH
 EXISTING_ROLE: Final = f'\nCREATE ROLE "{SUPERUSER}";\n'.encode()
 PIECE_BYTES: Final = 16 << 20
 LOCK_WAIT_MS: Final = 120_000
-RETRY_COUNT, RETRY_S = 20, 5.0
+TRY_COUNT: Final = 20
+RETRY_S: Final = 5.0
 _GZIP: Final = 16 + zlib.MAX_WBITS
 _OPTIONS: Final = " ".join(f"--{k}={v}".replace(" ", r"\ ") for k, v in SESSION.items() if k != "client_encoding")
 """Each database is dumped in its own encoding."""
@@ -60,24 +61,27 @@ def _paths(name: str) -> Iterator[str]:
     return (f"{EXPORTS_PATH}/{name}.{index:06}.gz" for index in itertools.count())
 
 
-def _put(repository: Repository, path: str, content: bytes) -> None:
-    packed = zlib.compress(content, 1, _GZIP)
-    for _ in range(RETRY_COUNT):
-        with suppress(ProgramError):
-            repository.run("repo-put", path, given=packed)
-            return
+def _transfer(repository: Repository, command: str, path: str, given: bytes = b"") -> bytes:
+    """It outlasts a short outage of the store, which would otherwise waste hours of work."""
+    for _ in range(TRY_COUNT):
+        process = repository.machine.start(*repository.command(command, path), stdin=subprocess.PIPE)
+        output, errors = process.communicate(given)
+        if process.returncode == 0:
+            break
         repository.machine.pause(RETRY_S)
-    repository.run("repo-put", path, given=packed)
+    check_exit("pgbackrest", process.returncode, errors)
+    return output
+
+
+def _put(repository: Repository, path: str, content: bytes) -> None:
+    _transfer(repository, "repo-put", path, zlib.compress(content, 1, _GZIP))
 
 
 def _pieces(repository: Repository, name: str) -> Iterator[bytes]:
     headings = set()
     for path in _paths(name):
-        download = repository.machine.start(*repository.command("repo-get", path))
-        packed, errors = download.communicate()
-        check_exit("pgbackrest", download.returncode, errors)
         try:
-            heading, _, piece = zlib.decompress(packed, _GZIP).partition(b"\n")
+            heading, _, piece = zlib.decompress(_transfer(repository, "repo-get", path), _GZIP).partition(b"\n")
         except zlib.error as error:
             raise GuestError(f"the export is damaged: {error}") from None
         headings.add(heading)
@@ -104,6 +108,7 @@ def _client(machine: Machine, program: str, *options: str) -> Iterator[tuple[IO[
             has_ended_early = True
         except BaseException:
             process.kill()
+            process.stdout.close()  # ends its children, whose output would fill the memory
             raise
         finally:
             process.communicate()
