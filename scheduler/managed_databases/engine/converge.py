@@ -180,7 +180,8 @@ async def _await_guest(step: Step, digest: str) -> None:
         raise Waiting("waiting for its guest", fault=fault)
     overdue = (status.error or "its guest makes no progress") if step.waited_s > PATIENCE_S else ""
     if status.digest != digest:
-        raise Waiting("configuring its guest", fault=overdue)
+        has_waited_for_source = record.source.repository_id and record.state is DatabaseState.BUILDING
+        raise Waiting("configuring its guest", fault=status.error if has_waited_for_source else overdue)
     if status.phase is Phase.FAILED and record.has_data and step.waited_s < PATIENCE_S:
         raise Waiting("starting")  # the guest tries again, and this change may be the remedy
     if status.phase is Phase.FAILED:
