@@ -89,16 +89,18 @@ def resize(session: Session, instance: str, flavor: str, size_bytes: int | None,
 @change_command
 def delete(session: Session, instance: str, force: bool, yes: bool, project: str) -> None:
     """Delete an instance. Its backups stay until their retention ends."""
-    record = session.send(databases.ShowDatabase(instance, project))["answer"]["record"]
+    shown = session.send(databases.ShowDatabase(instance, project))["answer"]
+    record, is_all_lost = shown["record"], force and not (shown["repository"] or {}).get("latest_s")
     name, kept = record["name"], count_text(record["retention_days"], "day")
     loss = ", without what is not archived yet" * force
-    confirm(f"Delete database {name}? Its backups stay for {kept}{loss}.", yes)
+    outcome = "It has no backup yet, so all its data is lost" if is_all_lost else f"Its backups stay for {kept}{loss}"
+    confirm(f"Delete database {name}? {outcome}.", yes)
     details = session.send(databases.DeleteDatabase(record["id"], project, force))["answer"]
     if session.wait:
         follow_deletion(session, details)
         details["record"]["state"] = "deleted"
     session.say(details, f"database {name}: {details['record']['state']}")
-    if record["has_data"]:
+    if record["has_data"] and not is_all_lost:
         note(f"its backups stay for {kept}; `{command_text('restore', record, '--as NEW')}` restores them")
 
 

@@ -343,3 +343,11 @@ async def test_a_name_in_two_projects_is_not_taken_for_a_deleted_instance(cloud)
     with cloud.world.engine.begin() as connection:
         store.add(connection, replace(shop.record, project="other", **ids))
     assert "deleted" not in await run("show shop --project ''", 2)
+
+
+@pytest.mark.slow
+async def test_a_forced_deletion_promises_no_backup_that_does_not_exist(cloud, monkeypatch):
+    """Its first backup has not ended."""
+    monkeypatch.setattr(ModelGuest, "_archive", lambda _: False)
+    await cloud.create("shop")
+    assert "backups stay" not in await run("delete shop --force --wait")
