@@ -1,6 +1,7 @@
 """Faults that the simulator's area `databases` meets only in rare seeds."""
 
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -8,6 +9,7 @@ import trio
 from ringstead.control_data import held_tasks
 from scheduler.drivers.hypervisor import NextHost, Refused
 from scheduler.managed_databases.engine.lease import LEASE_S
+from scheduler.managed_databases.engine.step import Step
 from scheduler.managed_databases.guest_protocol import Phase, Status
 from scheduler.records import store
 from scheduler.records.databases import DatabaseRecord, DatabaseState
@@ -206,3 +208,13 @@ async def test_a_wrong_clock_starts_no_test_restore(autojump_clock):
         await cloud.start(now_s=lambda: cloud.world.now_s() + 1e8, is_time_agreed=lambda: False)
         await trio.sleep(40)
         assert [each.last_test.at_s for each in cloud.world.records(DatabaseRecord)] == [0]
+
+
+async def test_a_long_restore_has_no_fault(autojump_clock, monkeypatch):
+    """A fault would make it count as stuck, and end the command that waits for it."""
+    async with database_cloud() as cloud:
+        await cloud.create("shop")
+        monkeypatch.setattr("scheduler.managed_databases.engine.converge.PATIENCE_S", -1)
+        with patch.object(Step, "conclude", autospec=True, side_effect=Step.conclude) as conclude:
+            await cloud.create("again", source="shop")
+        assert {each.kwargs["fault"] for each in conclude.call_args_list} == {""}
