@@ -12,7 +12,7 @@ import pytest
 from scheduler.managed_databases.daemon import log, volume, wire
 from scheduler.managed_databases.daemon.clock import Clock
 from scheduler.managed_databases.daemon.errors import GuestError
-from scheduler.managed_databases.daemon.postgresql.backups import DAY_S, is_full_due
+from scheduler.managed_databases.daemon.postgresql.backups import is_full_due
 from scheduler.managed_databases.daemon.postgresql.pgbackrest import usable_backups
 from scheduler.managed_databases.daemon.postgresql.preparation import time_text
 from scheduler.managed_databases.daemon.postgresql.server import access_file, settings_file
@@ -123,7 +123,7 @@ def test_backups_count_only_with_their_log() -> None:
     backups = usable_backups({"archive": [{"min": "03"}], "backup": listed})
     assert backups == (Backup(True, 9, 5), Backup(False, 9, 5))
     assert usable_backups({"archive": [{"min": None}], "backup": listed}) == ()
-    assert [is_full_due(backups, days * DAY_S) for days in (6, 8)] == [False, True]
+    assert [is_full_due(backups, days * 86400) for days in (6, 8)] == [False, True]
 
 
 def test_a_target_keeps_its_microseconds() -> None:
