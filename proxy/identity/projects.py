@@ -40,7 +40,7 @@ from proxy.identity.users import (
 )
 from proxy.store.bucket_settings.site_rules import DATABASES_REMOTE
 from proxy.store.listings.accounts import ACCOUNT_ACL
-from proxy.store.model import AccountDeleted, ListQuery, NoSuchAccount, Unavailable
+from proxy.store.model import AccountDeleted, ListedContainer, ListQuery, NoSuchAccount, Unavailable
 from proxy.store.names import SERVICE_PREFIX, accounts_of
 from proxy.store.records.stored import StoredRecords
 
@@ -165,7 +165,8 @@ class Projects:
                 page = await store.list_containers(account, ListQuery(limit=1))
                 if page.items:
                     where = f" in the account {account}" if account.startswith(SERVICE_PREFIX) else ""
-                    is_database = page.items[0].name.startswith(b"database-")
+                    first = page.items[0]
+                    is_database = isinstance(first, ListedContainer) and first.name.startswith(b"database-")
                     how = ". `ringstead database purge` deletes a database's backups" if is_database else ""
                     raise Conflict(f"project {name} still has buckets{where}; delete them first{how}")
                 if page.account.consistency.degraded:
