@@ -99,9 +99,14 @@ async def stored(small, settings, data=b"data", **request):
     await small.store.create_container(ACCOUNT, b"c", settings)
     version = await put(small.store, b"x", data, **request)
     key = stored_name(X, version or NULL).key
+    await until_on_all_primaries(small, key)
+    return version or None, key
+
+
+async def until_on_all_primaries(small, key):
+    """An upload returns once a quorum has it. Wait for the other primaries."""
     while None in await entries(small, key):
         pass
-    return version or None, key
 
 
 async def entries(small, key):

@@ -40,7 +40,7 @@ from storage_node.wire.operations import (
     UpdateHeldObject,
     UpdateObject,
 )
-from tests.proxy.store.test_failed_writes import ahead, entries, only_first_takes
+from tests.proxy.store.test_failed_writes import ahead, only_first_takes, until_on_all_primaries
 from tests.support.bodies import ACCOUNT, BUCKET, CODED, MIB, all_fragments, get, make_bucket, put, some_bytes
 from tests.support.peers import running_peers
 from tests.support.small_cluster import small_cluster
@@ -249,8 +249,7 @@ async def test_a_failed_conversion_does_not_undo_a_later_change(monkeypatch, siz
     async with small_cluster(local=False) as small:
         await make_bucket(small, None)
         await put(small, b"a", DATA[:size_bytes])
-        while None in await entries(small, NAME.key):  # the upload waits only for a quorum
-            pass
+        await until_on_all_primaries(small, NAME.key)
         placement, lonely = small.cluster.place(NAME.key), small.primaries(NAME.key)[0]
 
         async def reach_one_replica(hold, operation, *_):
@@ -278,8 +277,7 @@ async def test_a_failed_update_does_not_undo_a_later_conversion():
     async with small_cluster(local=False) as small:
         await make_bucket(small, None)
         await put(small, b"a", DATA)
-        while None in await entries(small, NAME.key):  # the upload waits only for a quorum
-            pass
+        await until_on_all_primaries(small, NAME.key)
         lonely, other, _ = small.primaries(NAME.key)
         with only_first_takes(small, NAME.key, UpdateHeldObject), ahead(small), pytest.raises(Unavailable):
             await small.store.update_object(*NAME, {"tags": "a=1"}, None, only="tags")
