@@ -75,7 +75,7 @@ class Tenure:
 class Step:
     """`status` is None while the guest is silent.
 
-    waited_s   since the change was asked for, its last task has ended, or the guest has come back
+    waited_s   since the change was asked for, its last task has ended, or the guest has come back or first has data
     silent_s   how much of that time has passed since the guest's last answer
     """
 

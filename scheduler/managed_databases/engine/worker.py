@@ -178,7 +178,7 @@ class Worker:
             question = ReadStatus(now_s=tools.now_s() if tools.is_time_agreed() else 0.0)
             step.status = fresh if fresh and not is_new else await call_guest(tools.pools, server, question)
             self._heard_s = trio.current_time()
-            if not step.record.report.phase:
+            if not step.record.report.phase or (step.status.has_data and not step.record.has_data):  # progress
                 self._began_s = self._heard_s
         except ServiceError as failure:
             error = str(failure)

@@ -8,6 +8,7 @@ import trio
 
 from ringstead.control_data import held_tasks
 from scheduler.drivers.hypervisor import NextHost, Refused
+from scheduler.managed_databases.engine.converge import PATIENCE_S
 from scheduler.managed_databases.engine.lease import LEASE_S
 from scheduler.managed_databases.engine.step import Step
 from scheduler.managed_databases.guest_protocol import Phase, Status
@@ -217,4 +218,13 @@ async def test_a_long_restore_has_no_fault(autojump_clock, monkeypatch):
         monkeypatch.setattr("scheduler.managed_databases.engine.converge.PATIENCE_S", -1)
         with patch.object(Step, "conclude", autospec=True, side_effect=Step.conclude) as conclude:
             await cloud.create("again", source="shop")
+        assert {each.kwargs["fault"] for each in conclude.call_args_list} == {""}
+
+
+async def test_a_slow_initdb_has_no_fault(autojump_clock, monkeypatch):
+    async with database_cloud() as cloud:
+        prepare, end_s = ModelGuest._prepare, trio.current_time() + 2 * PATIENCE_S
+        monkeypatch.setattr(ModelGuest, "_prepare", lambda *args: trio.current_time() > end_s and prepare(*args))
+        with patch.object(Step, "conclude", autospec=True, side_effect=Step.conclude) as conclude:
+            await cloud.create("shop")
         assert {each.kwargs["fault"] for each in conclude.call_args_list} == {""}
