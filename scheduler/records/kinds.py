@@ -370,9 +370,21 @@ KINDS: Final = (
         quota=Quota("database_configurations", 1000),
     ),
     Kind("datastore", None, name="datastore", owner=Owner.CLOUD),
+    Kind(
+        "machine",
+        Stored("scheduler.records.machines.MachineRecord", "machines", unique=("name",), indexed="node", wide="log"),
+        name="machine",
+        listing=Listing("ListMachines", by_project=False),
+    ),
+    Kind(
+        "machine port",
+        Stored("scheduler.records.machines.MachinePortRecord", "machine_ports", unique=("mac",), indexed="machine_id"),
+        name="machine-port",
+    ),
     # Parts of resources, and internal records.
     Kind("database", Stored("scheduler.records.databases.RepositoryRecord", "database_repositories")),
     Kind("database secret", Stored("scheduler.records.databases.DatabaseSecretsRecord", "database_secrets")),
+    Kind("installer", Stored("scheduler.records.machines.InstallerRecord", "machine_installers", wide="log")),
     Kind("database lease", Stored("scheduler.records.databases.DatabaseLeaseRecord", "database_leases")),
     Kind("stack source", Stored("scheduler.records.stacks.StackSourceRecord", "stack_sources", indexed="root_id")),
     Kind(

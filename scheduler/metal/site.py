@@ -1,0 +1,82 @@
+"""What machines need of the cluster around the controller. The controller's service implements it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Protocol
+
+from scheduler.errors import SchedulerError
+from scheduler.metal.protocol import Download
+from scheduler.records.types import ImageRecord
+
+
+class SiteUnavailable(SchedulerError):
+    """The store's: it cannot answer now."""
+
+
+@dataclass(frozen=True, slots=True)
+class SiteNode:
+    """A member of the cluster.
+
+    zone         as `node join --zone` takes it
+    devices      the names of its devices
+    is_in_ring   a ring in force has one of them
+    is_up        its agent or one of its devices answers
+    """
+
+    name: str
+    address: str
+    zone: str
+    devices: tuple[str, ...] = ()
+    is_in_ring: bool = False
+    is_up: bool = False
+    is_host: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class BootService:
+    """What `machine image` and `machine netboot` have set up.
+
+    system          the node's system; None until there is an installer
+    system_bytes    the smallest disk that takes it
+    iso_url         where a BMC finds the installer for virtual media, on a node that answers
+    interface       where machines boot from the network; empty if they don't
+    is_own_dhcp     the cluster hands out the addresses, and keeps those of nodes
+    """
+
+    system: Download | None = None
+    system_bytes: int = 0
+    iso_url: str = ""
+    interface: str = ""
+    is_own_dhcp: bool = False
+
+
+class Site(Protocol):
+    """All methods raise SiteUnavailable. Nothing here is in the controller's database, so none of it goes back with that."""
+
+    async def nodes(self) -> tuple[SiteNode, ...]:
+        """As a majority knows them. None in a cluster of `ringstead up`."""
+        ...
+
+    async def boot_service(self) -> BootService: ...
+
+    async def why_not_stop(self, node: str, *, loses_system: bool) -> str:
+        """Why a node must not lose power now, as `node may-stop --power-off` says; empty if it may.
+
+        With `loses_system`, also what would be lost with its system disk.
+        """
+        ...
+
+    async def invite(self, *, replaces: str = "", reinstalls: str = "") -> tuple[str, ...]:
+        """Tokens with one new secret, for a few nodes that answer. RequestError if the named node is running."""
+        ...
+
+    def download(self, image: ImageRecord) -> Download: ...
+
+    async def read_mark(self, machine_id: str) -> str:
+        """What `swap_mark` stored last, read from a majority; empty at first."""
+        ...
+
+    async def swap_mark(self, machine_id: str, old: str, new: str) -> str:
+        """Store `new` if the mark is `old`, as one step. Returns the mark as it is afterwards."""
+        ...

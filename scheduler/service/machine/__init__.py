@@ -1,0 +1,1 @@
+"""Requests about physical machines. They are for administrators."""
