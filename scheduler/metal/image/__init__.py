@@ -1,0 +1,1 @@
+"""Builds the installer's ramdisk, its ISO and the node's system from Debian's packages."""
