@@ -48,6 +48,7 @@ if TYPE_CHECKING:  # commands import this module, and must not load numpy
     from scheduler.backups.replica import OpenBucket
     from scheduler.backups.repository import BackupStore
     from scheduler.claims.booking import Booked
+    from scheduler.metal.site import Site
     from scheduler.placement.moves import Move, MovePlan
 
 LACKS: Final = "lacks"
@@ -153,6 +154,8 @@ class Tools:
     buckets: Callable[[Any, str, bool, Callable[[], Awaitable[None]]], Awaitable[Any]] | None = None
     """Carries out a request about a bucket, given its user, whether that is an administrator, and a check of the lease."""
     metrics: MetricStore | None = None
+    site: Site | None = None
+    """The cluster that installs machines."""
 
 
 @dataclass(frozen=True)
