@@ -1,1 +1,1 @@
-"""Reading and cutting a machine's power through its baseboard management controller (BMC), by Redfish or IPMI."""
+"""A machine's power, boot device and virtual media, through its baseboard management controller (BMC): Redfish or IPMI."""

@@ -6,6 +6,7 @@ import re
 from dataclasses import dataclass, field
 from typing import Final
 from urllib.parse import urlsplit
+from uuid import UUID
 
 from scheduler.errors import RequestError, SchedulerError
 
@@ -89,3 +90,12 @@ class BmcLogin:
         """The pinned certificate, without the label and the colons that openssl prints; empty if none is pinned."""
         kind, _, value = self.verify.partition(":")
         return value.rpartition("=")[2].replace(":", "").strip().lower() if kind == "pin" else ""
+
+
+def system_uuid(said: object) -> str:
+    """A machine's UUID in lower case. Empty for anything else, and for all zeros or ones, by which SMBIOS says "none"."""
+    try:
+        uuid = UUID(str(said))
+    except ValueError:
+        return ""
+    return str(uuid) if 0 < uuid.int < (1 << 128) - 1 else ""

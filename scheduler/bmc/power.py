@@ -1,4 +1,4 @@
-"""What fencing needs of a BMC, whichever protocol it speaks.
+"""What fencing and installing need of a BMC, whichever protocol it speaks.
 
 Invariant: a machine counts as off only when its BMC says so. That it has accepted the command proves nothing.
 """
@@ -17,15 +17,44 @@ from scheduler.bmc.redfish import Redfish
 POWER_OFF_S: Final = 60.0
 """Shorter than a command waits for the controller's answer."""
 POLL_S: Final = 1.0
+BOOT_DEVICES: Final = ("pxe", "disk", "cdrom", "bios")
 
 
 class Bmc(Protocol):
-    """One machine's BMC. Both methods raise BmcError."""
+    """One machine's BMC. All methods raise BmcError."""
 
     async def is_off(self) -> bool: ...
 
     async def cut_power(self) -> None:
         """Ask for it, without a shutdown of the operating system."""
+        ...
+
+    async def power_on(self) -> None:
+        """Ask for it. Some BMCs refuse that for a machine that is on."""
+        ...
+
+    async def shut_down(self) -> None:
+        """Ask the operating system to, as the power button does. It may ignore that."""
+        ...
+
+    async def set_boot_device(self, device: str, *, is_persistent: bool, is_uefi: bool | None = None) -> None:
+        """`device` is one of BOOT_DEVICES. Without `is_uefi` the firmware's mode stays as the BMC has it."""
+        ...
+
+    async def boot_device(self) -> tuple[str, bool]:
+        """One of BOOT_DEVICES, or empty for none or another; and whether it holds for later boots too."""
+        ...
+
+    async def identity(self) -> tuple[str, tuple[str, ...]]:
+        """The machine's UUID and MAC addresses, in lower case. Either is empty if the BMC does not tell."""
+        ...
+
+    async def insert_media(self, url: str) -> None:
+        """Put the ISO image at `url` into the virtual CD drive, in place of what is there."""
+        ...
+
+    async def eject_media(self) -> None:
+        """Empty the virtual CD drive, if there is one."""
         ...
 
 
@@ -42,17 +71,27 @@ async def try_login(login: BmcLogin) -> tuple[BmcAddress, bool]:
 
 async def power_off(login: BmcLogin) -> None:
     """Return once the BMC says that the power is off. Raises BmcError."""
+    await _switch(login, off=True)
+
+
+async def power_on(login: BmcLogin) -> None:
+    """Return once the BMC no longer says that the power is off. Raises BmcError."""
+    await _switch(login, off=False)
+
+
+async def _switch(login: BmcLogin, *, off: bool) -> None:
     bmc, why = connect(login), "it does not answer"
+    wanted, other = ("off", "on") if off else ("on", "off")
     with trio.move_on_after(POWER_OFF_S):
-        if await bmc.is_off():
+        if await bmc.is_off() == off:
             return
-        await bmc.cut_power()
+        await (bmc.cut_power() if off else bmc.power_on())
         while True:
             try:
-                if await bmc.is_off():
+                if await bmc.is_off() == off:
                     return
-                why = "it says that the power is still on"
+                why = f"it says that the power is still {other}"
             except BmcError as error:  # many are slow to answer while the power changes
                 why = str(error)
             await trio.sleep(POLL_S)
-    raise BmcError(f"{login.address} has not confirmed within {POWER_OFF_S:g} s that the power is off: {why}")
+    raise BmcError(f"{login.address} has not confirmed within {POWER_OFF_S:g} s that the power is {wanted}: {why}")
