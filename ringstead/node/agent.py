@@ -42,8 +42,9 @@ from ringstead.node.controllers.following import ControllerFollower
 from ringstead.node.controllers.gateway import serve_gateway
 from ringstead.node.controllers.roles import ask_local, local_role
 from ringstead.node.hosts import Endpoints
+from ringstead.node.kept_disks import KeptDisk, check_kept
 from ringstead.node.planning import is_due, plan_change
-from ringstead.node.record import NewDisk, Place, Record, as_plain, without_classes
+from ringstead.node.record import Member, NewDisk, Place, Record, as_plain, without_classes
 from ringstead.node.registry import Registry, put_in_force
 from ringstead.node.settings import inheritable
 from ringstead.node.state import AGENT, Node
@@ -269,8 +270,8 @@ class Agent:
     async def _answer(self, request: Mapping[str, Any]) -> Mapping[str, Any]:
         try:
             if request["do"] == "settings":
-                (await self._registry.read_confirmed()).invitation(request["secret"], time.time())
-                return inheritable(self._node.settings)
+                invitation = (await self._registry.read_confirmed()).invitation(request["secret"], time.time())
+                return inheritable(self._node.settings) | ({protocol.KEEPS: True} if invitation.keeps else {})
             if request["do"] == "join":
                 return await self._admit(request)
             if request["do"] == "role" and self._is_member(request):
@@ -310,16 +311,19 @@ class Agent:
         ]
         if not self._registry.takes_classes():
             disks = without_classes(disks)
+        record = await self._registry.read_confirmed()
+        if kept := record.kept_member(record.invitation(request["secret"], time.time()), place):
+            await self._check_return(kept, [KeptDisk(**disk) for disk in request["kept"]])
 
         def admit(record: Record) -> Record:
             admitted = record.admit(request["secret"], time.time(), place, disks)
-            admitted.members[-1].devices()  # what no ring can have is refused now
+            admitted.member(place.address).devices()  # what no ring can have is refused now
             return admitted
 
         key_file = self._node.directory.key_file
         master_file = key_file.with_name("master.keys")
         master_keys = master_file.read_bytes() if master_file.exists() else b""
-        member = (await self._registry.change(admit)).members[-1]
+        member = (await self._registry.change(admit)).member(place.address)
         log.info("a node has joined", node=member.name, address=place.address)
         return {
             "member": as_plain(member),
@@ -327,6 +331,15 @@ class Agent:
             "master_keys": master_keys,
             "rings": [ring.dumps() for ring in self._follower.rings],
         }
+
+    async def _check_return(self, member: Member, disks: list[KeptDisk]) -> None:
+        from replicator.memory import Memory  # few agents ever need it
+
+        directory = self._node.directory
+        if await protocol.ask_reports([member], directory.key_file) or await self._registry.has_answering_disk(member):
+            raise RingsteadError(f"{member} is still running; stop it, or join this machine as a new node")
+        memory = Memory(directory.path / "daemons-memory.json")
+        check_kept(member, disks, lambda device: memory.of(device).uuids)
 
     def _report(self, silent: Mapping[str, int], cloud_without: list[str] | None = None) -> protocol.Report:
         def status(service: str) -> Mapping[str, Any]:

@@ -68,8 +68,11 @@ class HostCheck:
         return f"It runs servers with {_WORDS[self.hypervisor]} ({self.version}).\n{network}. Disks: {self.folder}"
 
     def make_folder(self) -> None:
-        """Raises OSError."""
+        """What an earlier system has left in it gets this system's user and group. Raises OSError."""
         self.folder.mkdir(mode=0o700, exist_ok=True)
+        for _, folders, files, descriptor in os.fwalk(self.folder):
+            for name in (*folders, *files):
+                os.chown(name, self.user, self.group, dir_fd=descriptor, follow_symlinks=False)
         os.chown(self.folder, self.user, self.group)
         self.folder.chmod(FOLDER_MODE)
 

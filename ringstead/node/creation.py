@@ -3,6 +3,9 @@
 Everything that can be refused is checked before a token is used or a disk is written. node.toml is written last: a machine
 without it is no node.
 
+A machine whose system was reinstalled joins like a new one. If its token says so, it gets its old entry in the record, and
+its disks are only linked.
+
 A one-machine cluster is converted in place. Its devices keep their ids and partitions and get the machine's address and
 zone, so no data moves until other nodes have joined.
 """
@@ -31,6 +34,7 @@ from ringstead.node.certificates import Authority
 from ringstead.node.compute import HostCheck, check_host
 from ringstead.node.disks import DETECTED, Classes
 from ringstead.node.hosts import compute_port
+from ringstead.node.kept_disks import holds_device, read_kept
 from ringstead.node.launch import hand_over
 from ringstead.node.location import default_state
 from ringstead.node.planning import first_ring
@@ -91,22 +95,34 @@ def found(request: Request, replicas: int, part_power: int) -> tuple[Node, list[
     return node, tokens
 
 
-async def join(request: Request, token: Token) -> Node:
-    """Make a node of the cluster that issued the token. Raises RingsteadError, OSError."""
-    host = _check_host(_check(request, {}), request.place)
-    settings = _check(request, await protocol.ask_with_token(token, {"do": "settings"}))
-    described = [asdict(disk) for disk in disks.describe(request.disks, request.classes)]
+async def join(request: Request, token: Token) -> tuple[Node, Sequence[Path]]:
+    """Make a node of the cluster that issued the token; -> it, and the disks that were empty.
+
+    Raises RingsteadError, OSError.
+    """
+    host = _check_host(_check(request, {}, keeps=True), request.place, keeps=True)
+    inherited = await protocol.ask_with_token(token, {"do": "settings"})
+    keeps = bool(inherited.pop(protocol.KEEPS, False))
+    settings = _check(request, inherited, keeps=keeps)
+    if host is not None and not keeps:
+        _check_new_host(host)
+    kept = [read_kept(path) for path in request.disks if holds_device(path)]
+    empty = [path for path in request.disks if not holds_device(path)]
+    described = [asdict(disk) for disk in disks.describe(empty, request.classes)]
     _make_folders(settings)
-    answer = await protocol.ask_with_token(token, {"do": "join", "place": asdict(request.place), "disks": described})
+    asked = {"do": "join", "place": asdict(request.place), "disks": described, "kept": list(map(asdict, kept))}
+    answer = await protocol.ask_with_token(token, asked)
     node = Node(settings, Member.of(answer["member"]))
+    for disk in kept:
+        node.link(disk.name, Path(disk.path))
     directory = node.directory
     write_private(directory.key_file, answer["key"].hex() + "\n")
     if answer["master_keys"]:
         write_private(directory.key_file.with_name("master.keys"), text_of(answer["master_keys"]))
     for data in reversed(answer["rings"]):
         install(directory.ring_file, loads(data))
-    _finish(node, request, request.disks, host)
-    return node
+    _finish(node, request, empty, host)
+    return node, empty
 
 
 def convert(request: Request, directory: DataDirectory, replicas: int) -> tuple[Node, list[Token]]:
@@ -210,7 +226,7 @@ def _settings(request: Request, inherited: Mapping[str, Any]) -> NodeSettings:
     return settings
 
 
-def _check(request: Request, inherited: Mapping[str, Any]) -> NodeSettings:
+def _check(request: Request, inherited: Mapping[str, Any], *, keeps: bool = False) -> NodeSettings:
     _check_no_node(request.file)
     settings = _settings(request, inherited)
     state = settings.config.state_dir
@@ -219,12 +235,12 @@ def _check(request: Request, inherited: Mapping[str, Any]) -> NodeSettings:
     for disk in request.disks:
         if state.resolve().is_relative_to(disk):
             raise UsageError(f"the state folder {state} can't be on the disk {disk}; choose another --state")
-    disks.check_disks(request.disks, (), allow_folders=request.allow_folders)
+    disks.check_disks(request.disks, (), allow_folders=request.allow_folders, keeps=keeps)
     _check_ports(settings, request.place, len(request.disks))
     return settings
 
 
-def _check_host(settings: NodeSettings, place: Place) -> HostCheck | None:
+def _check_host(settings: NodeSettings, place: Place, *, keeps: bool = False) -> HostCheck | None:
     if not settings.config.run_compute:
         return None
     if (port := compute_port(place.port)) in (settings.config.port, settings.config.api_port):
@@ -232,9 +248,14 @@ def _check_host(settings: NodeSettings, place: Place) -> HostCheck | None:
     check_compute_port(place)
     check_ring_port(settings, place)
     found = check_host(settings)
-    if (found.folder / "host.json").exists():
-        raise UsageError(f"{found.folder} is left from an earlier host; move it away")
+    if not keeps:
+        _check_new_host(found)
     return found
+
+
+def _check_new_host(host: HostCheck) -> None:
+    if (host.folder / "host.json").exists():
+        raise UsageError(f"{host.folder} is left from an earlier host; move it away")
 
 
 def _check_no_node(file: Path) -> None:
@@ -276,9 +297,9 @@ def _finish(node: Node, request: Request, empty_disks: Sequence[Path], host: Hos
         host.make_folder()
         request.on_host(host)
     node.write_member()
-    for disk, path in zip(node.member.disks, empty_disks, strict=False):
+    for disk, path in zip(reversed(node.member.disks), reversed(empty_disks), strict=False):
         node.attach(disk.name, path)
     node.write_certificates()
     write_private(node.settings.file, node.settings.render())
     node.write_services()
-    hand_over(node, [node.settings.file, node.directory.path, *node.disk_paths().values()])
+    hand_over(node, [node.settings.file, node.directory.path, *filter(Path.exists, node.disk_paths().values())])

@@ -71,8 +71,11 @@ def check_mount(path: Path, others: Sequence[Path], mounts: Sequence[Mount], *, 
             raise UsageError(f"{path} and {other} are one file system and would fail together; {_FOR_A_TRIAL}")
 
 
-def check_disks(paths: Sequence[Path], in_use: Sequence[Path], *, allow_folders: bool) -> None:
-    """Raises UsageError unless all of `paths` (resolved) can become devices beside those `in_use`."""
+def check_disks(paths: Sequence[Path], in_use: Sequence[Path], *, allow_folders: bool, keeps: bool = False) -> None:
+    """Raises UsageError unless all of `paths` (resolved) can become devices beside those `in_use`.
+
+    With `keeps`, they may be devices already.
+    """
     mounts = read_mounts()
     for index, path in enumerate(paths):
         if path.is_block_device():
@@ -82,7 +85,7 @@ def check_disks(paths: Sequence[Path], in_use: Sequence[Path], *, allow_folders:
         check_mount(path, [*in_use, *paths[:index]], mounts, allow_folders=allow_folders)
         if not os.access(path, os.R_OK | os.W_OK | os.X_OK):
             raise UsageError(f"{path} can't be written: it is read-only, or belongs to another user")
-        if names := set(os.listdir(path)) - {"lost+found"}:
+        if (names := set(os.listdir(path)) - {"lost+found"}) and not (keeps and "device.json" in names):
             what = "a Ringstead device" if "device.json" in names else repr(min(names))
             raise UsageError(f"{path} is not empty: it holds {what}; empty it, or name another disk")
 

@@ -34,6 +34,8 @@ ANSWER_BYTES_MAX: Final = 64 * 1024**2
 CONNECT_TIMEOUT_S: Final = 5.0
 ANSWER_TIMEOUT_S: Final = 60.0
 UNKNOWN_REQUEST: Final = "this node does not answer that request"
+KEEPS: Final = "keeps_disks"
+"""In the answer to `settings`, if the token gives a reinstalled machine its old membership."""
 BROKEN: Final = (OSError, ValueError, trio.BrokenResourceError, trio.TooSlowError)
 """What a peer or the network can cause."""
 

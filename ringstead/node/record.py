@@ -130,11 +130,15 @@ class Member:
 
 @dataclass(frozen=True)
 class Invitation:
-    """A token that has not been used. `replaces` is the number of a dead node, or 0."""
+    """A token that has not been used. `replaces` is the number of a dead node, or 0.
+
+    With `keeps` that node stays a member: the token is for its own machine, after a new installation.
+    """
 
     digest: bytes
     expires_s: float
     replaces: int = 0
+    keeps: bool = False
 
 
 @dataclass(frozen=True)
@@ -177,12 +181,13 @@ class Record:
         """Whether this node was taken out. A stale record from before it joined does not say so."""
         return member.number < self.next_number and self.numbered(member.number) is None
 
-    def invite(self, secret: bytes, now_s: float, replaces: int = 0) -> Record:
-        """With one more token, and without those that have expired."""
+    def invite(self, secret: bytes, now_s: float, replaces: int = 0, *, keeps: bool = False) -> Record:
+        """With one more token, and without those that have expired. Release 0.3 can't read one that `keeps`."""
+        assert replaces or not keeps
         valid = tuple(invitation for invitation in self.invitations if invitation.expires_s > now_s)
         if len(valid) >= INVITATIONS_MAX:
             raise RingsteadError(f"{INVITATIONS_MAX} tokens are unused; use them, or wait an hour until they expire")
-        return replace(self, invitations=(*valid, Invitation(_digest(secret), now_s + TOKEN_LIFE_S, replaces)))
+        return replace(self, invitations=(*valid, Invitation(_digest(secret), now_s + TOKEN_LIFE_S, replaces, keeps)))
 
     def invitation(self, secret: bytes, now_s: float) -> Invitation:
         """What a token's secret allows."""
@@ -192,14 +197,30 @@ class Record:
         raise RingsteadError("this token was used or has expired; `ringstead node token` on any node prints a new one")
 
     def admit(self, secret: bytes, now_s: float, place: Place, disks: Sequence[NewDisk]) -> Record:
-        """Use a token up; the new member is the last one."""
+        """Use a token up; the member is then the one at this place."""
         invitation = self.invitation(secret, now_s)
         used = replace(self, invitations=tuple(other for other in self.invitations if other != invitation))
+        if kept := self.kept_member(invitation, place):
+            return used.with_disks(kept, disks)
         # Until the move ends, every process of the cluster redials the lost disks. A closed port refuses that for free;
         # a new disk at the same port would spend its time on their TLS handshakes.
         old = self.numbered(invitation.replaces)
         dialed = [disk.port for disk in old.disks] if old and old.place.address == place.address else []
         return used.without(invitation.replaces).with_node(place, disks, dialed[: DISKS_MAX - len(disks)])
+
+    def kept_member(self, invitation: Invitation, place: Place) -> Member | None:
+        """The member that a machine at this place becomes again; None if the token makes a new one."""
+        if not invitation.keeps:
+            return None
+        member = self.numbered(invitation.replaces)
+        if member is None:
+            raise RingsteadError(f"this token is for n{invitation.replaces}, which has left the cluster")
+        if (at := member.place) != place:
+            raise RingsteadError(
+                f"this token is for {member.name}, which keeps its place: --address {at.address} --zone {at.zone_name} "
+                f"--node-port {at.port}"
+            )
+        return member
 
     def with_node(self, place: Place, disks: Sequence[NewDisk], busy_ports: Collection[int] = ()) -> Record:
         """The record with a new last member."""
@@ -263,7 +284,7 @@ class Record:
 
 def as_plain(value: Record | Member) -> dict[str, Any]:
     """As it is stored and sent. Earlier versions refuse fields that they do not know, so unused ones are left out."""
-    unused = (("device_class", ""), ("bodies_only", False))
+    unused = (("device_class", ""), ("bodies_only", False), ("keeps", False))
     return asdict(value, dict_factory=lambda items: dict(item for item in items if item not in unused))
 
 

@@ -6,12 +6,14 @@ stored, so two nodes never make different rings with one epoch.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from proxy.monitoring.health.asking import ask_statistics
 from proxy.store.model import NoSuchObject, Unavailable
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.records.ballots import RecordChanged
@@ -19,11 +21,13 @@ from proxy.store.store import ObjectStore
 from ring.generations import join
 from ring.moves import MoveState
 from ring.ring import loads
+from ringstead.errors import RingsteadError
 from ringstead.node.controllers.stored import StoredControllers
 from ringstead.node.hosts import Endpoints, HostPorts
 from ringstead.node.record import Member, Record
 from ringstead.rings.files import RingFiles
 from storage_node.fragments import PROTOCOL_OF_FRAGMENTS
+from storage_node.wire.codec import PROTOCOL_OF_BALLOTS
 
 RECORD: Final = ObjectName(RESERVED_ACCOUNT, b"\x00nodes", b"record")
 HOSTS: Final = ObjectName(RESERVED_ACCOUNT, b"\x00nodes", b"hosts")
@@ -39,8 +43,23 @@ class Registry:
 
     def takes_classes(self) -> bool:
         """Whether disks in the record may have a class. Nodes of earlier versions could not read such a record."""
+        return self._all_speak(PROTOCOL_OF_FRAGMENTS)
+
+    def _all_speak(self, version: int) -> bool:
         clients = [replica.client for replica in self._cluster.replicas.values() if replica.client.connected]
-        return bool(clients) and all(client.version >= PROTOCOL_OF_FRAGMENTS for client in clients)
+        return bool(clients) and all(client.version >= version for client in clients)
+
+    async def invite(self, secret: bytes, replaces: int = 0, *, keeps: bool = False) -> None:
+        """Store a token's invitation; see `Record.invite`. Raises RingsteadError too."""
+        if keeps:
+            await self.read_confirmed()  # which waits for connections
+            if not self._all_speak(PROTOCOL_OF_BALLOTS):
+                raise RingsteadError("a reinstalled node keeps its disks only after `ringstead upgrade finish`")
+        await self.change(lambda record: record.invite(secret, time.time(), replaces, keeps=keeps))
+
+    async def has_answering_disk(self, member: Member) -> bool:
+        figures = await ask_statistics(self._cluster)
+        return any(figures.get(disk.id) for disk in member.disks)
 
     async def create(self, record: Record) -> None:
         """Store the first record, unless there is one."""

@@ -233,6 +233,11 @@ class Node:
 
     def attach(self, name: str, path: Path, *, replacement: bool = False) -> None:
         """Make an empty device on a disk and link to it. It counts as filling until it was compared with its peers."""
+        self.link(name, path)
+        Device.create(path, name, filling=True, replacement=replacement)
+
+    def link(self, name: str, path: Path) -> None:
+        """Say where the disk of this name is mounted."""
         link = self.directory.devices_dir / name
         draft = link.with_name(f".{name}.new")
         draft.unlink(missing_ok=True)
@@ -245,7 +250,6 @@ class Node:
         if draft.is_symlink():
             draft.replace(link)
         sync_directory(link.parent)
-        Device.create(path, name, filling=True, replacement=replacement)
 
 
 def _read_member(directory: DataDirectory) -> Member:

@@ -7,7 +7,6 @@ import json
 import re
 import shlex
 import sys
-import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -21,7 +20,14 @@ from ring.topology import ZONE_MAX
 from ringstead.commands.access import run_command
 from ringstead.commands.cluster.replacing import warn_of_replacements
 from ringstead.commands.node.running import start_and_say
-from ringstead.commands.node.session import change_record, has_active_controller, survey, takes_classes, this_node
+from ringstead.commands.node.session import (
+    change_record,
+    connected,
+    has_active_controller,
+    survey,
+    takes_classes,
+    this_node,
+)
 from ringstead.commands.options import DEVICE_CLASS, json_option
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.node import creation, launch
@@ -39,6 +45,7 @@ from ringstead.rings.policy_advice import suggestion
 F = TypeVar("F", bound=Callable[..., Any])
 _PATH: Final = click.Path(path_type=Path, resolve_path=True)
 _TOKEN_BYTES_MAX: Final = 4096
+_NODE_PORT: Final = 6200
 _APPLY: Final = "`ringstead node apply` on any node shows the plan and moves data."
 _folders_option = click.option("--allow-folders", is_flag=True, help="Accept folders that are not on separate disks.")
 _class_option = click.option(
@@ -63,7 +70,7 @@ def _machine_options(function: F) -> F:
         click.option(
             "--node-port",
             type=click.IntRange(1, 65535 - DISKS_MAX),
-            default=6200,
+            default=_NODE_PORT,
             show_default=True,
             help="First port for other nodes; each disk takes one more.",
         ),
@@ -140,7 +147,8 @@ def init(
 def join(token: str, no_start: bool, as_json: bool, **options: Any) -> None:
     """Make this machine a node of the cluster that printed TOKEN. With `-`, TOKEN is read from standard input.
 
-    A host for servers (--compute) needs no DISK.
+    A host for servers (--compute) needs no DISK. With the token of `node replace --keep-disks`, a DISK may hold one of
+    that node's devices.
     """
     hosts: list[HostCheck] = []
     request = _request(hosts.append, **options)
@@ -149,9 +157,10 @@ def join(token: str, no_start: bool, as_json: bool, **options: Any) -> None:
     if token == "-":
         token = plain_utf8(sys.stdin.buffer.read(_TOKEN_BYTES_MAX)).decode(errors="replace")
     parsed = Token.parse(token)
-    _start(run_command(lambda: creation.join(request, parsed)), hosts, no_start, as_json)
-    if request.disks and not as_json:
-        click.echo(f"Its disks hold nothing yet. When all new machines have joined, {_APPLY}")
+    node, empty = run_command(lambda: creation.join(request, parsed))
+    _start(node, hosts, no_start, as_json)
+    if not as_json:
+        _say_disks(node, empty)
 
 
 @click.command()
@@ -165,26 +174,33 @@ def token(as_json: bool) -> None:
 
 @click.command()
 @click.argument("name", metavar="NODE")
+@click.option(
+    "--keep-disks", is_flag=True, help="Only its system is new: it keeps its name, address, zone and data disks."
+)
 @json_option
-def replace(name: str, as_json: bool) -> None:
+def replace(name: str, keep_disks: bool, as_json: bool) -> None:
     """Print the join command that replaces a dead NODE. The new machine may have the same address or another."""
     node = this_node()
     found = survey(node)
     dead = found.record.member(name)
     if dead.number in found.reports or any(found.devices.get(disk.id) for disk in dead.disks):
-        raise RingsteadError(f"{dead} is running; join the new machine, then `ringstead node drain {dead.name}`")
+        instead = "stop it first" if keep_disks else f"join the new machine, then `ringstead node drain {dead.name}`"
+        raise RingsteadError(f"{dead} is running; {instead}")
     if dead.number == node.member.number:
         raise UsageError(f"{dead} is this node; run the command on one that works")
     controller = node.assignment.failover != "automatic" and has_active_controller(node, dead)
-    made = _invite(node, replaces=dead.number)
+    made = _invite(node, replaces=dead.number, keeps=keep_disks)
     if as_json:
         click.echo(json.dumps({"token": made.text()}))
         return
-    click.echo(f"On the machine that replaces {dead}, within an hour:\n")
-    click.echo(
-        _join_command(made, dead.place.zone_name, node if found.host_state(dead) else None, controller=controller)
-    )
-    click.echo(f"\nThen {_APPLY}")
+    command = _join_command(made, dead.place.zone_name, node if found.host_state(dead) else None, controller=controller)
+    if keep_disks:
+        at = dead.place
+        address = at.address + f" --node-port {at.port}" * (at.port != _NODE_PORT)
+        click.echo(f"On the new system of {dead}, with its data disks mounted, within an hour:\n")
+        click.echo(command.replace("ADDRESS", address))
+    else:
+        click.echo(f"On the machine that replaces {dead}, within an hour:\n\n{command}\n\nThen {_APPLY}")
     if controller:
         click.echo(
             f"{dead.name} ran the active controller. Servers can't be managed until you run "
@@ -244,6 +260,17 @@ def replace_disk(name: str, disk: Path, allow_folders: bool) -> None:
         )
 
 
+def _say_disks(node: Node, empty: Sequence[Path]) -> None:
+    old = {name: path for name, path in node.disk_paths().items() if path not in empty}
+    for name, path in old.items():
+        if path.exists():
+            click.echo(f"{path} is the disk {name} again.")
+        else:
+            click.echo(f"The disk {name} is missing, and stays down; `ringstead node replace-disk` replaces it.")
+    if empty:
+        click.echo(f"Its {'new ' * bool(old)}disks hold nothing yet. When all new machines have joined, {_APPLY}")
+
+
 def _say_classes(member: Member) -> None:
     if classes := [f"{device.name} ({class_text(device)})" for device in member.devices() if class_text(device)]:
         click.echo(f"Device classes: {', '.join(classes)}; `ringstead node set-class` changes them.")
@@ -255,9 +282,9 @@ def _take(node: Node, disks: Sequence[Path], in_use: Sequence[Path], allow_folde
     launch.become_owner(node)
 
 
-def _invite(node: Node, replaces: int) -> Token:
+def _invite(node: Node, replaces: int, *, keeps: bool = False) -> Token:
     made = creation.new_token(node)
-    change_record(node, lambda record: record.invite(made.secret, time.time(), replaces))
+    connected(node, lambda registry, _: registry.invite(made.secret, replaces, keeps=keeps))
     return made
 
 
