@@ -1,4 +1,4 @@
-"""The BMC emulators of OpenStack, on loopback: sushy-tools for Redfish and virtualbmc for IPMI.
+"""The BMC emulators of OpenStack: sushy-tools for Redfish and virtualbmc for IPMI.
 
 `make long` installs them into build/bmc.
 """
@@ -6,11 +6,13 @@
 from __future__ import annotations
 
 import hashlib
+import os
+import signal
 import socket
 import ssl
 import subprocess
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -21,7 +23,7 @@ from tests.support.waiting import until
 
 BIN = built("bmc") / "bin"
 USER, PASSWORD = "admin", "s3cret pass"
-_SYSTEM = "27946b59-9e44-4fa7-8e91-f3527a1ef094"
+SYSTEM, MAC = "27946b59-9e44-4fa7-8e91-f3527a1ef094", "00:5C:52:31:3A:9C"
 
 
 @dataclass(frozen=True)
@@ -41,11 +43,12 @@ def _free_port(kind: socket.SocketKind) -> int:
 @contextmanager
 def _running(folder: Path, *command: str | Path) -> Iterator[subprocess.Popen[bytes]]:
     with (folder / "emulator.log").open("wb") as log:
-        process = subprocess.Popen(command, stdout=log, stderr=log, cwd=folder)
+        process = subprocess.Popen(command, stdout=log, stderr=log, cwd=folder, process_group=0)
     try:
         yield process
     finally:
-        process.kill()
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)  # `nsenter` may be its parent
         process.wait()
 
 
@@ -55,52 +58,69 @@ def redfish(folder: Path, notify_url: str = "", inside: Sequence[str] = ()) -> I
 
     `inside` goes before its command.
     """
+    machine = {"uuid": SYSTEM, "name": "host", "power_state": "On", "external_notifier": bool(notify_url)}
+    settings = {
+        "SUSHY_EMULATOR_FAKE_DRIVER": True,
+        "SUSHY_EMULATOR_FAKE_SYSTEMS": [{**machine, "nics": [{"mac": MAC}]}],
+        "EXTERNAL_NOTIFICATION_URL": notify_url,
+    }
+    with sushy(folder, "127.0.0.1", settings, inside) as emulator:
+        yield emulator
+
+
+@contextmanager
+def sushy(folder: Path, address: str, backend: Mapping[str, object], inside: Sequence[str]) -> Iterator[Emulator]:
+    """sushy-tools with HTTPS and a password. `backend` has its further settings."""
     folder.mkdir(exist_ok=True)
     authority, port = trustme.CA(), _free_port(socket.SOCK_STREAM)
-    certificate = authority.issue_cert("127.0.0.1")
+    certificate = authority.issue_cert(address)
     certificate.private_key_and_cert_chain_pem.write_to_path(folder / "bmc.pem")
     hashing = f"import bcrypt; print(bcrypt.hashpw({PASSWORD.encode()!r}, bcrypt.gensalt(4)).decode())"
     (folder / "users").write_text(f"{USER}:{subprocess.check_output([BIN / 'python', '-c', hashing], text=True)}")
-    machine = {"uuid": _SYSTEM, "name": "host", "power_state": "On", "external_notifier": bool(notify_url), "nics": []}
     settings = {
-        "SUSHY_EMULATOR_LISTEN_IP": "127.0.0.1",
+        "SUSHY_EMULATOR_LISTEN_IP": address,
         "SUSHY_EMULATOR_LISTEN_PORT": port,
         "SUSHY_EMULATOR_SSL_CERT": str(folder / "bmc.pem"),
         "SUSHY_EMULATOR_SSL_KEY": str(folder / "bmc.pem"),
         "SUSHY_EMULATOR_AUTH_FILE": str(folder / "users"),
         "SUSHY_EMULATOR_STATE_DIR": str(folder / "state"),
-        "SUSHY_EMULATOR_FAKE_SYSTEMS": [machine],
-        "EXTERNAL_NOTIFICATION_URL": notify_url,
+        **backend,
     }
     (folder / "sushy.conf").write_text("".join(f"{name} = {value!r}\n" for name, value in settings.items()))
-    with _running(folder, *inside, BIN / "sushy-emulator", "--fake", "--config", folder / "sushy.conf"):
+    with _running(folder, *inside, BIN / "sushy-emulator", "--config", folder / "sushy.conf"):
         until(
             lambda: b"Running on" in (folder / "emulator.log").read_bytes(),
             "sushy-emulator does not listen",
             timeout_s=300,
         )
         shown = ssl.PEM_cert_to_DER_cert(certificate.cert_chain_pems[0].bytes().decode())
-        yield Emulator(f"redfish://127.0.0.1:{port}", hashlib.sha256(shown).hexdigest())
+        yield Emulator(f"redfish://{address}:{port}", hashlib.sha256(shown).hexdigest())
 
 
 _VIRTUAL_BMC = """
 import sys, libvirt
 from virtualbmc.vbmc import VirtualBMC
-user, password, port, uri = sys.argv[1:]
+user, password, address, port, domain, uri = sys.argv[1:]
 keep = libvirt.open(uri)  # the test driver forgets its domains with the last connection
-bmc = VirtualBMC(user, password, int(port), "127.0.0.1", "test", uri)
+bmc = VirtualBMC(user, password, int(port), address, domain, uri)
 print("listening", flush=True)
 bmc.listen()
 """
 
 
 @contextmanager
-def ipmi(folder: Path) -> Iterator[Emulator]:
-    """virtualbmc for the running domain of libvirt's test driver."""
+def ipmi(
+    folder: Path,
+    address: str = "127.0.0.1",
+    domain: str = "test",
+    uri: str = "test:///default",
+    inside: Sequence[str] = (),
+) -> Iterator[Emulator]:
+    """virtualbmc for a domain; by default for the running one of libvirt's test driver."""
     folder.mkdir(exist_ok=True)
     port = _free_port(socket.SOCK_DGRAM)
-    with _running(folder, BIN / "python", "-c", _VIRTUAL_BMC, USER, PASSWORD, str(port), "test:///default"):
+    with _running(folder, *inside, BIN / "python", "-c", _VIRTUAL_BMC, USER, PASSWORD, address, str(port), domain, uri):
         until(
             lambda: b"listening" in (folder / "emulator.log").read_bytes(), "virtualbmc does not listen", timeout_s=300
         )
-        yield Emulator(f"ipmi://127.0.0.1:{port}?cipher=3")
+        yield Emulator(f"ipmi://{address}:{port}?cipher=3")

@@ -51,6 +51,9 @@ class Service(HTTPServer):
 
     pages: dict[str, Any]
     seen: list[str]
+    sent: list[tuple[str, Any]]
+    etag = ""
+    """What it demands of a PATCH."""
     login: BmcLogin
 
 
@@ -61,7 +64,11 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         """A page, or 404."""
-        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        if self.command == "PATCH" and self.headers.get("If-Match", "") != self.server.etag:
+            self.send_error(412)
+            return
+        self.server.sent += [(self.path, json.loads(body))] if body else []
         self.server.seen.append(f"{self.command} {self.path}")
         page = self.server.pages.get(self.path)
         self.send_response(404 if page is None else 308 if isinstance(page, str) else 200)
@@ -69,7 +76,7 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(json.dumps(page).encode())
 
-    do_POST = do_GET  # noqa: N815 (the name that the base class looks for)
+    do_POST = do_PATCH = do_GET  # noqa: N815 (the names that the base class looks for)
 
     def log_message(self, *_: object) -> None:
         """Quietly."""
@@ -86,6 +93,7 @@ def service(tmp_path: Path) -> Iterator[Service]:
         system = {"PowerState": "PoweringOff", "Actions": {"#ComputerSystem.Reset": {"target": f"{ONE}/reset"}}}
         listed = {"Members": [{"@odata.id": ONE}]}
         server.pages, server.seen = {SYSTEMS: f"{SYSTEMS}/", f"{SYSTEMS}/": listed, ONE: system, f"{ONE}/reset": {}}, []
+        server.sent = []
         server.login = login(f"redfish://127.0.0.1:{server.server_port}", f"ca:{tmp_path / 'ca.pem'}")
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         yield server
@@ -132,11 +140,43 @@ async def test_a_strange_answer_confirms_nothing(service: Service, path: str, pa
         await power.power_off(service.login)
 
 
+@pytest.mark.parametrize(("given", "demanded"), [("", ""), ('W/"1"', 'W/"1"'), ('W/"1"', '"1"'), ("", "*")])
+async def test_a_boot_override_suits_the_service(service: Service, given: str, demanded: str) -> None:
+    """It has the ETag and the values that the service takes, and names the firmware's mode only to change it."""
+    boot = {"BootSourceOverrideMode": "UEFI", "BootSourceOverrideEnabled@Redfish.AllowableValues": ["Once"]}
+    service.pages[ONE] |= {"@odata.etag": given, "Boot": boot}
+    service.etag, bmc = demanded, power.connect(service.login)
+    await bmc.set_boot_device("pxe", is_persistent=True, is_uefi=True)
+    await bmc.set_boot_device("pxe", is_persistent=False, is_uefi=False)
+    once = {"BootSourceOverrideTarget": "Pxe", "BootSourceOverrideEnabled": "Once"}
+    assert service.sent == [(ONE, {"Boot": once}), (ONE, {"Boot": {**once, "BootSourceOverrideMode": "Legacy"}})]
+    assert (await bmc.boot_device(), await bmc.identity()) == (("", False), ("", ()))
+
+
+async def test_virtual_media_is_found_under_the_manager(service: Service) -> None:
+    """The CD drive is emptied first, by PATCH where it has no actions."""
+    bmc, manager = power.connect(service.login), "/redfish/v1/Managers/1"
+    with pytest.raises(BmcError, match="no virtual CD drive"):
+        await bmc.insert_media("http://node/installer.iso")
+    service.pages[ONE]["Links"] = {"ManagedBy": [{"@odata.id": manager}]}
+    service.pages |= {
+        manager: {"VirtualMedia": {"@odata.id": f"{manager}/media"}},
+        f"{manager}/media": {"Members": [{"@odata.id": f"{manager}/media/{number}"} for number in (1, 2)]},
+        f"{manager}/media/1": {"MediaTypes": ["Floppy", "USBStick"]},
+        f"{manager}/media/2": {"MediaTypes": ["CD", "DVD"], "Inserted": True},
+    }
+    await bmc.insert_media("http://node/installer.iso")
+    assert service.sent == [
+        (f"{manager}/media/2", {"Image": image, "Inserted": bool(image)})
+        for image in (None, "http://node/installer.iso")
+    ]
+
+
 @full_size_only
 @pytest.mark.cluster
 @pytest.mark.parametrize("start", [bmcs.redfish, bmcs.ipmi])
-async def test_an_emulated_machine_is_powered_off(tmp_path: Path, start: Any) -> None:
-    """With sushy-tools and with virtualbmc; a wrong password changes nothing."""
+async def test_an_emulated_machine_is_switched(tmp_path: Path, start: Any) -> None:
+    """Power and boot device, with sushy-tools and with virtualbmc; a wrong password changes nothing."""
     with start(tmp_path) as emulator:
         right = login(emulator.url, f"pin:{emulator.fingerprint}" if emulator.fingerprint else "system")
         with pytest.raises(BmcError, match="password"):
@@ -144,3 +184,17 @@ async def test_an_emulated_machine_is_powered_off(tmp_path: Path, start: Any) ->
         assert not (await power.try_login(right))[1]
         await power.power_off(right)
         assert (await power.try_login(right))[1]
+        bmc = power.connect(right)
+        for device in ("pxe", "cdrom", "disk"):
+            await bmc.set_boot_device(device, is_persistent=False)
+            assert (await bmc.boot_device())[0] == device
+        await bmc.eject_media()
+        if emulator.fingerprint:
+            assert await bmc.identity() == (bmcs.SYSTEM, (bmcs.MAC.lower(),))
+        else:
+            assert (await bmc.identity())[1] == ()
+            with pytest.raises(BmcError, match="no virtual media"):
+                await bmc.insert_media("http://127.0.0.1/installer.iso")
+        await power.power_on(right)
+        assert not (await power.try_login(right))[1]
+        await bmc.shut_down()

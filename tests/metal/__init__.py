@@ -1,0 +1,1 @@
+"""Emulated machines that a cluster installs, as it would physical ones."""
