@@ -198,7 +198,7 @@ def test_what_drivers_share_knows_no_driver(package: str) -> None:
 def test_what_projects_own_is_looked_up_in_one_module() -> None:
     """Only `scheduler.references` finds such a record by a name."""
     ownerless = re.compile(
-        r"(Aggregate|Flavor|Host|Pool|QosSpec|Rule|Sr|VolumeType)Record"
+        r"(Aggregate|Flavor|Host|Machine|Pool|QosSpec|Rule|Sr|VolumeType)Record"
     )  # a rule's group is checked
     wrong = [
         f"{path.relative_to(ROOT)}: {kind}"

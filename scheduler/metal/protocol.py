@@ -44,7 +44,7 @@ class Disk:
 
     name       such as `/dev/sda`; it can differ between boots
     contents   partition tables, file systems and other signatures, such as `gpt` and `ext4 "photos"`; none if it is empty
-    device     the name of a Ringstead device on it
+    device     the names of the Ringstead devices on it, with commas between them
     is_system  it has the system of a node, with the cluster key
     is_spare   it has only a file system with DATA_LABEL, and no file: an interrupted installation has left it
     """

@@ -180,6 +180,10 @@ def read_ports(connection: Connection, server_id: str) -> list[Port]:
     return _joined(connection, ports_of(connection, server_id))
 
 
+def read_port(connection: Connection, record: PortRecord) -> Port:
+    return _joined(connection, [record])[0]
+
+
 def _joined(connection: Connection, records: Iterable[PortRecord]) -> list[Port]:
     return [
         Port(

@@ -1,4 +1,4 @@
-"""The BMCs of hosts. Their passwords are sealed like those of pools (`scheduler.records.secrets`)."""
+"""The BMCs of hosts and machines. Their passwords are sealed like those of pools (`scheduler.records.secrets`)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class BmcRecord:
-    """`id` is the host's. `fence_after_s` is the silence after which the controller fences it; 0: never by itself."""
+    """`id` is the host's or its machine's. The controller fences it after `fence_after_s` of silence; 0: never."""
 
     id: str
     url: str

@@ -134,6 +134,7 @@ class DeployMachine(Request["MachineDetails"], action="machine.deploy"):
     network_data    OpenStack's `network_data.json`, instead of that
     config_drive    a finished file system, instead of ours
     erase_devices   as in `PlanJoin`
+    rebuild         it may be deployed already
     """
 
     name: str
@@ -147,6 +148,7 @@ class DeployMachine(Request["MachineDetails"], action="machine.deploy"):
     network_data: Mapping[str, Any] = field(default_factory=dict, hash=False)
     config_drive: bytes = field(default=b"", repr=False)
     erase_devices: tuple[str, ...] = ()
+    rebuild: bool = False
 
 
 class UndeployMachine(Request["MachineDetails"], action="machine.undeploy"):

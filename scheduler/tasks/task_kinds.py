@@ -47,6 +47,7 @@ MODULES: Final = (
     "scheduler.lifecycle.actions.volume_upload",
     "scheduler.lifecycle.actions.volumes",
     "scheduler.lifecycle.backups.recovery",
+    "scheduler.metal.tasks.kinds",
 )
 
 Action = Callable[[Job], Awaitable[Outcome]]

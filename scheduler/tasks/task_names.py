@@ -16,6 +16,7 @@ from sqlalchemy import Connection, select
 
 from scheduler.public_names import zone_label
 from scheduler.records import store
+from scheduler.records.machines import MachineRecord
 from scheduler.records.networks import NetworkRecord
 from scheduler.records.tables import BACKUPS
 from scheduler.records.types import HostRecord, PoolRecord, ServerRecord, TaskRecord, VolumeRecord
@@ -54,7 +55,7 @@ def subject_names(connection: Connection, subjects: Collection[str]) -> dict[str
     ids = {subject: subject.removeprefix("backups-").removeprefix("check-") for subject in subjects}
     names = {key: zone_label(key.removeprefix(ZONE_PREFIX)) for key in subjects if key.startswith(ZONE_PREFIX)}
     names["level"] = "hosts"
-    for kind in (ServerRecord, VolumeRecord, HostRecord, NetworkRecord, PoolRecord):
+    for kind in (ServerRecord, VolumeRecord, HostRecord, NetworkRecord, PoolRecord, MachineRecord):
         if unnamed := {*ids.values()} - names.keys():
             names |= store.names_of(connection, kind, unnamed)
     for source_id in (key for subject, key in ids.items() if key != subject and key not in names):

@@ -29,6 +29,7 @@ from scheduler.errors import SchedulerError
 from scheduler.lifecycle.actions.drain import requests_on
 from scheduler.lifecycle.failover.rejoining import note_failure
 from scheduler.lifecycle.failover.silence import PollResult, Silence, after_poll
+from scheduler.metal.machines import bmc_holder
 from scheduler.pools.links import PoolLink
 from scheduler.records import store
 from scheduler.records.bmcs import BmcRecord
@@ -47,10 +48,14 @@ log = structlog.get_logger("scheduler.fencing")
 
 def stored_login(connection: Connection, secrets: PoolSecrets, host: HostRecord) -> BmcLogin | None:
     """None for a host without a BMC. Raises SecretUnreadable."""
-    bmc = store.find(connection, BmcRecord, host.id)
-    if bmc is None:
+    if (bmc := bmc_of(connection, host)) is None:
         return None
-    return BmcLogin(BmcAddress.parse(bmc.url), bmc.user, secrets.open_bmc(connection, host.id, host.name), bmc.verify)
+    return BmcLogin(BmcAddress.parse(bmc.url), bmc.user, secrets.open_bmc(connection, bmc.id, host.name), bmc.verify)
+
+
+def bmc_of(connection: Connection, host: HostRecord | None) -> BmcRecord | None:
+    """Its own, or that of its machine."""
+    return store.find(connection, BmcRecord, bmc_holder(connection, host)) if host else None
 
 
 def forget_bmc(connection: Connection, secrets: PoolSecrets, host_id: str) -> None:
@@ -135,7 +140,7 @@ class Fencer:
     ) -> Silence | None:
         tools = self._tools
         host, bmc = await tools.database.transact(
-            lambda c: (store.find(c, HostRecord, facts.uuid), store.find(c, BmcRecord, facts.uuid))
+            lambda c: (found := store.find(c, HostRecord, facts.uuid), bmc_of(c, found))
         )
         if host is None or bmc is None or not bmc.fence_after_s:
             return None

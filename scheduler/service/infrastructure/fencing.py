@@ -13,10 +13,11 @@ from scheduler.drivers.fencing import fencing_verbs
 from scheduler.drivers.hypervisor import Gone, Unreachable, WrongState
 from scheduler.errors import RequestError
 from scheduler.lifecycle.actions.move import needs_fence, require_fenced, servers_on_ring
-from scheduler.lifecycle.failover.fencing import fence, forget_bmc, stored_login, submit_restarts
+from scheduler.lifecycle.failover.fencing import bmc_of, fence, forget_bmc, stored_login, submit_restarts
 from scheduler.lifecycle.failover.history import failovers
 from scheduler.lifecycle.failover.rejoining import KEPT_OUT, after_failure, note_failure
 from scheduler.lifecycle.servers.recovery import recovery_of
+from scheduler.metal.machines import bmc_holder, save_bmc
 from scheduler.records import store
 from scheduler.records.bmcs import BmcRecord
 from scheduler.records.host_failures import HostFailuresRecord
@@ -49,7 +50,7 @@ async def show_host_fencing(request: ShowHostFencing, context: Context) -> HostF
             for server in context.visible("server", servers)
             if (recovery := recovery_of(connection, pools, server))
         ]
-        bmc = store.find(connection, BmcRecord, host.id)
+        bmc = bmc_of(connection, host)
         found = HostFencing(host.id, host.name, bmc, silence.obstacle if silence else "", tuple(stranded))
         found = _with_failover(context, connection, found, servers)
         with suppress(Gone, Unreachable):
@@ -82,29 +83,21 @@ async def set_host_bmc(request: SetHostBmc, context: Context) -> HostFencing:
     context.require_operator("set a host's BMC")
     host = await _host(context, request.name)
     if request.url == "":
-        await context.read(lambda connection: forget_bmc(connection, context.secrets, host.id))
+        await context.read(lambda connection: forget_bmc(connection, context.secrets, bmc_holder(connection, host)))
         return HostFencing(host.id, host.name, None)
-    old = await context.read(lambda connection: store.find(connection, BmcRecord, host.id))
+    old = await context.read(lambda connection: bmc_of(connection, host))
     after_s = _fence_after_s(request, context, host, old)
-    login = None
-    if old is not None and (request.url, request.user, request.password, request.verify) == (None,) * 4:
-        new = replace(old, fence_after_s=after_s)
-    else:
-        login = await _tried(context, host, _login(request, host, old))
-        new = BmcRecord(host.id, str(login.address), login.user, login.verify, after_s)
+    is_kept = old is not None and (request.url, request.user, request.password, request.verify) == (None,) * 4
+    login = None if is_kept else await _tried(context, host, _login(request, host, old))
 
-    def save(connection: Connection) -> None:
-        store.get(connection, HostRecord, host.id, lock=True)
-        if login is None:
-            store.change(connection, BmcRecord, host.id, fence_after_s=after_s)
-            return
-        _check_unused(connection, host, login.address)
-        store.remove(connection, BmcRecord, host.id)
-        store.add(connection, new)
-        context.secrets.seal_bmc(connection, host.id, login.password)
+    def save(connection: Connection) -> BmcRecord | None:
+        holder_id = bmc_holder(connection, store.get(connection, HostRecord, host.id, lock=True))
+        if login is not None:
+            return save_bmc(connection, context.secrets, holder_id, login, after_s)
+        store.change(connection, BmcRecord, holder_id, fence_after_s=after_s)
+        return store.find(connection, BmcRecord, holder_id)
 
-    await context.read(save)
-    return HostFencing(host.id, host.name, new)
+    return HostFencing(host.id, host.name, await context.read(save))
 
 
 def _fence_after_s(request: SetHostBmc, context: Context, host: HostRecord, old: BmcRecord | None) -> float:
@@ -136,14 +129,6 @@ async def _tried(context: Context, host: HostRecord, login: BmcLogin) -> BmcLogi
         if any(each.uuid == host.id and each.live for each in inventory.hosts):
             raise BmcError(f"{address} says that its machine is off, so it is not the BMC of the running {host.name}")
     return replace(login, address=address)
-
-
-def _check_unused(connection: Connection, host: HostRecord, address: BmcAddress) -> None:
-    """Another host's BMC would cut the wrong power, and then confirm it."""
-    for other in store.all_of(connection, BmcRecord):
-        same = replace(BmcAddress.parse(other.url), cipher="") == replace(address, cipher="")
-        if same and other.id != host.id and (owner := store.find(connection, HostRecord, other.id)):
-            raise RequestError(f"{address} is the BMC of host {owner.name}")
 
 
 @handles(FenceHost)

@@ -14,7 +14,7 @@ from scheduler.records import store
 from scheduler.records.hardware import VirtualHardware
 from scheduler.records.json_fields import JsonFields
 from scheduler.records.types import ServerState, TaskData, TaskRecord, TaskState
-from scheduler.tasks.task_data import backups, common, hosts, networks, servers, storage
+from scheduler.tasks.task_data import backups, common, hosts, machines, networks, servers, storage
 from scheduler.tasks.task_kinds import all_kinds
 from tests.scheduler.lifecycle.world import World
 
@@ -69,6 +69,11 @@ RELEASED: list[tuple[str, type[TaskData], dict[str, Any]]] = [
         "step_done": 0.5, "disowned": [{"server_id": "s", "vm": "u", "disk_id": "d", "disk": "v"}],
         "findings": [{"area": "a", "subject": "s", "status": "ok", "seen": "", "remedy": "", "took_s": 1.0}],
     }),
+    ("machine-inspect machine-deploy machine-erase machine-join", machines.MachineData, {
+        "nonce": "n", "earlier_mark": "m/ended", "key": "k", "earlier_calls": {"j": 2}, "has_bmc": True, "ends_as": "node",
+        "fails_as": "join failed", "erase_devices": [], "disks": ["S1"], "is_quick": False, "image": "i", "drives": "d",
+        "setup": {"zone": "z2", "system_disk": "S1"}, "node": "n4",
+    }),
     ("drain level", hosts.HostsData, {"hosts": ["h1"], "any_zone": False}),
     ("drain", hosts.DrainProgress, {"stranded": {}, "children": [], "moved": 0, "failed": ["s"], "looks": 1, "stuck": []}),
     ("level", hosts.LevelProgress, {"failed": {"s": "why"}, "asked": ["s"], "moved": 0, "children": [7]}),
@@ -93,7 +98,11 @@ def test_every_kind_of_task_has_a_sample() -> None:
 
 def test_every_class_compares_by_its_json() -> None:
     """With the default options of `dataclass`, a class would stop being equal to the dict that released versions had."""
-    values = [each for module in (backups, common, hosts, networks, servers, storage) for each in vars(module).values()]
+    values = [
+        each
+        for module in (backups, common, hosts, machines, networks, servers, storage)
+        for each in vars(module).values()
+    ]
     classes = [each for each in values if isinstance(each, type) and issubclass(each, JsonFields)]
     assert [each for each in classes if each.__eq__ is not JsonFields.__eq__] == []
 

@@ -1,0 +1,123 @@
+"""The records of installers: what each has said, which machine it claims to be, and the order that waits for it.
+
+They are in the database because a call can reach any controller. A task puts an order there, and a call picks it up.
+
+Invariants:
+- An order leaves only in the reply to the secret of its key, and a join token only to the boot that it was made for.
+- Calls of strangers take bounded room, and push out no installer that is running or has an order.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Final
+
+from sqlalchemy import Connection
+
+from scheduler.metal import protocol
+from scheduler.metal.protocol import Call, Caller, Inventory, Order
+from scheduler.metal.recognition import bounded, owner_of, printable
+from scheduler.records import store
+from scheduler.records.machines import InstallerRecord, InstallerStatus, MachinePortRecord, MachineRecord
+from scheduler.records.secrets import PoolSecrets
+from scheduler.transactions.operations import WrongStateForThis
+
+RECORD_S: Final = 8.0
+"""How often a call without news is recorded."""
+RUNNING_S: Final = 30.0
+"""An installer counts as running for this long after its last recorded call."""
+KEPT_S: Final = 86400.0
+INSTALLERS_MAX: Final = 500
+DISMISSAL: Final = "unwanted/leave"
+"""The id of the order that sends a machine on to its own system."""
+_FIRST_BOOT: Final = "\n--- the first boot of its system ---\n"
+
+
+def is_running(installer: InstallerRecord, now_s: float) -> bool:
+    """Whether the ramdisk runs and has not been told to end."""
+    has_left = installer.status.report.order_id.endswith("/leave")
+    return installer.status.caller is Caller.RAMDISK and abs(now_s - installer.seen_s) < RUNNING_S and not has_left
+
+
+@dataclass(frozen=True)
+class Fleet:
+    """All machines and running installers, as one transaction saw them.
+
+    macs        the id of each known MAC's machine
+    claimants   the running installers by the id of the machine that they claim to be; newcomers under ""
+    """
+
+    machines: list[MachineRecord]
+    macs: Mapping[str, str]
+    claimants: Mapping[str, list[InstallerRecord]]
+
+    @classmethod
+    def read(cls, connection: Connection, now_s: float) -> Fleet:
+        machines, claimants = store.all_of(connection, MachineRecord), dict[str, list[InstallerRecord]]()
+        macs = {port.mac: port.machine_id for port in store.all_of(connection, MachinePortRecord)}
+        approved = {machine.approved_key: machine.id for machine in machines}
+        for installer in store.all_of(connection, InstallerRecord):
+            if is_running(installer, now_s):
+                owner = approved.get(installer.id) or owner_of(installer.status.inventory, machines, macs)
+                claimants.setdefault(owner, []).append(installer)
+        return cls(machines, macs, claimants)
+
+    def installer_of(self, machine: MachineRecord) -> InstallerRecord | None:
+        """The approved one, or else the only one. One that was not heard since another began has ended."""
+        found = self.claimants.get(machine.id, [])
+        found = [each for each in found if all(other.created_s <= each.seen_s + RECORD_S for other in found)]
+        found = [each for each in found if each.id == machine.approved_key] or found
+        return found[0] if len(found) == 1 else None
+
+
+def record_call(connection: Connection, call: Call, now_s: float) -> InstallerRecord | None:
+    """None for the system of an installation that is forgotten. Raises WrongStateForThis if there are too many."""
+    key = protocol.key_of(call.secret)
+    before = store.find(connection, InstallerRecord, key, lock=True)
+    if before is None and call.caller is not Caller.RAMDISK:
+        return None
+    inventory = bounded(call.inventory) or (before.status.inventory if before else Inventory())
+    boot_id = "".join(filter(str.isalnum, call.boot_id[:64]))
+    status = InstallerStatus(caller=call.caller, boot_id=boot_id, inventory=inventory, report=bounded(call.report))
+    log = "\n".join(map(printable, call.log[-protocol.LOG_CHARACTERS_MAX :].splitlines()))
+    if before is None:
+        _make_room(connection, now_s)
+        store.add(connection, record := InstallerRecord(key, status, now_s, now_s, log=log))
+        return record
+    if call.caller is not Caller.RAMDISK:  # the ramdisk's log stays
+        log = f"{before.log.partition(_FIRST_BOOT)[0][-protocol.LOG_CHARACTERS_MAX :]}{_FIRST_BOOT}{log}"
+    if 0 <= now_s - before.seen_s < RECORD_S and status == before.status:
+        return before
+    count = before.call_count + 1
+    store.change(connection, InstallerRecord, key, status=status, seen_s=now_s, call_count=count, log=log)
+    return replace(before, status=status, seen_s=now_s, call_count=count, log=log)
+
+
+def _make_room(connection: Connection, now_s: float) -> None:
+    known = sorted(store.all_of(connection, InstallerRecord), key=lambda each: each.seen_s)
+    count = len(known)
+    for each in known:
+        is_old = now_s - each.seen_s > KEPT_S or (count >= INSTALLERS_MAX and not is_running(each, now_s))
+        if is_old and each.order_id in ("", DISMISSAL):
+            count -= store.remove(connection, InstallerRecord, each.id)
+    if count >= INSTALLERS_MAX:
+        raise WrongStateForThis(f"{INSTALLERS_MAX} installers are running already")
+
+
+def give_order(connection: Connection, secrets: PoolSecrets, key: str, order: Order) -> None:
+    sealed = secrets.seal_json(f"order of {key}", protocol.encode(order))
+    store.change(connection, InstallerRecord, key, order_id=order.id, sealed_order=sealed)
+
+
+def withdraw_order(connection: Connection, key: str) -> None:
+    store.change(connection, InstallerRecord, key, order_id="", sealed_order=None)
+
+
+def order_for(secrets: PoolSecrets, installer: InstallerRecord, call: Call) -> Order | None:
+    if installer.sealed_order is None or call.caller is Caller.NODE:
+        return None
+    order = protocol.decode(Order, secrets.open_json(f"order of {installer.id}", installer.sealed_order))
+    if order.join is None:
+        return order if call.caller is Caller.RAMDISK else None
+    return order if call.caller is Caller.SYSTEM and order.id.endswith(f"/{installer.status.boot_id}") else None

@@ -1,0 +1,44 @@
+"""Switching a machine off, which a node must be allowed.
+
+Invariant: one controller stops one node at a time. Two that may each stop may not both.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import trio
+
+from scheduler.metal.machines import node_of
+from scheduler.metal.site import Site
+from scheduler.records.machines import MachineRecord
+from scheduler.tasks.tools import Tools
+from scheduler.transactions.operations import WrongStateForThis
+
+_STOPPING: Final = trio.lowlevel.RunVar[trio.Lock | None]("stopping", None)
+
+
+def site_of(tools: Tools) -> Site:
+    """Raises WrongStateForThis."""
+    if tools.site is None:
+        raise WrongStateForThis("machines are installed only by a cluster of nodes; see docs/start/cluster.md")
+    return tools.site
+
+
+async def stop_if_allowed(
+    tools: Tools,
+    machine: MachineRecord,
+    stop: Callable[[], Awaitable[None]] | None = None,
+    *,
+    loses_system: bool = False,
+) -> None:
+    """Run `stop`, unless the machine is a node that may not lose power. Raises WrongStateForThis and SiteUnavailable."""
+    may_be_node = machine.node or machine.setup.address
+    node = node_of(machine, await tools.site.nodes()) if tools.site and may_be_node else None
+    _STOPPING.set(lock := _STOPPING.get() or trio.Lock())
+    async with lock if node else trio.Lock():
+        if node and (reason := await site_of(tools).why_not_stop(node.name, loses_system=loses_system)):
+            raise WrongStateForThis(f"machine {machine.name} is node {node.name}, which may not stop: {reason}")
+        if stop is not None:
+            await stop()

@@ -1,0 +1,1 @@
+"""The tasks on machines: their kinds, and the actions of their stages."""

@@ -1,0 +1,153 @@
+"""Starting the installer on a machine, finding it, and starting the machine's own system afterwards.
+
+An installer is *approved* if the operator has named its key, or if all of this holds: the machine's BMC has just switched
+it off and on, the installer first called after that, it has the machine's disks, and no other one claims to be that machine.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+from sqlalchemy import Connection
+
+from scheduler.bmc import power
+from scheduler.bmc.login import BmcLogin
+from scheduler.metal.machines import record_inventory
+from scheduler.metal.power import stop_if_allowed
+from scheduler.metal.protocol import Caller, Leave, Order
+from scheduler.metal.recognition import has_its_disks
+from scheduler.metal.site import BootService
+from scheduler.metal.tasks import marks
+from scheduler.metal.tasks.work import BOOT_S_MAX, POLL_S, Silence, Work, action
+from scheduler.records.machines import InstallerRecord, MachineRecord
+from scheduler.tasks.task_data.machines import MachineData
+from scheduler.tasks.tools import Outcome
+from scheduler.transactions.operations import WrongStateForThis
+
+LEAVE_S_MAX: Final = 60.0
+
+
+def uses_media(machine: MachineRecord, service: BootService) -> bool:
+    """Whether its BMC starts the installer from virtual media. Raises WrongStateForThis if it has no way."""
+    if service.system is None:
+        raise WrongStateForThis("the cluster has no installer; build it with `ringstead machine image`")
+    if not service.interface and (machine.boot_from == "network" or machine.driver == "ipmi"):
+        raise WrongStateForThis("network boot is off; turn it on with `ringstead machine netboot on`")
+    return machine.boot_from == "media" or not service.interface
+
+
+@action
+async def start_installer(work: Work) -> Outcome:
+    """Unless the task was given one that runs. Without a BMC the operator does it."""
+    machine, login, tools = work.machine, work.login, work.job.tools
+    loses_system = work.data.setup is not None
+    await marks.claim(work.site, machine.id, work.data)
+    if work.data.key or login is None:
+        await stop_if_allowed(tools, machine, loses_system=loses_system)
+        return Outcome()
+    bmc, service = power.connect(login), await work.site.boot_service()
+    device, inventory = "cdrom" if uses_media(machine, service) else "pxe", machine.hardware.inventory
+
+    async def switch_off() -> None:
+        await work.commit(work.change(approved_key=""))
+        await power.power_off(login)
+
+    await stop_if_allowed(tools, machine, switch_off, loses_system=loses_system)
+    earlier = {each.id: each.call_count for each in (await work.fleet()).claimants.get(machine.id, ())}
+    if device == "cdrom":
+        await bmc.insert_media(service.iso_url)
+    await bmc.set_boot_device(device, is_persistent=False, is_uefi=inventory and inventory.firmware == "uefi")
+    await power.power_on(login)
+    return Outcome(data=MachineData(earlier_calls=earlier), changes=[work.change(power="on")])
+
+
+@action
+async def find_installer(work: Work) -> Outcome:
+    """Wait for its first call, and record its inventory."""
+    silence, tools = Silence(), work.job.tools
+    found, is_approved = (await work.installer(), False) if work.data.key else await _new_installer(work)
+    while found is None:
+        if silence.is_in_doubt() and await work.is_off():
+            raise WrongStateForThis("it was switched off before its installer called; repeat the command")
+        if silence.measure() >= BOOT_S_MAX:
+            raise WrongStateForThis(
+                f"its installer did not call within {BOOT_S_MAX / 60:.0f} minutes; look at the machine's screen, "
+                "and check its boot order, its cable and `ringstead machine netboot show`"
+            )
+        await trio.sleep(POLL_S)
+        found, is_approved = await _new_installer(work)
+    inventory = found.status.inventory
+
+    def record(connection: Connection) -> None:
+        record_inventory(connection, work.machine.id, inventory, tools.now_s(), tools.new_id)
+
+    return Outcome(
+        data=MachineData(key=found.id), changes=[record, *[work.change(approved_key=found.id)] * is_approved]
+    )
+
+
+async def _new_installer(work: Work) -> tuple[InstallerRecord | None, bool]:
+    """The machine's, if it has called, and whether that approves it. Raises WrongStateForThis."""
+    fleet, earlier = await work.fleet(), work.data.earlier_calls
+    machine = next(each for each in fleet.machines if each.id == work.machine.id)
+    claimants = fleet.claimants.get(machine.id, [])
+    if not work.data.has_bmc:
+        found = fleet.installer_of(machine)
+        return None if found is None or found.id in earlier else found, False
+    if named := [each for each in claimants if each.id == machine.approved_key]:
+        return named[0], True
+    new = [each for each in claimants if each.id not in earlier]
+    # One call may have been under way when the power went.
+    survivors = [each for each in claimants if each.call_count > earlier.get(each.id, each.call_count) + 1]
+    if survivors or len(new) > 1:
+        raise WrongStateForThis(
+            f"the installer {(survivors or new)[0].id} claims to be this machine, but its BMC may not have started it; "
+            "check the BMC's address and the machine's MACs"
+        )
+    if new and not has_its_disks(machine, new[0].status.inventory):
+        raise WrongStateForThis(
+            f"its installer has none of its known disks; if its screen shows {new[0].id}, run "
+            f"`ringstead machine approve {new[0].id} {machine.name}`"
+        )
+    return next(iter(new), None), True
+
+
+@action
+async def end_installer(work: Work) -> Outcome:
+    """With a BMC the machine is off afterwards. Without one it restarts, unless nothing is left on it to boot."""
+    login, boots = work.login, work.job.task.kind != "machine-erase"
+    await marks.claim(work.site, work.machine.id, work.data, work.data.key)
+    if login is None and not boots:
+        return Outcome()
+    if login is not None and boots:
+        is_uefi = (await work.installer()).status.inventory.firmware == "uefi"
+        await power.connect(login).set_boot_device("disk", is_persistent=True, is_uefi=is_uefi)
+    order, silence = Order(work.order_id("leave"), leave=Leave(power_off=login is not None)), Silence()
+    await work.give(order, work.change(approved_key=""))
+    while (installer := await work.installer()).status.caller is Caller.RAMDISK:
+        has_left = installer.status.report.order_id == order.id
+        if (has_left and (login is None or await work.is_off())) or silence.measure(installer) >= LEAVE_S_MAX:
+            if login is not None:
+                await _switch_off(work, login)
+            break
+        await trio.sleep(POLL_S)
+    return Outcome()
+
+
+async def _switch_off(work: Work, login: BmcLogin) -> None:
+    """The installer has synced its disks, so the power may go."""
+    await work.commit(work.change(power="off"))
+    await power.power_off(login)
+    if uses_media(work.machine, await work.site.boot_service()):
+        await power.connect(login).eject_media()
+
+
+@action
+async def start_system(work: Work) -> Outcome:
+    if work.login is None:
+        return Outcome()
+    await marks.claim(work.site, work.machine.id, work.data, work.data.key)
+    await work.commit()
+    await power.power_on(work.login)
+    return Outcome(changes=[work.change(power="on")])

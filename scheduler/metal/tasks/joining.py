@@ -1,0 +1,58 @@
+"""The first boot of a new node's system, which gets its join token.
+
+The token is made only when that system calls with the approved installer's secret, and anew for each of its boots. So it is
+on no disk, and a power cut in the middle of `node join` is followed by a second try.
+"""
+
+from __future__ import annotations
+
+import trio
+
+from scheduler.metal.join_plan import join_options
+from scheduler.metal.protocol import Caller, Join, Order
+from scheduler.metal.site import SiteNode
+from scheduler.metal.tasks import marks
+from scheduler.metal.tasks.work import BOOT_S_MAX, POLL_S, Silence, Work, action
+from scheduler.records.machines import NodeSetup
+from scheduler.tasks.task_data.machines import MachineData
+from scheduler.tasks.tools import Outcome
+from scheduler.transactions.operations import WrongStateForThis
+
+
+@action
+async def join_cluster(work: Work) -> Outcome:
+    setup = work.data.setup or NodeSetup()
+    await marks.claim(work.site, work.machine.id, work.data, work.data.key)
+    silence = Silence()
+    while (installer := await work.installer()).status.caller is not Caller.NODE:
+        status, order_id = installer.status, work.order_id(f"join/{installer.status.boot_id}")
+        if status.report.order_id == order_id and status.report.error:
+            raise WrongStateForThis(f"it is installed, but did not join: {status.report.error}")
+        if status.caller is Caller.SYSTEM and installer.order_id != order_id:
+            await work.give(Order(order_id, join=Join(join_options(setup), await _invite(work, setup))))
+        if silence.measure(installer) >= BOOT_S_MAX:
+            raise WrongStateForThis(
+                f"its new system did not call within {BOOT_S_MAX / 60:.0f} minutes; look at the machine's screen, and check "
+                f"that it boots from disk {setup.system_disk}, and that {setup.address} reaches the nodes"
+            )
+        if silence.is_in_doubt() and await work.is_off():
+            raise WrongStateForThis("it lost power before it had joined; repeat the command")
+        await trio.sleep(POLL_S)
+    if (node := _at_address(await work.site.nodes(), setup)) is None:
+        raise WrongStateForThis("its node runs, but is no member of the cluster; repeat the command")
+    return Outcome(data=MachineData(node=node.name))
+
+
+def _at_address(nodes: tuple[SiteNode, ...], setup: NodeSetup) -> SiteNode | None:
+    return next((node for node in nodes if node.address == setup.address.partition("/")[0]), None)
+
+
+async def _invite(work: Work, setup: NodeSetup) -> tuple[str, ...]:
+    """An earlier try may have left a member that holds nothing. The new one takes its place."""
+    if setup.reinstalls:
+        return await work.site.invite(reinstalls=setup.reinstalls)
+    nodes = await work.site.nodes()
+    earlier = [node.name for node in nodes if node.name == setup.replaces]
+    unused = [node for node in nodes if not node.is_in_ring]
+    earlier += [node.name for node in unused if node == _at_address(nodes, setup) or node.name == work.machine.node]
+    return await work.site.invite(replaces=next(iter(earlier), ""))

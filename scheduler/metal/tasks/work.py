@@ -1,0 +1,134 @@
+"""What the actions on a machine share: its records, and the orders to its installer.
+
+Silence is measured by this controller's own timer, from when it began to wait. So neither a wrong clock nor the time
+without a controller counts against an installer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import wraps
+from typing import Final
+
+import trio
+from sqlalchemy import Connection
+
+from scheduler.bmc import power
+from scheduler.bmc.login import BmcError, BmcLogin
+from scheduler.metal import installers
+from scheduler.metal.installers import Fleet
+from scheduler.metal.machines import change_machine, login_of
+from scheduler.metal.power import site_of
+from scheduler.metal.protocol import Order
+from scheduler.metal.site import Site, SiteUnavailable
+from scheduler.records import store
+from scheduler.records.machines import InstallerRecord, MachineRecord
+from scheduler.records.secrets import PoolSecrets
+from scheduler.records.types import TaskRecord
+from scheduler.tasks.machine import Event
+from scheduler.tasks.task_data.machines import MachineData
+from scheduler.tasks.task_kinds import Action
+from scheduler.tasks.tools import Change, Job, Outcome
+from scheduler.transactions.operations import WrongStateForThis
+
+POLL_S: Final = 1.0
+DOUBT_S: Final = 20.0
+"""After this much silence the BMC is asked whether the power is still on."""
+SILENT_S_MAX: Final = 180.0
+BOOT_S_MAX: Final = 1200.0
+"""Large servers test their memory for minutes."""
+
+
+@dataclass(frozen=True)
+class Work:
+    """One stage of a task on a machine, with the records as they were when it began."""
+
+    job: Job
+    data: MachineData
+    machine: MachineRecord
+    login: BmcLogin | None
+
+    @property
+    def site(self) -> Site:
+        return site_of(self.job.tools)
+
+    @property
+    def secrets(self) -> PoolSecrets:
+        assert self.job.tools.secrets is not None
+        return self.job.tools.secrets
+
+    def change(self, **changes: object) -> Change:
+        """Of the machine's record."""
+        return lambda connection: change_machine(connection, self.machine.id, self.job.tools.now_s(), **changes)
+
+    async def fleet(self) -> Fleet:
+        tools = self.job.tools
+        return await tools.database.transact(lambda connection: Fleet.read(connection, tools.now_s()))
+
+    async def installer(self) -> InstallerRecord:
+        found = await self.job.tools.database.look_up(lambda each: store.find(each, InstallerRecord, self.data.key))
+        if found is None:
+            raise WrongStateForThis("its installer is gone; repeat the command")
+        return found
+
+    async def commit(self, *changes: Change) -> None:
+        """Only while the task is this controller's, and is not aborted. Without changes it just checks that."""
+
+        def work(connection: Connection) -> None:
+            self.job.fenced(connection)
+            if (task := store.find(connection, TaskRecord, self.job.task.id)) is None or task.cancelled:
+                raise WrongStateForThis("it was aborted")
+            for change in changes:
+                change(connection)
+
+        await self.job.tools.database.transact(work)
+
+    async def give(self, order: Order, *changes: Change) -> None:
+        await self.commit(lambda each: installers.give_order(each, self.secrets, self.data.key, order), *changes)
+
+    def order_id(self, step: str) -> str:
+        return f"{self.data.nonce}/{step}"
+
+    async def is_off(self) -> bool:
+        """False without a BMC, or while it does not answer."""
+        with suppress(BmcError):
+            return self.login is not None and await power.connect(self.login).is_off()
+        return False
+
+
+class Silence:
+    """How long an installer has not called."""
+
+    def __init__(self) -> None:
+        self._count, self._heard_s, self._asked_s = -1, trio.current_time(), 0.0
+
+    def measure(self, installer: InstallerRecord | None = None) -> float:
+        if installer is not None and installer.call_count != self._count:
+            self._count, self._heard_s = installer.call_count, trio.current_time()
+        return trio.current_time() - self._heard_s
+
+    def is_in_doubt(self) -> bool:
+        """True once for each DOUBT_S of silence."""
+        is_due = trio.current_time() - max(self._heard_s, self._asked_s) >= DOUBT_S
+        self._asked_s = trio.current_time() if is_due else self._asked_s
+        return is_due
+
+
+def action(act: Callable[[Work], Awaitable[Outcome]]) -> Action:
+    """An action of a task. It is tried again if the BMC or the store fails."""
+
+    @wraps(act)
+    async def perform(job: Job) -> Outcome:
+        def read(connection: Connection) -> Work:
+            assert job.tools.secrets is not None
+            machine = store.get(connection, MachineRecord, job.task.subject)
+            return Work(job, job.data(MachineData), machine, login_of(connection, job.tools.secrets, machine))
+
+        try:
+            return await act(await job.tools.database.transact(read))
+        except (BmcError, SiteUnavailable) as error:
+            return Outcome(Event.AGAIN, str(error))
+
+    return perform

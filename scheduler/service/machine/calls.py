@@ -1,0 +1,96 @@
+"""What the boot servers ask: whether a machine gets the installer, and what an installer should do.
+
+Problem: an unknown machine must get the installer, or it could not be approved. But a machine with a system of its own may
+try the network first at every boot, and must not stay in the ramdisk.
+
+Idea: an installer that nobody wants is told to restart after a while, and its machine then goes on to its disk.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Final
+
+from sqlalchemy import Connection
+
+from scheduler.errors import RequestError
+from scheduler.metal import installers, protocol
+from scheduler.metal.installers import DISMISSAL, Fleet
+from scheduler.metal.protocol import Call, Caller, Leave, Order, Reply
+from scheduler.metal.recognition import owner_of, same_uuid
+from scheduler.records import store
+from scheduler.records.machines import InstallerRecord, MachinePortRecord, MachineRecord, MachineState
+from scheduler.records.secrets import PoolSecrets
+from scheduler.records.types import TaskRecord, TaskState
+from scheduler.requests.machines import ChooseBoot, InstallerCall
+from scheduler.service.service import Context, handles
+from scheduler.tasks import holds
+from scheduler.tasks.tasks import open_task
+
+UNWANTED_S: Final = 600.0
+UNWANTED_NODE_S: Final = 60.0
+"""For a machine that has the system of a node: the cluster misses it."""
+DISMISSED_S: Final = 1800.0
+"""For this long a dismissed machine boots from its disk."""
+SECRET_CHARACTERS_MIN: Final = 32
+
+
+@handles(ChooseBoot)
+async def choose_boot(request: ChooseBoot, context: Context) -> bool:
+    def choose(connection: Connection) -> bool:
+        now_s, mac = context.tools.now_s(), request.mac.lower().replace("-", ":")
+        fleet = Fleet.read(connection, now_s)
+        by_uuid = [each.id for each in fleet.machines if same_uuid(each.system_uuid, request.uuid)]
+        machine_id = fleet.macs.get(mac) or (by_uuid[0] if len(by_uuid) == 1 else "")
+        if machine := store.find(connection, MachineRecord, machine_id):
+            if task := open_task(connection, machine.id):
+                return task.stage in ("boot", "call", "write") and not holds.is_held(task)
+            if machine.node or machine.state is MachineState.DEPLOYED:
+                return False
+        dismissed = store.all_of(connection, InstallerRecord, order_id=DISMISSAL)
+        recent = (each for each in dismissed if abs(now_s - each.seen_s) < DISMISSED_S)
+        return not any(nic.mac == mac for each in recent for nic in each.status.inventory.nics)
+
+    return await context.read(choose)
+
+
+@handles(InstallerCall)
+async def answer_call(request: InstallerCall, context: Context) -> str:
+    try:
+        call = protocol.decode(Call, json.loads(request.call[: protocol.CALL_BYTES_MAX]))
+    except (ValueError, RecursionError) as error:
+        raise RequestError(f"this is no call of an installer: {error}") from None
+    if len(call.secret) < SECRET_CHARACTERS_MIN:
+        raise RequestError("an installer needs a longer secret")
+    reply = await context.read(lambda connection: _answer(connection, context.secrets, call, context.tools.now_s()))
+    return json.dumps(protocol.encode(reply))
+
+
+def _answer(connection: Connection, secrets: PoolSecrets, call: Call, now_s: float) -> Reply:
+    installer = installers.record_call(connection, call, now_s)
+    if installer is None or installer.order_id or call.caller is not Caller.RAMDISK:
+        return Reply(installer and installers.order_for(secrets, installer, call))
+    machines = store.all_of(connection, MachineRecord)
+    macs = {port.mac: port.machine_id for port in store.all_of(connection, MachinePortRecord)}
+    owner = owner_of(installer.status.inventory, machines, macs)
+    machine = next((each for each in machines if each.approved_key == installer.id or each.id == owner), None)
+    if _is_unwanted(connection, installer, machine, now_s):
+        installers.give_order(connection, secrets, installer.id, order := Order(DISMISSAL, leave=Leave()))
+        return Reply(order, "Nobody has asked for this machine, so it starts its own system.")
+    if machine is None:
+        return Reply(message=f"To enrol this machine, run: ringstead machine approve {installer.id} NAME")
+    return Reply(message=f"This is machine {machine.name}.")
+
+
+def _is_unwanted(
+    connection: Connection, installer: InstallerRecord, machine: MachineRecord | None, now_s: float
+) -> bool:
+    disks = installer.status.inventory.disks
+    if (machine and machine.state is not MachineState.ENROLLED) or not any(disk.contents for disk in disks):
+        return False
+    if now_s - installer.created_s < (UNWANTED_NODE_S if any(disk.is_system for disk in disks) else UNWANTED_S):
+        return False
+    waiting = store.all_of(
+        connection, TaskRecord, state=TaskState.OPEN, stage="call"
+    )  # it may be the one they wait for
+    return not any(task.kind.startswith("machine-") for task in waiting)

@@ -1,0 +1,349 @@
+"""The requests that start a task on a machine. All that can be refused without the machine is refused here.
+
+Invariant: a machine that may run a system of its own loses its power only if the request is about that system.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Final
+
+from sqlalchemy import Connection
+
+from scheduler import references
+from scheduler.bmc.login import BmcLogin
+from scheduler.errors import RequestError
+from scheduler.first_boot.guest import Guest, check_hostname, hostname_for
+from scheduler.first_boot.keys import KEYS_MAX, public_keys
+from scheduler.metal import installers
+from scheduler.metal.config_drive import ROOM_BYTES, seal_drives
+from scheduler.metal.disks import Consent
+from scheduler.metal.join_plan import JoinPlanner
+from scheduler.metal.machines import change_machine, find_machine, hosts_of, login_of, node_of
+from scheduler.metal.power import site_of
+from scheduler.metal.site import BootService, SiteNode, SiteUnavailable
+from scheduler.metal.tasks import marks
+from scheduler.networks.layout import read_port
+from scheduler.records import store
+from scheduler.records.machines import FAKE_DRIVER, MachineRecord, MachineState
+from scheduler.records.networks import PortRecord
+from scheduler.records.types import ServerRecord, SrRecord, TaskRecord, TaskState, VolumeRecord
+from scheduler.requests.answers.machines import JoinPlan, MachineDetails
+from scheduler.requests.machines import (
+    AbortMachine,
+    DeployMachine,
+    InspectMachine,
+    JoinMachine,
+    PlanJoin,
+    UndeployMachine,
+)
+from scheduler.service.machine.details import machine_details
+from scheduler.service.machine.enrolment import check_unprotected
+from scheduler.service.service import Context, handles
+from scheduler.tasks import tasks
+from scheduler.tasks.task_data.machines import MachineData
+from scheduler.transactions.operations import Busy, TransactionContext, WrongStateForThis
+
+State = MachineState
+_WRITTEN: Final = (State.DEPLOYED, State.NODE, State.DEPLOY_FAILED, State.ERASE_FAILED, State.JOIN_FAILED)
+_FAILED: Final = (State.INSPECT_FAILED, State.DEPLOY_FAILED, State.ERASE_FAILED, State.JOIN_FAILED)
+ABORT_S_MAX: Final = 10.0
+NO_PROJECT: Final = ""
+"""Of these tasks, so that only administrators see them."""
+
+
+@dataclass(frozen=True)
+class _Subject:
+    """An idle machine in its cluster. `shown.record` is the machine's."""
+
+    context: Context
+    shown: MachineDetails
+    login: BmcLogin | None
+    nodes: Sequence[SiteNode] = ()
+    service: BootService = BootService()  # noqa: RUF009 (it is frozen)
+
+    @classmethod
+    async def read(cls, context: Context, name: str) -> _Subject:
+        def read(transaction: TransactionContext) -> _Subject:
+            connection = transaction.connection
+            machine = _idle(transaction, name)
+            shown = machine_details(connection, machine.id, transaction.now_s)
+            return cls(context, shown, login_of(connection, context.secrets, machine))
+
+        subject = await context.request(read)
+        if subject.is_fake:
+            return subject
+        site = site_of(context.tools)
+        if not (nodes := await site.nodes()):
+            raise WrongStateForThis("machines are installed only by a cluster of nodes; see docs/start/cluster.md")
+        if (service := await site.boot_service()).system is None:
+            raise WrongStateForThis("the cluster has no installer; build it with `ringstead machine image`")
+        return replace(subject, nodes=nodes, service=service)
+
+    @property
+    def machine(self) -> MachineRecord:
+        return self.shown.record
+
+    @property
+    def is_fake(self) -> bool:
+        return self.machine.driver == FAKE_DRIVER
+
+    @property
+    def running_key(self) -> str:
+        """Of an installer that a task can use as it is. A BMC can start one that is approved."""
+        return self.shown.key if self.shown.is_approved or self.login is None else ""
+
+    def check_no_node(self) -> None:
+        if node := node_of(self.machine, self.nodes):
+            advice = f"`ringstead node drain {node.name}` and `node leave` take it out of the cluster"
+            raise WrongStateForThis(f"machine {self.machine.name} is node {node.name}; {advice}")
+
+    def check_disks(self, serials: Sequence[str], erase_devices: Sequence[str], bytes_min: int = 0) -> None:
+        """By the last inventory, if there is one."""
+        consent = Consent.of(self.machine, self.nodes, erase_devices)
+        for serial in serials:
+            if not serial.strip():
+                raise RequestError("name the disk by its serial number; `ringstead machine show` lists them")
+            if inventory := self.machine.hardware.inventory:
+                consent.approve(inventory, serial, bytes_min)
+
+    async def check_start(self, key: str, *, may_restart: bool) -> None:
+        """Whether the installer can be started, unless that of `key` is used."""
+        from scheduler.bmc import power  # commands import this module, and need no HTTP client
+        from scheduler.metal.tasks.booting import uses_media
+
+        machine = self.machine
+        if key:
+            return
+        if self.login is None:
+            if not (self.shown.macs or machine.system_uuid):
+                advice = f"boot the installer on it, and run `ringstead machine approve KEY {machine.name}`"
+                raise WrongStateForThis(f"machine {machine.name} has neither a BMC nor a known MAC; {advice}")
+            return
+        uses_media(machine, self.service)
+        is_off = await power.connect(self.login).is_off()
+        if not (is_off or may_restart or self.shown.key or machine.state in _FAILED):
+            advice = f"shut it down, or run `ringstead machine inspect {machine.name} --restart`"
+            raise WrongStateForThis(f"machine {machine.name} is on, and may be in use; {advice}")
+
+    async def submit(
+        self, kind: str, state: State, data: MachineData, check: Callable[[TransactionContext], object] = lambda _: None
+    ) -> MachineDetails:
+        """`state` is the machine's while the task runs."""
+        machine, tools = self.machine, self.context.tools
+        mark = "" if self.is_fake else await site_of(tools).read_mark(machine.id)
+
+        def submit(transaction: TransactionContext) -> MachineDetails:
+            connection, now_s = transaction.connection, transaction.now_s
+            store.lock_name(connection, "machines")
+            if _idle(transaction, machine.id).updated_s != machine.updated_s:
+                raise Busy(f"machine {machine.name} has just changed; repeat the command")
+            if self.is_fake:
+                power = {"machine-deploy": "on", "machine-erase": "off"}.get(kind, machine.power)
+                change_machine(connection, machine.id, now_s, state=State(data.ends_as), fault="", power=power)
+                return machine_details(connection, machine.id, now_s)
+            check(transaction)
+            self._check_others(connection, data)
+            more = MachineData(nonce=transaction.new_id(), earlier_mark=mark, has_bmc=self.login is not None)
+            transaction.submit(kind, machine.id, NO_PROJECT, **{**data, **more})
+            change_machine(connection, machine.id, now_s, state=state, fault="")
+            return machine_details(connection, machine.id, now_s)
+
+        return await self.context.request(submit)
+
+    def _check_others(self, connection: Connection, data: MachineData) -> None:
+        """Only one node is away at a time, and no two machines get one address or one node's place."""
+        for task in store.all_of(connection, TaskRecord, state=TaskState.OPEN):
+            if not task.kind.startswith("machine-"):
+                continue
+            other, theirs = store.get(connection, MachineRecord, task.subject), MachineData.of(task.data).setup
+            if node_of(self.machine, self.nodes) and any(node.name == other.node for node in self.nodes):
+                raise Busy(f"node {other.node} is in the installer; wait until machine {other.name} is done")
+            if data.setup and theirs and data.setup.address.partition("/")[0] == theirs.address.partition("/")[0]:
+                raise Busy(f"machine {other.name} is being installed at {theirs.address}; give another --address")
+            if data.setup and theirs and data.setup.replaces == theirs.replaces != "":
+                raise Busy(f"machine {other.name} is replacing node {theirs.replaces} already")
+
+
+def _idle(transaction: TransactionContext, name: str) -> MachineRecord:
+    machine = find_machine(transaction.connection, name, lock=True)
+    transaction.not_busy("machine", machine.name, machine.id)
+    if machine.in_maintenance:
+        raise RequestError(f"machine {machine.name} is in maintenance; end that first")
+    return machine
+
+
+def _refuse_deployed(machine: MachineRecord) -> None:
+    if machine.state is State.DEPLOYED:
+        raise WrongStateForThis(f"machine {machine.name} is deployed; run `ringstead machine undeploy` first")
+
+
+@handles(InspectMachine)
+async def inspect_machine(request: InspectMachine, context: Context) -> MachineDetails:
+    subject = await _Subject.read(context, request.name)
+    machine, key = subject.machine, "" if request.restart else subject.running_key
+    if not subject.is_fake:
+        await subject.check_start(key, may_restart=request.restart)
+    states = (State.INSPECTING, State.AVAILABLE if request.provide else State.MANAGEABLE, State.INSPECT_FAILED)
+    during, done, failed = (machine.state,) * 3 if machine.state in _WRITTEN else states
+    earlier = {subject.shown.key: 0} if request.restart and subject.shown.key else {}
+    data = MachineData(key=key, earlier_calls=earlier, ends_as=done.value, fails_as=failed.value)
+    return await subject.submit("machine-inspect", during, data)
+
+
+@handles(DeployMachine)
+async def deploy_machine(request: DeployMachine, context: Context) -> MachineDetails:
+    from scheduler.metal.tasks.writing import check_image
+
+    subject = await _Subject.read(context, request.name)
+    machine, data = subject.machine, MachineData(ends_as=State.DEPLOYED.value, fails_as=State.DEPLOY_FAILED.value)
+    if not request.rebuild:
+        _refuse_deployed(machine)
+    check_unprotected(machine)
+    if subject.is_fake:
+        return await subject.submit("machine-deploy", State.DEPLOYING, data)
+    subject.check_no_node()
+    image = await context.read(lambda each: references.find_image(each, request.image, request.project or None))
+    check_image(image, machine.hardware.inventory)
+    subject.check_disks([request.disk], request.erase_devices, image.disk_bytes + ROOM_BYTES)
+    guest = await context.read(lambda connection: _guest(connection, request, subject.shown, context.tools.new_id()))
+    drives = seal_drives(context.secrets, guest, request.network_data, request.config_drive)
+    await subject.check_start(subject.running_key, may_restart=machine.state is State.DEPLOYED)
+    data = replace(data, key=subject.running_key, disks=(request.disk,), erase_devices=request.erase_devices)
+    data = replace(data, image=image.id, drives=drives)
+    return await subject.submit(
+        "machine-deploy",
+        State.DEPLOYING,
+        data,
+        lambda t: references.find_image(t.connection, image.id, None, lock=True),
+    )
+
+
+def _guest(connection: Connection, request: DeployMachine, shown: MachineDetails, instance_id: str) -> Guest:
+    from scheduler.first_boot.user_data import check_user_data
+
+    machine, interfaces = shown.record, []
+    keys = tuple(dict.fromkeys(key.line for text in request.ssh_keys for key in public_keys(text)))
+    if len(keys) > KEYS_MAX:
+        raise RequestError(f"a machine takes at most {KEYS_MAX} SSH keys")
+    if request.port:
+        port = read_port(connection, references.owned(connection, PortRecord, request.port, request.project))
+        mac = machine.hardware.inventory.boot_mac if machine.hardware.inventory else next(iter(shown.macs), "")
+        if port.record.server_id or port.network.vni or not mac:
+            raise RequestError(
+                "a machine needs a known MAC for a port, and the port must be free and on a plain network"
+            )
+        interfaces.append(replace(port.guest_interface(), mac=mac))
+    hostname = check_hostname(request.hostname) if request.hostname else hostname_for(machine.name)
+    user_data = check_user_data(request.user_data) if request.user_data else b""
+    return Guest(instance_id, hostname, keys, user_data, tuple(interfaces), name=machine.name)
+
+
+@handles(UndeployMachine)
+async def undeploy_machine(request: UndeployMachine, context: Context) -> MachineDetails:
+    subject = await _Subject.read(context, request.name)
+    machine, done = subject.machine, State.AVAILABLE if request.provide else State.MANAGEABLE
+    check_unprotected(machine)
+    subject.check_no_node()
+    inventory = machine.hardware.inventory
+    present = [each for each in machine.disks if not inventory or any(d.serial == each for d in inventory.disks)]
+    disks = tuple(dict.fromkeys((*present, *request.disks)))
+    if not (disks or subject.is_fake):
+        if machine.state not in _FAILED and not machine.disks:
+            raise RequestError(f"no disk of machine {machine.name} was written; name the disks to erase with --disk")
+        return await context.request(lambda transaction: _release(transaction, machine, done))
+    if not subject.is_fake:
+        subject.check_disks(disks, request.erase_devices)
+        await subject.check_start(subject.running_key, may_restart=machine.state in _WRITTEN)
+    data = MachineData(
+        key=subject.running_key, disks=disks, erase_devices=request.erase_devices, is_quick=request.is_quick
+    )
+    return await subject.submit(
+        "machine-erase", State.ERASING, replace(data, ends_as=done.value, fails_as=State.ERASE_FAILED.value)
+    )
+
+
+def _release(transaction: TransactionContext, machine: MachineRecord, state: State) -> MachineDetails:
+    """Nothing is to be erased: the task failed before it wrote, or the disks were taken out."""
+    connection, now_s = transaction.connection, transaction.now_s
+    if _idle(transaction, machine.id).updated_s != machine.updated_s:
+        raise Busy(f"machine {machine.name} has just changed; repeat the command")
+    change_machine(connection, machine.id, now_s, state=state, fault="", disks=(), image_id="")
+    return machine_details(connection, machine.id, now_s)
+
+
+async def _planner(subject: _Subject, erase_devices: Sequence[str], replaces: str) -> JoinPlanner:
+    machine = subject.machine
+    _refuse_deployed(machine)
+    check_unprotected(machine)
+    if subject.is_fake or machine.hardware.inventory is None:
+        raise WrongStateForThis(
+            f"the disks of machine {machine.name} are unknown; run `ringstead machine inspect` first"
+        )
+    planner = JoinPlanner(machine, machine.hardware.inventory, subject.nodes, subject.service, erase_devices, replaces)
+    if planner.reinstalled:
+        await subject.context.read(lambda connection: _check_empty(connection, machine.node))
+    return planner
+
+
+def _check_empty(connection: Connection, node: str) -> None:
+    """A host keeps its servers and its local volumes on its system disk, and may be unable to tell of them."""
+    for host in hosts_of(connection, node):
+        stores = store.all_of(connection, SrRecord, pool_id=host.pool_id, node=host.node)
+        volume_count = sum(store.count_of(connection, VolumeRecord, sr_id=each.id) for each in stores)
+        if (server_count := store.count_of(connection, ServerRecord, host_id=host.id)) or volume_count:
+            raise WrongStateForThis(
+                f"node {node} still has servers ({server_count}) or local volumes ({volume_count}); "
+                f"run `ringstead host evacuate {node} --wait`, and move or delete the rest"
+            )
+
+
+@handles(PlanJoin)
+async def plan_join(request: PlanJoin, context: Context) -> JoinPlan:
+    subject = await _Subject.read(context, request.name)
+    planner = await _planner(subject, request.erase_devices, request.replaces)
+    setup, key = planner.complete(request), subject.running_key
+    is_approved = subject.shown.is_approved or subject.login is not None
+    return JoinPlan(subject.machine.name, setup, planner.inventory, key, is_approved, planner.warnings(setup))
+
+
+@handles(JoinMachine)
+async def join_machine(request: JoinMachine, context: Context) -> MachineDetails:
+    subject, setup = await _Subject.read(context, request.name), request.setup
+    planner, name = await _planner(subject, request.erase_devices, setup.replaces), subject.machine.name
+    planner.check(setup)
+    if request.key != subject.shown.key and (request.key or subject.login is None):
+        raise WrongStateForThis(f"machine {name} has restarted since the plan was made; repeat the command")
+    if not request.key and subject.login is None:
+        raise WrongStateForThis(f"machine {name} has no BMC, and its installer does not run; inspect it first")
+    await subject.check_start(request.key, may_restart=planner.own is not None)
+    disks = (setup.system_disk, *setup.data_disks)
+    data = MachineData(key=request.key, setup=setup, disks=disks, erase_devices=request.erase_devices)
+    data = replace(data, ends_as=State.NODE.value, fails_as=State.JOIN_FAILED.value)
+    node = planner.own.name if planner.own else ""
+
+    def approve(transaction: TransactionContext) -> None:
+        change_machine(
+            transaction.connection, subject.machine.id, transaction.now_s, approved_key=request.key, node=node
+        )
+
+    return await subject.submit("machine-join", State.JOINING, data, approve)
+
+
+@handles(AbortMachine)
+async def abort_machine(request: AbortMachine, context: Context) -> MachineDetails:
+    def abort(transaction: TransactionContext) -> TaskRecord:
+        machine = find_machine(transaction.connection, request.name)
+        if (task := tasks.open_task(transaction.connection, machine.id)) is None:
+            raise RequestError(f"machine {machine.name} is {machine.state.value}, and has no task to abort")
+        tasks.cancel_open(transaction.connection, machine.id)
+        installers.withdraw_order(transaction.connection, MachineData.of(task.data).key)
+        return task
+
+    task = await context.request(abort)
+    with suppress(SiteUnavailable):  # the abort holds all the same
+        await marks.close(site_of(context.tools), task.subject, MachineData.of(task.data))
+    await context.controller.await_task(task.id, ABORT_S_MAX)
+    return await context.read(lambda connection: machine_details(connection, task.subject, context.tools.now_s()))
