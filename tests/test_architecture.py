@@ -41,7 +41,7 @@ INSIDE: dict[str, frozenset[str]] = {
     "alerts": frozenset({"health", "control_data", "settings", "processes"}),
     "services": frozenset({"settings", "processes", "rings", "one_machine"}),
     "services/controller": frozenset(
-        {"alerts", "control_data", "settings", "processes", "rings", "one_machine", "api"}
+        {"alerts", "control_data", "settings", "processes", "rings", "one_machine", "api", "node", "health"}
     ),
     "services/daemons": frozenset({"alerts", "settings", "processes", "rings"}),
     "services/storage": frozenset({"settings", "processes", "rings"}),

@@ -61,6 +61,23 @@ def crash_findings(address: str, services: Iterable[str]) -> Iterator[Finding]:
             yield Finding(Level.ATTENTION, text, "see its log", "service", f"{address}/{name}")
 
 
+def netboot_findings(states: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
+    """`states` are those of the boot services that answer, by their nodes' addresses."""
+    remedy = "see `ringstead machine netboot show`"
+    for address, state in states.items():
+        if problem := state.get("problem"):
+            text = printable(f"machines cannot boot from {address}: {problem}")
+            yield Finding(Level.ATTENTION, text, remedy, "netboot", address)
+    if not (turned_on := [state for state in states.values() if state.get("interface")]):
+        return
+    if not any(state["has_interface"] for state in turned_on):
+        text = f"network boot is on, but no running node has the interface {turned_on[0]['interface']}"
+        yield Finding(Level.ATTENTION, text, remedy, "netboot", "interface")
+    elif not any(state["has_installer"] for state in turned_on):
+        text = "network boot is on, but there is no installer"
+        yield Finding(Level.ATTENTION, text, "run `ringstead machine image`", "netboot", "installer")
+
+
 def link_findings(report: LinkReport) -> list[Finding]:
     """At most one, however many links to other sites have trouble."""
     if not (troubled := report.troubled):

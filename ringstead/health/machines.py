@@ -43,6 +43,8 @@ class Machines:
     cloud: Mapping[str, Any] = field(default_factory=dict)
     address: Mapping[str, Any] = field(default_factory=dict)
     """See `Report.address`."""
+    netboot: Mapping[str, Any] = field(default_factory=dict)
+    """See `Report.netboot`."""
     ring_news: list[News] = field(default_factory=list)
     record: Record | None = None
     hosts: HostPorts = field(default_factory=HostPorts)
@@ -102,6 +104,7 @@ async def ask_machines(settings: ServiceConfig, store: ObjectStore, without: Seq
     def ask_processes() -> list[News]:
         found.services = found.ask_process(SUPERVISOR, "status").get("services", [])
         found.address = found.ask_process("agent", "address") if found.is_node else {}
+        found.netboot = found.ask_process("agent", "netboot") if found.is_node else {}
         found.daemons = found.ask_process("daemons", "status").get("daemons", {})
         if all(service.name != "controller" for service in found.silent):
             found.cloud = cloud_news(settings.socket_dir, without)

@@ -58,7 +58,7 @@ _OF_CONTROLLER: Final = (
     "host-down", "host-maintenance", "pool-down", "servers-down", "servers-paused", "single-copy", "routers-down",
     "balancers-down", "storage-full", "storage-low", "backup-failed", "failover", "no-room", "tasks-held", "ring-disks",
     "chains-growing", "servers-importing",
-    "single-copy-volumes", "servers-left-off", "address-conflict", "node-ports",
+    "single-copy-volumes", "servers-left-off", "address-conflict", "node-ports", "machine-failed",
     "database-down", "database-stuck", "database-archive", "database-backup", "database-disk", "database-test",
 )  # fmt: skip
 _OF_NODES: Final = (
@@ -68,6 +68,7 @@ _OF_NODES: Final = (
     "pending",
     "address-down",
     "address-spare",
+    "netboot",
     "controller-down",
     "no-controller",
 )
@@ -160,6 +161,7 @@ def _judged(cluster: Cluster, store: StoreFacts, machines: Machines) -> Health:
     shown = [found.of_copy()] if cluster.is_copy else found.link_findings(store.links) if store.links else []
     shown += _service_findings(machines, silent)
     shown += _address_findings(machines)
+    shown += _netboot_findings(machines)
     shown += [found.of_node_down(member) for address, member in down.items() if address not in holders]
     shown += [
         *ring_findings(ring),
@@ -239,6 +241,12 @@ def _address_findings(machines: Machines) -> Iterator[Finding]:
         yield Finding(Level.ATTENTION, f"no other node could take {address} over", remedy, "address-spare")
 
 
+def _netboot_findings(machines: Machines) -> Iterator[Finding]:
+    states = {machines.settings.node: machines.netboot}
+    states |= {member.place.address: report.netboot for member, report in machines.others if report}
+    yield from found.netboot_findings(states)
+
+
 def _cloud_findings(ring: Ring, machines: Machines, cloud: CloudHealth | None) -> Iterator[Finding]:
     # Without a record of nodes, only a standby can tell that a controller is active on another machine.
     if machines.record or not (machines.is_node or machines.cloud.get("holder_alive")):
@@ -268,7 +276,7 @@ def _unknown(store: StoreFacts, machines: Machines, cloud: CloudHealth | None) -
         yield from _OF_NODES
     for member, report in machines.others:
         if report is None:
-            yield from (f"{kind}:{member.place.address}" for kind in ("service", "controller-down"))
+            yield from (f"{kind}:{member.place.address}" for kind in ("service", "controller-down", "netboot"))
     if not any(one.active for one in machines.controllers):
         yield from ("controller-down", "servers-unknown")
     if machines.jobs is None:

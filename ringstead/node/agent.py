@@ -4,7 +4,8 @@ Following means: put an approved ring in force if its author died first, start t
 is done, note which disks this node has, which nodes are hosts, and which run controllers.
 All agents do the same; the conditional write decides whose step counts.
 
-It is not on the data path: without it the node still serves objects. It relays requests for servers between nodes.
+It is not on the data path: without it the node still serves objects. It relays requests for servers between nodes,
+and runs the boot service.
 
 Invariants:
 - Only a change that the operator has approved moves data.
@@ -43,6 +44,7 @@ from ringstead.node.controllers.gateway import serve_gateway
 from ringstead.node.controllers.roles import ask_local, local_role
 from ringstead.node.hosts import Endpoints
 from ringstead.node.kept_disks import KeptDisk, check_kept
+from ringstead.node.netboot.keeper import BootKeeper
 from ringstead.node.planning import is_due, plan_change
 from ringstead.node.record import Member, NewDisk, Place, Record, as_plain, without_classes
 from ringstead.node.registry import Registry, put_in_force
@@ -85,8 +87,9 @@ async def run_agent(node: Node, stop: Stop, ready: Callable[[], None]) -> None:
         ssl_context=client_context(key_file),
     )
     sources = partial(sources_of, cluster.replicas)
-    registry = Registry(ObjectStore(cluster))
-    agent = Agent(node, registry, follower)
+    store = ObjectStore(cluster)
+    registry = Registry(store)
+    agent = Agent(node, registry, follower, BootKeeper(node, store))
 
     async def agreed_time(_: Mapping[str, Any]) -> Answer:
         return {"agreed_us": cluster.time.agreed_us()}
@@ -104,12 +107,14 @@ async def run_agent(node: Node, stop: Stop, ready: Callable[[], None]) -> None:
             node.first_record_file.unlink()
         nursery.start_soon(agent.follow)
         nursery.start_soon(agent.address.run)
+        nursery.start_soon(agent.netboot.run)
         serve = partial(agent.serve, server_context(key_file))
         await nursery.start(trio.serve_listeners, serve, [trio.SocketListener(listener)])
         operations = {
             "time": agreed_time,
             "names": agent.names,
             "address": agent.address.state,
+            "netboot": agent.netboot.state,
             "reread_controller": agent.reread_controller,
         }
         await nursery.start(serve_control, control_path(node.directory.run_dir, AGENT), operations)
@@ -122,7 +127,7 @@ async def run_agent(node: Node, stop: Stop, ready: Callable[[], None]) -> None:
 
 
 class Agent:
-    def __init__(self, node: Node, registry: Registry, follower: RingFollower) -> None:
+    def __init__(self, node: Node, registry: Registry, follower: RingFollower, netboot: BootKeeper) -> None:
         self._node = node
         self._registry = registry
         self._hosts_file = node.hosts_file
@@ -132,6 +137,7 @@ class Agent:
         self._controllers = ControllerFollower(registry.controllers, node.settings, node.member.number)
         self.knows_controllers = trio.Event()
         self.address = AddressKeeper(node)
+        self.netboot = netboot
         self._drill_turn = trio.Lock()
         self._follower = follower
         self._proof = protocol.member_proof(node.directory.key_file)
@@ -181,6 +187,7 @@ class Agent:
             write_private(marker, "This node is in maintenance; `ringstead node maintenance off` ends that.\n")
         self._has_hosts = bool(hosts.ports)
         self.address.follow(hosts.address, self._record.members)
+        self.netboot.follow(self._record, hosts)
         config, member = self._node.settings.config, self._node.member
         own = Endpoints(tuple(a for a in interface_addresses() if a != hosts.address), (config.port, config.api_port))
         if hosts.endpoints.get(member.number) != own:
@@ -281,6 +288,8 @@ class Agent:
                 return await ask_local(folder, "controller", request["operation"], timeout_s, **request["arguments"])
             if request["do"] == "address" and self._is_member(request):
                 return await self.address.state(request)
+            if request["do"] == "netboot" and self._is_member(request):
+                return await self.netboot.state(request)
             if request["do"] == "probe-address" and self._is_member(request):
                 return await self.address.probe(request["address"])
             if request["do"] == "report" and self._is_member(request):
@@ -288,7 +297,8 @@ class Agent:
                 report = await trio.to_thread.run_sync(self._report, silent, request.get("cloud_without"))
                 if request.get("host") and self._node.settings.config.run_compute:
                     report = replace(report, host=await host_report(self._node.compute()))
-                return asdict(replace(report, address=await self.address.state(request)))
+                address, netboot = await self.address.state({}), await self.netboot.state({})
+                return asdict(replace(report, address=address, netboot=netboot))
             return {"error": protocol.UNKNOWN_REQUEST}
         except RingsteadError as error:
             return {"error": str(error)}

@@ -61,6 +61,8 @@ class Report:
     """See `crashed_services`."""
     address: Mapping[str, Any] = field(default_factory=dict)
     """See `AddressKeeper.state`."""
+    netboot: Mapping[str, Any] = field(default_factory=dict)
+    """See `BootKeeper.state`."""
 
 
 def refusal_text(error: str) -> str:
@@ -144,6 +146,7 @@ async def ask_reports(
                 said.get("cloud"),
                 said.get("crashed", ()),
                 said.get("address", {}),
+                said.get("netboot", {}),
             )
 
     async with trio.open_nursery() as nursery:

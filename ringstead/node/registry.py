@@ -31,6 +31,7 @@ from storage_node.wire.codec import PROTOCOL_OF_BALLOTS
 
 RECORD: Final = ObjectName(RESERVED_ACCOUNT, b"\x00nodes", b"record")
 HOSTS: Final = ObjectName(RESERVED_ACCOUNT, b"\x00nodes", b"hosts")
+NETBOOT: Final = ObjectName(RESERVED_ACCOUNT, b"\x00nodes", b"netboot")
 
 
 class Registry:

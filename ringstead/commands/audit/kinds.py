@@ -24,6 +24,7 @@ READING: Final = frozenset({
     "alarm history", "notify alerts test", "stack events", "database certificate", "database log", "database settings",
     "network trace", "node agent", "node may-stop", "node run", "node run-network", "notify test", "rebalance",
     "rebalance watch", "server log", "server place", "server ssh", "task wait", "usage", "volume storage", "zone lose",
+    "machine log",
 })  # fmt: skip
 CHANGING: Final = frozenset({
     "backup recover", "backup restore", "backup scan", "backup verify", "controller promote", "device accept-loss",
@@ -44,6 +45,8 @@ CHANGING: Final = frozenset({
     "database image", "database purge", "database recover",
     "database resize", "database restart", "database restore", "database test", "database upgrade",
     "database user grant", "database user password", "database user rename", "database user revoke",
+    "machine abort", "machine approve", "machine deploy", "machine inspect", "machine join", "machine undeploy",
+    "machine image", "machine netboot off", "machine netboot on",
     # These hand out keys or access.
     "backup cluster", "key backup", "node token", "server console",
 })  # fmt: skip
@@ -58,6 +61,8 @@ READING_WITH_ONLY: Final[Mapping[str, tuple[str, ...]]] = {
     "bucket storage-policy": ("name", "project"),
     "daemon": ("name",),
     "database replicate": ("project", "wait"),
+    "machine boot-device": ("name",),
+    "machine power": ("name",),
     "network node-ports": (),
     "pool check": ("name", "report"),
     "quota": ("project",),

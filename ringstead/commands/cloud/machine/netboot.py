@@ -1,0 +1,282 @@
+"""`ringstead machine netboot` and `machine image`: what machines boot. They run on a node, without a controller."""
+
+from __future__ import annotations
+
+import json
+import os
+import tempfile
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import asdict, replace
+from ipaddress import IPv4Interface
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeVar
+
+import click
+
+from ring.messages import short
+from ringstead.commands.groups import Group
+from ringstead.commands.options import json_option
+from ringstead.commands.output import print_table, safe_text, size_text
+from ringstead.errors import RingsteadError, UsageError
+from scheduler.metal.image.manifest import FILES, NAME, Manifest
+
+if TYPE_CHECKING:
+    from proxy.store.store import ObjectStore
+    from ringstead.node.netboot.record import Netboot
+    from ringstead.node.state import Node
+
+T = TypeVar("T")
+_FOLDER: Final = click.Path(file_okay=False, path_type=Path, resolve_path=True)
+
+
+@click.group(cls=Group)
+def netboot() -> None:
+    """Let machines boot the installer from the network."""
+
+
+@netboot.command()
+@click.option("--interface", required=True, metavar="NAME", help="The nodes' interface on the boot network.")
+@click.option(
+    "--range", "addresses", metavar="FIRST-LAST", help="Lease these IPv4 addresses.  [an existing DHCP server does]"
+)
+@click.option("--gateway", metavar="IP", help="The router for leased addresses.  [none]")
+@click.option("--dns", multiple=True, metavar="IP", help="A DNS server for leased addresses; may be repeated.")
+def on(interface: str, addresses: str | None, gateway: str | None, dns: tuple[str, ...]) -> None:
+    """Answer machines that boot from the network, on every node that has this interface.
+
+    Give --range only if the network has no DHCP server. Whoever is on that network can pose as a boot server.
+    """
+    from ringstead.node.netboot.record import Dhcp
+
+    dhcp = Dhcp.parse(interface, addresses, gateway, dns)
+    record, nodes = _survey(lambda record: replace(record, dhcp=dhcp))
+    _print(record, nodes)
+    if record.installer and not any(each["dhcp"] for each in nodes):
+        raise RingsteadError("network boot is on, but no node can serve it")
+
+
+@netboot.command()
+def off() -> None:
+    """Stop DHCP and TFTP. Virtual media, USB sticks and running installations keep working."""
+    _survey(lambda record: replace(record, dhcp=None))
+    click.echo("Network boot is off.")
+
+
+@netboot.command()
+@json_option
+def show(as_json: bool) -> None:
+    """Show the installer, the settings, and what each node serves."""
+    record, nodes = _survey()
+    if not as_json:
+        _print(record, nodes)
+        return
+    build, dhcp = record.installer, record.dhcp
+    installer = build and {"id": build.id, "version": build.manifest.version}
+    click.echo(json.dumps({"installer": installer, "netboot": dhcp and asdict(dhcp), "nodes": nodes}))
+
+
+@click.command()
+@click.option(
+    "--package",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path, resolve_path=True),
+    metavar="FILE.deb",
+    help="The Ringstead package for new nodes.  [the installed one]",
+)
+@click.option("--output", type=_FOLDER, metavar="FOLDER", help="Only build, into this folder. It needs no cluster.")
+@click.option("--from", "source", type=_FOLDER, metavar="FOLDER", help="Only store the files that --output has built.")
+@click.option(
+    "--usb", type=click.Path(path_type=Path), metavar="FILE", help="Only write the stored installer to a new file."
+)
+@click.option("--address", metavar="IP/PREFIX", help="With --usb: the machine's address.  [DHCP]")
+@click.option("--gateway", metavar="IP", help="With --address: its router.")
+def image(
+    package: Path | None,
+    output: Path | None,
+    source: Path | None,
+    usb: Path | None,
+    address: str | None,
+    gateway: str | None,
+) -> None:
+    """Build the installer and the system of new nodes from Debian's packages, and store them in the cluster.
+
+    Building needs root and the internet. Installing needs no internet.
+    """
+    if sum(each is not None for each in (output or package, source, usb)) > 1:
+        raise UsageError("--from and --usb build nothing; give only one of them, and no --package or --output")
+    if (address is not None and usb is None) or (gateway is not None and address is None):
+        raise UsageError("--address is for --usb, and --gateway is for --address")
+    with _file_errors():
+        if usb is not None:
+            _write_usb(usb, _ip_option(address, gateway))
+        elif output is not None:
+            _build(output, package)
+            click.echo(f"The files are in {output}. On a node, `ringstead machine image --from FOLDER` stores them.")
+        elif source is not None:
+            _save(source)
+        else:
+            _survey()  # a cluster that is down shows before the long build
+            with tempfile.TemporaryDirectory(prefix="ringstead-image-", dir=os.getenv("TMPDIR", "/var/tmp")) as folder:
+                _build(Path(folder), package)
+                _save(Path(folder))
+
+
+@contextmanager
+def _file_errors() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise RingsteadError(f"{error.filename or 'the installer'}: {error.strerror or error}") from error
+
+
+def _with_store(work: Callable[[Node, ObjectStore], Awaitable[T]]) -> T:
+    """Root stays root around it, for the operator's files."""
+    from ringstead.commands.access import open_store, run_command
+    from ringstead.node.launch import as_owner
+    from ringstead.node.location import node_file
+    from ringstead.node.state import Node
+
+    node = Node.load(node_file())
+
+    async def run() -> T:
+        async with open_store(node.proxy()) as store:
+            return await work(node, store)
+
+    with as_owner(node):
+        return run_command(run)
+
+
+def _survey(change: Callable[[Netboot], Netboot] | None = None) -> tuple[Netboot, list[dict[str, Any]]]:
+    """The record, after a change if there is one, and what each node does once it has followed it."""
+    import trio
+
+    from ringstead.node.netboot.record import http_port
+    from ringstead.node.netboot.stored import BootStore
+    from ringstead.node.protocol import ask_member, refusal_text
+    from ringstead.node.record import Member
+    from ringstead.node.registry import Registry
+    from ringstead.processes.sockets import tcp_address
+
+    async def survey(node: Node, store: ObjectStore) -> tuple[Netboot, list[dict[str, Any]]]:
+        record = await (BootStore(store).change(change) if change else BootStore(store).read())
+        members, nodes = (await Registry(store).read()).members, {}
+
+        async def ask(member: Member) -> None:
+            try:
+                state = await ask_member(member, node.directory.key_file, {"do": "netboot", "poll": True})
+            except RingsteadError as error:
+                state = {"problem": refusal_text(str(error))}
+            url = f"http://{tcp_address(member.place.address, http_port(member.place))}"
+            said = {name: state.get(name, "") for name in ("address", "dhcp", "problem")}
+            said |= {"has_interface": bool(state.get("has_interface")), "url": url if state.get("is_serving") else ""}
+            nodes[member] = {"node": member.name, **said}
+
+        async with trio.open_nursery() as nursery:
+            for member in members:
+                nursery.start_soon(ask, member)
+        return record, [nodes[member] for member in members]
+
+    return _with_store(survey)
+
+
+def _print(record: Netboot, nodes: list[dict[str, Any]]) -> None:
+    from ringstead.node.netboot.record import NO_INSTALLER
+
+    build, dhcp = record.installer, record.dhcp
+    if dhcp is None:
+        click.echo("Network boot is off; `ringstead machine netboot on` turns it on.")
+    else:
+        mode = f"leasing {dhcp.first} to {dhcp.last}" if dhcp.first else "beside an existing DHCP server"
+        click.echo(f"Network boot is on at {dhcp.interface}, {mode}.")
+    if build is None:
+        click.echo(f"{NO_INSTALLER.capitalize()}.")
+        return
+    click.echo(f"The installer has Ringstead {safe_text(build.manifest.version)}.")
+
+    def state(node: Mapping[str, Any]) -> str:
+        if node["problem"] or dhcp is None or node["dhcp"]:
+            return str(node["problem"] or "ready")
+        return "spare; three other nodes lease the range" if node["has_interface"] else f"it has no {dhcp.interface}"
+
+    rows = [(each["node"], each["url"], each["address"], each["dhcp"], state(each)) for each in nodes]
+    print_table(columns := ("node", "boot server", "boot address", "dhcp", "state"), rows, left=columns)
+
+
+def _build(folder: Path, package: Path | None) -> None:
+    from scheduler.images.demo.packages import BuildError
+    from scheduler.metal.image.build import build
+
+    folder.mkdir(parents=True, exist_ok=True)
+    try:
+        build(folder, package, lambda step: click.echo(step, err=True))
+    except BuildError as error:
+        raise RingsteadError(str(error)) from error
+
+
+def _save(folder: Path) -> None:
+    from ringstead.node.netboot.stored import BootStore
+
+    try:
+        manifest = Manifest.loads((folder / NAME).read_bytes())
+        if missing := [name for name in FILES if name not in manifest.files]:
+            raise ValueError(f"it does not list {missing[0]}")
+        manifest.iso_patch("")
+    except ValueError as error:
+        raise UsageError(f"{folder / NAME}: {error}") from None
+
+    def say(name: str) -> None:
+        click.echo(f"Storing {name} ({size_text(manifest.files[name].size_bytes)})", err=True)
+
+    with ExitStack() as stack:
+        files: dict[str, BinaryIO] = {name: stack.enter_context((folder / name).open("rb")) for name in FILES}
+        _with_store(lambda _, store: BootStore(store).save(manifest, files, say))
+    _print(*_survey())
+
+
+def _ip_option(address: str | None, gateway: str | None) -> str:
+    from ringstead.node.netboot.record import ipv4_address
+
+    if address is None:
+        return ""
+    try:
+        host, prefix = address.split("/")
+        own = IPv4Interface(f"{ipv4_address(host, '--address')}/{prefix}")
+    except ValueError:
+        raise UsageError(f"--address {short(address)!r}: write it as in 192.0.2.50/24") from None
+    router = None if gateway is None else ipv4_address(gateway, "--gateway")
+    if router is not None and router not in own.network:
+        raise UsageError(f"--gateway {router} is not in the network {own.network}")
+    return f"ringstead.ip={own},{router or ''}"
+
+
+def _write_usb(path: Path, ip_option: str) -> None:
+    from ringstead.node.netboot.record import NO_INSTALLER
+    from ringstead.node.netboot.scripts import cluster_options
+    from ringstead.node.netboot.server import ISO, Patched
+    from ringstead.node.netboot.stored import BootStore
+    from ringstead.node.registry import Registry
+
+    async def write(node: Node, store: ObjectStore) -> None:
+        record, members = await BootStore(store).read(), (await Registry(store).read()).members
+        if (build := record.installer) is None:
+            raise RingsteadError(NO_INSTALLER)
+        options = cluster_options(record, members, node.member, node.tls.authority.read_text())
+        found = await BootStore(store).open(build.object_name(ISO))
+        stream = Patched(found.stream(0, found.info.size_bytes), 0, *build.manifest.iso_patch(f"{options} {ip_option}"))
+        while piece := await stream.read():
+            file.write(piece)
+
+    target = path.absolute()
+    if os.path.lexists(target):
+        raise UsageError(f"{path} exists; name a new file, and then copy that to the stick")
+    file = target.open("xb")
+    try:
+        with file:
+            _with_store(write)
+    except BaseException:
+        target.unlink()
+        raise
+    click.echo(f"{path} boots the installer of this cluster. Copy it to a USB stick with dd, or burn it to a disc.")
+
+
+COMMANDS: Final = (netboot, image)

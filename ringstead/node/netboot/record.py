@@ -1,0 +1,172 @@
+"""The record of the boot service: its installer, its DHCP settings, and which node does what. Pure.
+
+It is a stored record of its own. Earlier releases never read it, and a restored database does not change it.
+
+Problem: several nodes must lease addresses without asking each other, and never the same one.
+
+Idea: the range has three fixed shares. A node takes a free one by a conditional write, and keeps it until it leaves the
+cluster or the network. So the other nodes go on while one is down.
+
+Rejected: one DHCP server that fails over (it needs a lease, and booting would pause); dividing the range by the number of
+nodes (each join would move addresses that are in use).
+
+Invariant: a build's objects exist only while the record names it, so an interrupted upload leaves nothing for ever.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import asdict, dataclass, field, replace
+from ipaddress import IPv4Address
+from typing import Any, Final
+
+from ring.messages import short
+from ringstead.errors import RingsteadError, UsageError
+from ringstead.node.record import Place
+from scheduler.metal.image.manifest import Manifest
+
+VERSION: Final = 1
+SHARE_COUNT: Final = 3
+RANGE_MAX: Final = 4096
+"""All leases are in one stored record."""
+DNS_MAX: Final = 8
+KEEP_S: Final = 6 * 3600
+"""How long a replaced build stays for running installations, and how long an upload may take."""
+NO_INSTALLER: Final = "there is no installer yet; `ringstead machine image` builds it"
+
+
+def http_port(place: Place) -> int:
+    """It follows the ports of a host's agent and its disk service."""
+    return place.port + 102
+
+
+def tls_port(place: Place) -> int:
+    return place.port + 103
+
+
+@dataclass(frozen=True)
+class Dhcp:
+    """What `machine netboot on` has set. Without `first` and `last`, another server leases the addresses."""
+
+    interface: str
+    first: str = ""
+    last: str = ""
+    gateway: str = ""
+    dns: tuple[str, ...] = ()
+
+    @classmethod
+    def parse(cls, interface: str, addresses: str | None, gateway: str | None, dns: tuple[str, ...]) -> Dhcp:
+        """Check the operator's words, which end up in dnsmasq's settings. Raises UsageError."""
+        if not re.fullmatch(r"\w[\w.-]{0,14}", interface, re.ASCII) or interface == "lo":
+            raise UsageError(f"{short(interface)!r} is not a network interface; `ip link` lists them")
+        if addresses is None:
+            if gateway is not None or dns:
+                raise UsageError("--gateway and --dns need --range; without it, the existing DHCP server gives them")
+            return cls(interface)
+        if addresses.count("-") != 1:
+            raise UsageError(f"--range {short(addresses)!r}: write it as in 192.0.2.100-192.0.2.199")
+        first, last = (ipv4_address(each, "--range") for each in addresses.split("-"))
+        if not SHARE_COUNT <= int(last) - int(first) + 1 <= RANGE_MAX:
+            raise UsageError(
+                f"--range {first}-{last} must have {SHARE_COUNT} to {RANGE_MAX} addresses, the lowest first"
+            )
+        if len(dns) > DNS_MAX:
+            raise UsageError(f"give --dns at most {DNS_MAX} times")
+        router = "" if gateway is None else str(ipv4_address(gateway, "--gateway"))
+        return cls(interface, str(first), str(last), router, tuple(str(ipv4_address(each, "--dns")) for each in dns))
+
+    def share(self, index: int) -> tuple[IPv4Address, IPv4Address]:
+        """The first and the last address of a share."""
+        first = IPv4Address(self.first)
+        count = int(IPv4Address(self.last)) - int(first) + 1
+        return first + count * index // SHARE_COUNT, first + count * (index + 1) // SHARE_COUNT - 1
+
+
+def ipv4_address(text: str, option: str) -> IPv4Address:
+    """Raises UsageError."""
+    try:
+        address = IPv4Address(text.strip())
+    except ValueError:
+        raise UsageError(f"{option}: {short(text)!r} is not an IPv4 address; the installer has no IPv6") from None
+    if address.is_unspecified or address.is_loopback or address.is_multicast or address.is_reserved:
+        raise UsageError(f"{option}: no machine can have the address {address}")
+    return address
+
+
+@dataclass(frozen=True)
+class Build:
+    """The files of one installer. One that is not the present installer is deleted at `until_s`."""
+
+    id: str
+    manifest: Manifest
+    until_s: float = 0.0
+
+    def object_name(self, file: str) -> str:
+        return f"installer/{self.id}/{file}"
+
+
+@dataclass(frozen=True)
+class Netboot:
+    """The record.
+
+    other_builds   those that are being stored, and those that were replaced
+    addresses      each node's address on the boot interface, by node number
+    shares         the number of the node that has each share, or 0
+    """
+
+    installer: Build | None = None
+    other_builds: tuple[Build, ...] = ()
+    dhcp: Dhcp | None = None
+    addresses: Mapping[int, str] = field(default_factory=dict)
+    shares: tuple[int, ...] = (0,) * SHARE_COUNT
+
+    def build(self, build_id: str) -> Build | None:
+        return next((each for each in (self.installer, *self.other_builds) if each and each.id == build_id), None)
+
+    def without_build(self, build_id: str) -> Netboot:
+        return replace(self, other_builds=tuple(each for each in self.other_builds if each.id != build_id))
+
+    def with_installer(self, build: Build, now_s: float) -> Netboot:
+        """Put a stored build in force. Raises RingsteadError if its files may have been deleted."""
+        if self.installer and self.installer.id == build.id:
+            return self
+        if build not in self.other_builds or now_s > build.until_s - KEEP_S / 2:
+            raise RingsteadError("storing the installer took hours; repeat the command")
+        replaced = [replace(self.installer, until_s=now_s + KEEP_S)] if self.installer else []
+        return replace(self, installer=build, other_builds=(*self.without_build(build.id).other_builds, *replaced))
+
+    def with_node(self, number: int, address: str, has_left: Callable[[int], bool]) -> Netboot:
+        """Enter a node's address, and give it a share if one is free. Without an address it gives both up."""
+        addresses = {other: each for other, each in self.addresses.items() if other != number and not has_left(other)}
+        shares = [0 if has_left(holder) or (holder == number and not address) else holder for holder in self.shares]
+        if address:
+            addresses[number] = address
+            if number not in shares and 0 in shares:
+                shares[shares.index(0)] = number
+        return replace(self, addresses=addresses, shares=tuple(shares))
+
+    def dumps(self) -> bytes:
+        return json.dumps({"version": VERSION, **asdict(self)}).encode()
+
+    @classmethod
+    def loads(cls, data: bytes | None) -> Netboot:
+        """The reverse of `dumps`. Raises RingsteadError."""
+        if data is None:
+            return cls()
+        plain = json.loads(data)
+        if plain["version"] != VERSION:
+            raise RingsteadError("the boot settings were written by a newer version of Ringstead; upgrade this node")
+
+        def build(each: Mapping[str, Any]) -> Build:
+            return Build(each["id"], Manifest.loads(json.dumps(each["manifest"])), each["until_s"])
+
+        dhcp = plain["dhcp"]
+        return cls(
+            plain["installer"] and build(plain["installer"]),
+            tuple(map(build, plain["other_builds"])),
+            dhcp and Dhcp(dhcp["interface"], dhcp["first"], dhcp["last"], dhcp["gateway"], tuple(dhcp["dns"])),
+            {int(number): address for number, address in plain["addresses"].items()},
+            tuple(plain["shares"]),
+        )

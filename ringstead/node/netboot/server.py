@@ -1,0 +1,165 @@
+"""What a boot server answers.
+
+    plain HTTP   /boot.ipxe, /choice.ipxe, /BUILD/vmlinuz, /BUILD/initrd, /BUILD/installer.iso, /installer.iso
+    TLS          POST /call, /objects/TICKET/NAME
+
+Firmware and BMCs cannot verify the cluster's CA, so they get plain HTTP, and nothing secret. A path names its build, so a
+machine that is booting never gets a mix of two. Files stream from the store as they are sent.
+
+Invariant: clients are not authenticated, so everything that they can cause is bounded.
+"""
+
+from __future__ import annotations
+
+import hmac
+import json
+import re
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import unquote
+
+import trio
+
+from proxy.http.message import Refusal, Request, Response, ResponseStream, parse_query
+from proxy.http.ranges import parse_ranges
+from proxy.store.model import NoSuchContainer, NoSuchObject, StoreError
+from ringstead.node.netboot import scripts
+from ringstead.node.netboot.record import Netboot
+from ringstead.node.netboot.stored import BootStore, download_path
+from ringstead.processes.control_client import Answer, gateway_path
+from ringstead.processes.sockets import reachable
+from scheduler.metal.protocol import CALL_BYTES_MAX
+
+ISO: Final = "installer.iso"
+PUBLIC_FILES: Final = ("vmlinuz", "initrd", ISO)
+ASK_S_MAX: Final = 20.0
+ASKS_MAX: Final = 16
+"""At once. The gateway's other connections stay free for operators."""
+RETRY_S: Final = 1.0
+_MAC: Final = re.compile(r"[0-9a-f]{2}(-[0-9a-f]{2}){5}")
+_UUID: Final = re.compile(r"[0-9a-f-]{36}")
+
+
+class BootServer:
+    """The handlers of both ports. `options` gives `scripts.cluster_options` as they are now."""
+
+    def __init__(
+        self, store: BootStore, key: bytes, socket_dir: Path, record: Callable[[], Netboot], options: Callable[[], str]
+    ) -> None:
+        self._store = store
+        self._key = key
+        self._gateway = gateway_path(socket_dir)
+        self._record = record
+        self._options = options
+        self._asks = trio.Semaphore(ASKS_MAX)
+
+    async def plain(self, request: Request) -> Response:
+        if request.method not in ("GET", "HEAD"):
+            return Refusal(405, "use GET", [(b"Allow", b"GET, HEAD")])
+        if request.path == b"/boot.ipxe":
+            return _script(scripts.FIRST_SCRIPT)
+        if request.path == b"/choice.ipxe":
+            return await self._choose(request)
+        build_id, _, name = request.path[1:].decode("latin-1").rpartition("/")
+        build = self._record().build(build_id) if build_id else self._record().installer
+        if build is None or name not in PUBLIC_FILES:
+            return Refusal(404, "there is no such file")
+        patch = build.manifest.iso_patch(self._options()) if name == ISO else None
+        return await self._send(request, build.object_name(name), patch)
+
+    async def secure(self, request: Request) -> Response:
+        if (request.method, request.path) == ("POST", b"/call"):
+            return await self._call(request)
+        name = unquote(request.path.rpartition(b"/")[2].decode("latin-1"))
+        has_ticket = hmac.compare_digest(download_path(self._key, name).encode(), request.path)
+        if request.method not in ("GET", "HEAD") or not has_ticket:
+            return Refusal(404, "there is no such file")
+        return await self._send(request, name)
+
+    async def _choose(self, request: Request) -> Response:
+        query = parse_query(request.query)
+        mac, uuid = query.get("mac", "").lower().replace(":", "-"), query.get("uuid", "").lower()
+        if not _MAC.fullmatch(mac):
+            return Refusal(400, "`mac` must be a MAC address")
+        fields = {"mac": mac.replace("-", ":"), "uuid": uuid if _UUID.fullmatch(uuid) else ""}
+        answer: Answer = {}
+        with trio.move_on_after(ASK_S_MAX):  # the machine asks only once, so it waits for a failover
+            while True:
+                answer = await self._ask("ChooseBoot", fields)
+                if not (answer.get("may_come") or answer.get("lost")):
+                    break
+                await trio.sleep(RETRY_S)
+        if answer.get("answer") and (build := self._record().installer):
+            return _script(scripts.installer_script(build, self._options(), mac))
+        return _script(
+            scripts.disk_script("nothing is to be installed" if "answer" in answer else "no controller answers")
+        )
+
+    async def _call(self, request: Request) -> Response:
+        body = bytearray()
+        while piece := await request.body.read():
+            body += piece
+            if len(body) > CALL_BYTES_MAX:
+                return Refusal(413, f"a call has at most {CALL_BYTES_MAX} bytes", close=True)
+        answer = await self._ask("InstallerCall", {"call": body.decode(errors="replace")})
+        if "answer" in answer:
+            return Response(200, [(b"Content-Type", b"application/json")], answer["answer"].encode())
+        if answer.get("code") == 2:
+            return Refusal(400, answer["error"])
+        return Refusal(503, "no controller takes the call now")
+
+    async def _ask(self, request_class: str, fields: dict[str, Any]) -> Answer:
+        """The active controller's answer (`ringstead.services.controller.wire`); empty if none comes."""
+        message = {"do": "request", "type": request_class, "fields": fields, "typed": True}
+        with trio.move_on_after(ASK_S_MAX), suppress(OSError, ValueError, trio.BrokenResourceError):
+            async with self._asks, await trio.open_unix_socket(reachable(self._gateway)) as stream:
+                await stream.send_all(json.dumps(message).encode() + b"\n")
+                answer: Answer = json.loads(b"".join([piece async for piece in stream]))
+                return answer
+        return {}
+
+    async def _send(self, request: Request, object_name: str, patch: tuple[int, bytes] | None = None) -> Response:
+        """An object, or one range of it. Several ranges get the whole object, as RFC 9110 allows."""
+        headers = [(b"Content-Type", b"application/octet-stream"), (b"Accept-Ranges", b"bytes")]
+        try:
+            found = await self._store.open(object_name)
+            size_bytes = found.info.size_bytes
+            status, start, stop = 200, 0, size_bytes
+            ranges = parse_ranges(request.headers.get(b"range", b""), size_bytes)
+            if ranges == []:
+                return Refusal(416, "the range is outside the file", [(b"Content-Range", b"bytes */%d" % size_bytes)])
+            if ranges and not ranges[1:]:
+                status, (start, stop) = 206, ranges[0]
+                headers.append((b"Content-Range", b"bytes %d-%d/%d" % (start, stop - 1, size_bytes)))
+            stream = found.stream(start, stop) if request.method == "HEAD" else await found.begin(start, stop)
+        except (NoSuchObject, NoSuchContainer):
+            return Refusal(404, "there is no such file")
+        except StoreError:
+            return Refusal(503, "the store cannot give the file now")
+        return Response(status, headers, Patched(stream, start, *patch) if patch else stream, stop - start)
+
+
+def _script(text: str) -> Response:
+    return Response(200, [(b"Content-Type", b"text/plain"), (b"Cache-Control", b"no-store")], text.encode())
+
+
+class Patched:
+    """A file's bytes from `start` on, in which `patch` replaces those at `offset`."""
+
+    def __init__(self, stream: ResponseStream, start: int, offset: int, patch: bytes) -> None:
+        self._stream = stream
+        self._ahead_bytes = offset - start
+        self._patch = patch
+
+    async def read(self) -> bytes | memoryview:
+        piece, at = await self._stream.read(), self._ahead_bytes
+        self._ahead_bytes -= len(piece)
+        start, stop = max(at, 0), min(at + len(self._patch), len(piece))
+        if start >= stop:
+            return piece
+        return b"".join((piece[:start], self._patch[start - at : stop - at], piece[stop:]))
+
+    async def aclose(self) -> None:
+        await self._stream.aclose()
