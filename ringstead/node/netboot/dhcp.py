@@ -46,7 +46,6 @@ def settings(dhcp: Dhcp, own: IPv4Interface, share: Share | None, script_url: st
         "dhcp-broadcast",
         "dhcp-no-override",  # old firmware does not find a file name that was moved to an option
         "enable-tftp",
-        "tftp-single-port",
         f"tftp-root={_quoted(folder / 'tftp')}",
         "dhcp-userclass=set:ipxe,iPXE",
         f"dhcp-boot=tag:ipxe,{script_url},,{own.ip}",
