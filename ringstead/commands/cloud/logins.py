@@ -17,6 +17,8 @@ FILE: Final = click.Path(path_type=Path, exists=True, dir_okay=False)
 
 def read_password(what: str, file: Path | None, variable: str, option: str) -> str:
     """From a file, the environment, or a person; never from the command line, which others can see."""
+    from ring.text import plain_utf8
+
     if file is not None:
         try:
             with file.open("rb") as source:
@@ -24,7 +26,7 @@ def read_password(what: str, file: Path | None, variable: str, option: str) -> s
         except OSError as error:
             raise RingsteadError(f"{file}: {error.strerror}") from error
         try:
-            password = content.decode().rstrip("\r\n")
+            password = plain_utf8(content).decode().rstrip("\r\n")
         except UnicodeDecodeError:
             raise UsageError(f"{file} is not a text file") from None
         if not password or len(content) > PASSWORD_BYTES_MAX:

@@ -36,6 +36,7 @@ BY_COMMAND: Final[dict[str, dict[str, str]]] = {
     "import finish": {"buckets": "bucket"},
     "import s3": {"--bucket": ""},
     "load-balancer": {"port": ""},
+    "machine": {"--key": "", "key": "", "--replace": "node"},
     "network": {"--device": "", "--subnet": ""},
     "node replace-disk": {"name": "device"},
     "pool": {"--user": "", "--network": ""},

@@ -39,6 +39,7 @@ _PAGES: Final = {
     "/networks/load-balancers": ("balancers-down",),
     "/databases": tuple(f"database-{kind}" for kind in ("down", "stuck", "archive", "backup", "disk", "test")),
     "/hosts": ("host-down", "host-maintenance", "failover", "no-room"),
+    "/machines": ("machine-failed",),
     "/pools": ("pool-down",),
     "/storage": ("storage-full", "storage-low", "chains-growing"),
     "/volumes": ("single-copy-volumes",),

@@ -1,0 +1,1 @@
+"""`ringstead machine`: physical machines, from enrolment to a node or a deployed image."""

@@ -1,0 +1,44 @@
+"""An inventory in words, for the command line and the console. Pure, and quick to import."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from scheduler.metal.protocol import Disk, Inventory
+    from scheduler.records.machines import NodeSetup
+
+
+def product_text(inventory: Inventory) -> str:
+    return f"{inventory.vendor} {inventory.product}".strip()
+
+
+def processors_text(inventory: Inventory) -> str:
+    return f"{inventory.cpu_count} x {inventory.cpu_model or 'unknown'} ({inventory.architecture})"
+
+
+def disk_type(disk: Disk) -> str:
+    return "removable" if disk.is_removable else "hdd" if disk.is_rotational else "ssd"
+
+
+def is_empty(disk: Disk) -> bool:
+    """Whether overwriting it loses nothing."""
+    return not (disk.device or disk.is_system) and (disk.is_spare or not disk.contents)
+
+
+def contents_text(disk: Disk) -> str:
+    from scheduler.metal.protocol import UNKNOWN_DEVICE
+
+    if disk.device == UNKNOWN_DEVICE:
+        return "unreadable, may hold a Ringstead device"
+    ours = [f"Ringstead device {disk.device}"] * bool(disk.device) + ["a node's system"] * disk.is_system
+    return "empty" if is_empty(disk) else ", ".join(ours or disk.contents)
+
+
+def disk_uses(setup: NodeSetup) -> dict[str, str]:
+    """What a join does to each disk that it uses, by serial number."""
+    return {
+        **dict.fromkeys(setup.kept_disks, "kept"),
+        **dict.fromkeys(setup.data_disks, "data (erased)"),
+        setup.system_disk: "system (erased)",
+    }
