@@ -189,6 +189,10 @@ build/postgresql.qcow2: $(DATABASE_GUEST)
 build/postgresql-%.qcow2: $(DATABASE_GUEST)
 	$(PYTHON) -m scheduler.managed_databases.image.build $@ $*
 
+# The installer of machines; for root. The node's system has a package of this checkout, unless DEB names another.
+build/metal/manifest.json: $(wildcard $(shell git ls-files $(PACKAGES) packaging/deb 2>/dev/null)) | mmdebstrap
+	$(PYTHON) -m scheduler.metal.image.build $(@D) $(DEB)
+
 build/drivers.qcow2: tests/guests/drivers_image.py build/demo.qcow2 | $(DEV_STAMP)
 	$(BIN)/python -m tests.guests.drivers_image $@
 
@@ -247,6 +251,8 @@ build/swift/installed: WANTED = swift==2.38.3
 build/tempest/installed: WANTED = tempest==47.0.0
 build/trove/installed: WANTED = tempest==47.0.0 trove-tempest-plugin==2.8.0 eventlet==0.41.4 \
 	python-openstackclient==10.5.0 python-troveclient==8.11.0
+build/ironic/installed: WANTED = tempest==47.0.0 ironic-tempest-plugin==3.2.0 python-openstackclient==10.5.0 \
+	python-ironicclient==6.3.0
 build/%/installed:
 	$(PYTHON) -m venv $(@D)
 	$(@D)/bin/pip install --quiet $(WANTED)

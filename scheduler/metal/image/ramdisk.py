@@ -1,0 +1,124 @@
+"""The installer's ramdisk: BusyBox, Python, a few disk tools, and the drivers of servers' disks, NICs and keyboards.
+
+It has no udev and no tools for RAID or LVM, so nothing touches a disk by itself. Drivers for Fibre Channel and iSCSI
+adapters are left out: they are large, and the disks behind them may belong to other machines.
+"""
+
+from __future__ import annotations
+
+import lzma
+import re
+import shutil
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+from scheduler.images.demo import packages
+from scheduler.images.demo.build import GUEST_FILES, module_files
+from scheduler.images.demo.packages import LIBRARIES, LOADER, Unpacked, run
+from scheduler.metal.image.debian import Debian
+from scheduler.metal.image.program import FILES, copy_installer
+
+KERNEL_OPTIONS: Final = "console=tty0 console=ttyS0,115200 quiet panic=30 scsi_mod.scan=sync cryptomgr.notests"
+_PROGRAMS: Final = (
+    *("python3", "modprobe", "zstd", "blkid", "partx", "mount", "umount", "losetup"),
+    *("mkfs.ext4", "tune2fs", "resize2fs", "debugfs"),
+)
+_DRIVERS: Final = re.compile(
+    r"kernel/drivers/(ata|nvme/host|scsi|message/fusion|mmc|virtio|pci/controller|usb/(host|storage)|net/(ethernet|phy|usb))/"
+    r"(?!.*\b(lpfc|qla2xxx|qla4xxx|bfa|fnic|qedf|qedi|bnx2fc|bnx2i|be2iscsi|csiostor|cxgbi|elx|fcoe|libfc|mlxsw|mptfc|pcmcia"
+    r"|scsi_debug|nvme-(fc|rdma|tcp))\b)"
+)
+_MODULES: Final = (
+    *("virtio_blk", "virtio_net", "virtio-rng", "vmxnet3", "hv_netvsc", "mtip32xx", "usbhid", "hid-generic"),
+    *("button", "evdev", "loop", "efivarfs", "ext4", "xfs", "btrfs", "xxhash_generic"),
+)
+_UNUSED: Final = shutil.ignore_patterns(
+    *("__pycache__", "test", "_test*", "_xx*", "xx*", "asyncio", "xml*", "unittest", "pydoc*", "multiprocessing"),
+    *(
+        "distutils",
+        "lib2to3",
+        "sitecustomize.py",
+        "_pydecimal.py",
+        "turtle.py",
+        "cp[0-9]*.py",
+        "mac_*.py",
+        "iso8859*.py",
+    ),
+    *("config-*", "*sqlite3*", "*curses*", "*dbm*", "readline*", "nis*", "_codecs_*", "venv", "wsgiref", "_pyrepl"),
+)
+
+
+def write_ramdisk(debian: Debian, root: Path, target: Path) -> None:
+    """`root` is a scratch folder."""
+    packages.make_root(root)
+    for folder in ("dev", "etc/acpi/PWRF", "proc", "run", "sys", "tmp", LIBRARIES):
+        (root / folder).mkdir(parents=True)
+    shutil.copy(debian.base.root / LOADER, root / "usr/lib64")
+    shutil.copy(debian.base.root / LIBRARIES / "libgcc_s.so.1", root / LIBRARIES)  # libc loads it when a thread ends
+    shutil.copy(debian.base.root / "etc/mke2fs.conf", root / "etc")
+    for name in _PROGRAMS:
+        add_program(debian.base, name, root)
+    busybox = debian.tools.program("busybox")
+    shutil.copy(busybox, root / "usr/bin")
+    for applet in {*run(busybox, "--list").decode().split()} - {*_PROGRAMS, "busybox"}:
+        (root / "usr/bin" / applet).symlink_to("busybox")
+    (root / "usr/sbin/reboot").symlink_to("../bin/busybox")
+    (root / "etc/mtab").symlink_to("../proc/mounts")
+    (root / "usr/sbin/modprobe").symlink_to("../bin/modprobe")  # the kernel runs this path
+    shutil.copyfile(FILES / "inittab", root / "etc/inittab")
+    shutil.copyfile(FILES / "init", root / "init").chmod(0o755)
+    shutil.copyfile(FILES / "dhcp-lease", root / "usr/sbin/dhcp-lease").chmod(0o755)
+    shutil.copyfile(GUEST_FILES / "shutdown", root / "etc/acpi/PWRF/00000080").chmod(0o755)  # the power button
+    _add_python(debian.base, root)
+    _add_drivers(debian, root)
+    target.write_bytes(debian.base.run("zstd", "-9", "-T0", "--no-check", given=pack(busybox, root)))
+
+
+def pack(busybox: Path, root: Path) -> bytes:
+    """The folder as an archive that the kernel unpacks."""
+    names = "".join(f"{path.relative_to(root)}\n" for path in sorted(root.rglob("*")))
+    return run(busybox, "cpio", "-o", "-H", "newc", "-R", "0:0", cwd=root, given=names.encode())
+
+
+def add_program(tree: Unpacked, name: str, root: Path) -> None:
+    program = tree.program(name)
+    shutil.copy(program, root / "usr/bin" / name).chmod(0o755)
+    _add_libraries(tree, [program], root)
+
+
+def _add_libraries(tree: Unpacked, files: Iterable[Path], root: Path) -> None:
+    for library in {library for file in files for library in tree.libraries(file)}:
+        shutil.copyfile(library, root / LIBRARIES / library.name)
+
+
+def _add_python(base: Unpacked, root: Path) -> None:
+    """Only as byte code: compiling at each boot would take many seconds under emulation."""
+    name = base.program("python3").resolve().name
+    library = shutil.copytree(base.root / "usr/lib" / name, root / "usr/lib" / name, ignore=_UNUSED, symlinks=True)
+    _add_libraries(base, library.glob("lib-dynload/*.so"), root)
+    copy_installer(library)
+    base.run(name, "-ISB", "-m", "compileall", "-qb", "-s", root, "-p", "/", library)
+    for source in library.rglob("*.py"):
+        source.unlink()
+
+
+def _add_drivers(debian: Debian, root: Path) -> None:
+    base, version = debian.base, debian.kernel_version
+    source, target = (top / "usr/lib/modules" / version for top in (base.root, root))
+    paths = [line.partition(":")[0] for line in (source / "modules.dep").read_text().splitlines()]
+    names = {Path(path).name.partition(".ko")[0]: path for path in paths}
+    files = module_files(
+        base, version, [name for name, path in names.items() if name in _MODULES or _DRIVERS.match(path)]
+    )
+    for file in files:
+        copy = target / str(file.resolve().relative_to(source.resolve())).removesuffix(".xz")
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        copy.write_bytes(lzma.decompress(file.read_bytes()) if file.suffix == ".xz" else file.read_bytes())
+    for name in ("modules.order", "modules.builtin", "modules.builtin.modinfo"):
+        shutil.copy(source / name, target)
+    base.run("depmod", "-b", root, version)
+    for name in base.run("modinfo", "-F", "firmware", *files).decode().splitlines():
+        if (file := base.root / "usr/lib/firmware" / name).is_file():
+            (root / "usr/lib/firmware" / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(file, root / "usr/lib/firmware" / name)

@@ -1,0 +1,155 @@
+"""The connection to the cluster's boot servers. Any of them will do, so each failure moves on to the next.
+
+A server is trusted if the cluster's CA has signed its certificate. Its name is not checked, because all nodes are equal.
+Dates are not checked, because a new machine's clock may be wrong by years.
+"""
+
+from __future__ import annotations
+
+import base64
+import http.client
+import json
+import socket
+import ssl
+import time
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from typing import Final
+
+from scheduler.metal import protocol
+from scheduler.metal.installer.work import InstallError, Progress, log
+from scheduler.metal.protocol import Call, Download, Reply
+
+_NO_CHECK_TIME: Final = 0x200000
+"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python does not name."""
+_CONNECT_S: Final = 10.0
+_ANSWER_S: Final = 45.0
+_REPLY_BYTES_MAX: Final = 128 << 20
+"""An order can carry config drives."""
+_STALLED_S_MAX: Final = 600.0
+_FAILURES: Final = (OSError, http.client.HTTPException)
+
+
+class Refused(OSError):
+    """A server has answered with an error."""
+
+    def __init__(self, response: http.client.HTTPResponse) -> None:
+        super().__init__(" ".join(response.read(300).decode(errors="replace").split()) or f"HTTP {response.status}")
+        self.is_final = response.status < 500
+
+
+class Cluster:
+    """`servers` are like `192.0.2.1:8090` or `[2001:db8::1]:8090`. `ca` is DER in base64. Raises ValueError."""
+
+    def __init__(self, servers: Sequence[str], ca: str) -> None:
+        self.servers, self.ca = tuple(servers), ca
+        self._addresses = [
+            (host.strip("[]"), int(port)) for host, _, port in (each.rpartition(":") for each in servers)
+        ]
+        self._preferred = 0
+        self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        self._context.check_hostname = False
+        self._context.verify_flags |= _NO_CHECK_TIME
+        try:
+            self._context.load_verify_locations(cadata=base64.b64decode(ca))
+        except ssl.SSLError:
+            raise ValueError("the CA is no certificate") from None
+
+    def call(self, call: Call) -> Reply:
+        """Tries each server once. Raises InstallError."""
+        body = json.dumps(protocol.encode(call)).encode()
+        why = ""
+        for index in self.turns():
+            try:
+                with closing(
+                    self.request(index, "POST", "/call", body, {"Content-Type": "application/json"})
+                ) as answer:
+                    reply = protocol.decode(Reply, json.loads(answer.read(_REPLY_BYTES_MAX)))
+            except (*_FAILURES, ValueError) as error:
+                why = f"{self.servers[index]}: {error}"
+            else:
+                self._preferred = index
+                return reply
+        raise InstallError(f"the cluster does not answer ({why})")
+
+    def own_address(self) -> str:
+        """From which the kernel would call; empty without a route to any server. This sends nothing."""
+        for host, port in (self._addresses[index] for index in self.turns()):
+            family = socket.AF_INET6 if ":" in host else socket.AF_INET
+            with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+                probe.connect((host, port))
+                return str(probe.getsockname()[0])
+        return ""
+
+    def turns(self) -> list[int]:
+        """The indexes of all servers, from the one that answered last."""
+        return [(self._preferred + step) % len(self.servers) for step in range(len(self.servers))]
+
+    def request(
+        self, index: int, method: str, path: str, body: bytes | None, headers: dict[str, str]
+    ) -> http.client.HTTPResponse:
+        """Closing the response closes its connection."""
+        with closing(http.client.HTTPConnection(*self._addresses[index])) as connection:
+            plain = socket.create_connection(self._addresses[index], _CONNECT_S)
+            plain.settimeout(_ANSWER_S)
+            with self._context.wrap_socket(plain) as connection.sock:
+                connection.request(method, path, body, {"Connection": "close", **headers})
+                response = http.client.HTTPResponse(connection.sock, method=method)
+        try:
+            response.begin()
+            if response.status not in (200, 206):
+                raise Refused(response)
+        except BaseException:
+            response.close()
+            raise
+        return response
+
+
+class Reader:
+    """Reads a download from an offset. After a failure it goes on at the same byte on the next server."""
+
+    def __init__(self, cluster: Cluster, download: Download, progress: Progress, at: int = 0) -> None:
+        self._cluster, self._download, self._progress, self._at = cluster, download, progress, at
+        self._turns = cluster.turns()
+        self._response: http.client.HTTPResponse | None = None
+
+    def read(self, size_bytes: int) -> bytes:
+        buffer = bytearray(size_bytes)
+        return bytes(buffer[: self.readinto(memoryview(buffer))])
+
+    def readinto(self, view: memoryview) -> int:
+        """Fills the view, unless the download ends first. Raises InstallError."""
+        view = view[: max(0, self._download.size_bytes - self._at)]
+        filled = failure_count = refusal_count = 0
+        deadline = time.monotonic() + _STALLED_S_MAX
+        while filled < len(view):
+            self._progress.advance(0)
+            try:
+                filled += self._read_some(view[filled:])
+            except _FAILURES as error:
+                log.info("the download from %s has failed: %s", self._cluster.servers[self._turns[0]], error)
+                self.close()
+                self._turns.append(self._turns.pop(0))
+                failure_count += 1
+                refusal_count = refusal_count + 1 if isinstance(error, Refused) and error.is_final else 0
+                if refusal_count >= len(self._turns) or time.monotonic() > deadline:
+                    raise InstallError(f"the image can't be downloaded: {error}") from None
+                if failure_count > len(self._turns):
+                    self._progress.withdrawn.wait(protocol.CALL_S)
+        return filled
+
+    def _read_some(self, view: memoryview) -> int:
+        if self._response is None:
+            headers = {"Range": f"bytes={self._at}-"}
+            self._response = self._cluster.request(self._turns[0], "GET", self._download.path, None, headers)
+            if self._at and self._response.status != 206:
+                raise OSError("it ignores Range")
+        if not (count := self._response.readinto(view)):
+            raise OSError("the connection has ended early")
+        self._at += count
+        return count
+
+    def close(self) -> None:
+        if self._response is not None:
+            self._response.close()
+            self._response = None

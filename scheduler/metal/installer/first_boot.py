@@ -1,0 +1,125 @@
+"""A new node's first boot: it asks the cluster for a join token, joins, and then forgets the installer's secret.
+
+Problem: the power can fail anywhere, and `node join` refuses a machine with leftovers.
+
+Idea: `node join` writes node.toml last. With that file, the node only has to be started. Without it, all that an earlier
+attempt left is removed, and the cluster gives this boot a new token. Kept disks are never emptied.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import shutil
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from scheduler.metal.installer.calling import TOO_OLD, Session
+from scheduler.metal.installer.cluster import Cluster
+from scheduler.metal.installer.node_files import FIRST_BOOT_FILE, FirstBoot
+from scheduler.metal.installer.work import InstallError, Progress, log, run
+from scheduler.metal.protocol import Caller, Join, Order
+
+NODE_FILE: Final = "etc/ringstead/node.toml"
+STATE_FOLDERS: Final = ("var/lib/ringstead", "var/lib/ringstead-compute")
+UNREACHABLE: Final = "does not answer"
+"""In the line of `node join` when the next token is worth a try."""
+
+
+class Joiner:
+    """`root` is that of the system."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+        self._settings = FirstBoot(**json.loads((root / FIRST_BOOT_FILE).read_text()))
+        self._is_node = self._has_tried = False
+        self.session = Session(
+            Cluster(self._settings.servers, self._settings.ca), self._settings.secret, self._carry_out
+        )
+
+    def call(self) -> bool:
+        """One call. Whether the cluster is finished with this machine, and the secret is gone."""
+        if not self._has_tried and (self._root / NODE_FILE).exists():
+            try:
+                self._start()
+            except InstallError as error:
+                log.info("%s", error)  # the next order tries again, and reports it
+        report = self.session.report
+        is_node = self._is_node and not self.session.is_working
+        reply = self.session.call(Caller.NODE if is_node else Caller.SYSTEM, report)
+        if not is_node or reply is None or reply.order is not None:
+            return False
+        (self._root / FIRST_BOOT_FILE).unlink()
+        return True
+
+    def _carry_out(self, order: Order, progress: Progress) -> None:
+        if order.join is None:
+            raise InstallError(TOO_OLD)
+        progress.begin("joining the cluster")
+        if not (self._root / NODE_FILE).exists():
+            self._join(order.join, progress)
+        elif not self._is_node:
+            self._start()
+
+    def _disks(self, points: Sequence[str]) -> list[Path]:
+        paths = [self._root / point.lstrip("/") for point in points]
+        if missing := [path for path in paths if not path.is_mount()]:
+            raise InstallError(f"the data disk of {missing[0]} is not mounted; see `journalctl -b` on the machine")
+        return paths
+
+    def _join(self, order: Join, progress: Progress) -> None:
+        self._has_tried = True
+        kept, formatted = self._disks(self._settings.kept), self._disks(self._settings.formatted)
+        errors = []
+        for token in order.tokens:
+            progress.advance(0)
+            for folder in (*(self._root / name for name in STATE_FOLDERS), *formatted):
+                _empty(folder)
+            try:
+                run("ringstead", "node", "join", "-", *order.options, *kept, *formatted, given=token)
+            except InstallError as error:
+                errors.append(str(error).removeprefix("ringstead: ").replace(token, "TOKEN"))
+                log.info("%s", errors[-1])
+                if (self._root / NODE_FILE).exists() or UNREACHABLE not in errors[-1]:
+                    break
+            else:
+                self._become_node()
+                return
+        raise InstallError(errors[-1] if errors else "the order has no token")
+
+    def _start(self) -> None:
+        self._has_tried = True
+        # `node join` hands these over after it has written node.toml.
+        names = (NODE_FILE, STATE_FOLDERS[0], *self._settings.kept, *self._settings.formatted)
+        run("chown", "-R", "ringstead:", *(self._root / name.lstrip("/") for name in names), accept=(1,))
+        try:
+            run("ringstead", "node", "start")
+        except InstallError as error:
+            raise InstallError(str(error).removeprefix("ringstead: ")) from None
+        self._become_node()
+
+    def _become_node(self) -> None:
+        os.sync()  # systemd's links, which start the node at the next boot
+        self._is_node = True
+
+
+def _empty(folder: Path) -> None:
+    for path in folder.glob("*"):
+        if path.is_symlink() or not path.is_dir():
+            path.unlink()
+        elif path.name != "lost+found":
+            shutil.rmtree(path)
+
+
+def main() -> None:
+    logging.basicConfig(level=logging.INFO, format="%(message)s")
+    joiner = Joiner(Path("/"))
+    log.addHandler(joiner.session.log)
+    while not joiner.call():
+        joiner.session.pause()
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,141 @@
+"""Streams an image from the cluster to a disk, in a few buffers of memory.
+
+Receiving, hashing and writing run in three threads, so the slowest of them sets the rate. All three spend their time in C
+or in the kernel, without Python's lock. The disk's head is kept back: a half-written disk must not boot.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import subprocess
+from collections import deque
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
+from io import BufferedReader
+from typing import Final, cast
+
+from scheduler.metal.installer.cluster import Cluster, Reader
+from scheduler.metal.installer.drive import SECTOR_BYTES, ZERO_STEP_BYTES, ZEROS, Buffer, Drive
+from scheduler.metal.installer.layouts import Extent
+from scheduler.metal.installer.partitions import HEAD_BYTES
+from scheduler.metal.installer.work import MIB, InstallError, Progress
+from scheduler.metal.protocol import Download
+
+_BUFFER_COUNT: Final = 4
+_GRAIN_BYTES: Final = 256 << 10
+"""Shorter runs of zeros are written like data. Skipping them would cost more commands than it saves."""
+
+
+class Writer:
+    """Takes a file's bytes in order, and writes those of its extents. It keeps `head` for the caller."""
+
+    def __init__(self, drive: Drive, extents: Iterator[Extent], progress: Progress) -> None:
+        self.head = bytearray(HEAD_BYTES)
+        self._drive, self._extents, self._progress = drive, extents, progress
+        self._extent = next(extents, None)
+        self._file_at = 0
+        self._zeros_at = self._zeros_end = 0
+
+    def feed(self, view: memoryview) -> None:
+        """`view` is the start of a Buffer."""
+        start, end = self._file_at, self._file_at + len(view)
+        self._file_at = end
+        while (extent := self._extent) is not None and extent.file_at < end:
+            skipped = max(0, start - extent.file_at)
+            extent_end = extent.file_at + extent.size_bytes
+            self._place(extent.disk_at + skipped, view[extent.file_at + skipped - start : extent_end - start])
+            if extent_end > end:
+                break
+            self._extent = next(self._extents, None)
+
+    def _place(self, at: int, view: memoryview) -> None:
+        if (kept := min(HEAD_BYTES - at, len(view))) > 0:
+            self.head[at : at + kept] = view[:kept]
+            at, view = at + kept, view[kept:]
+        data_from = 0
+        for start in range(0, len(view), _GRAIN_BYTES):
+            if ZEROS.startswith(grain := view[start : start + _GRAIN_BYTES]):
+                if data_from < start:
+                    self._drive.write(at + data_from, view[data_from:start])
+                self.zero(at + start, len(grain))
+                data_from = start + len(grain)
+        if data_from < len(view):
+            self._drive.write(at + data_from, view[data_from:])
+
+    def zero(self, at: int, size_bytes: int) -> None:
+        """Neighbouring ranges are joined, until `flush`."""
+        if at != self._zeros_end or self._zeros_end - self._zeros_at >= ZERO_STEP_BYTES:
+            self.flush()
+            self._zeros_at = at
+        self._zeros_end = at + size_bytes
+
+    def flush(self) -> None:
+        for at in range(self._zeros_at, self._zeros_end, ZERO_STEP_BYTES):
+            self._progress.advance(0)
+            self._drive.zero(at, min(ZERO_STEP_BYTES, self._zeros_end - at))
+        self._zeros_at = self._zeros_end
+
+    def feed_padded(self, buffer: memoryview, count: int) -> None:
+        """Like `feed`, and fills the last sector up with zeros."""
+        padding = -count % SECTOR_BYTES
+        buffer[count : count + padding] = bytes(padding)
+        self.feed(buffer[: count + padding])
+
+
+def _pump(fill: Callable[[memoryview], int], *consumers: Callable[[memoryview, int], object]) -> None:
+    """Gives each filled buffer and its count of bytes to all consumers. Each has a thread of its own."""
+    busy: deque[tuple[Buffer, list[Future[object]]]] = deque((Buffer(), []) for _ in range(_BUFFER_COUNT))
+    with ExitStack() as stack:
+        threads = [ThreadPoolExecutor(1) for _ in consumers]
+        for thread in threads:
+            stack.callback(thread.shutdown, cancel_futures=True)
+        is_ended = False
+        while busy:
+            buffer, futures = busy.popleft()
+            for future in futures:
+                future.result()
+            if not is_ended and (count := fill(buffer.view)):
+                jobs = zip(threads, consumers, strict=True)
+                busy.append((buffer, [thread.submit(consumer, buffer.view, count) for thread, consumer in jobs]))
+            else:
+                is_ended = True
+
+
+def download(
+    cluster: Cluster, file: Download, progress: Progress, consume: Callable[[memoryview, int], object]
+) -> None:
+    """Raises InstallError if the MD5 differs at the end."""
+    md5 = hashlib.md5(usedforsecurity=False)
+
+    def count_in(buffer: memoryview, count: int) -> None:
+        md5.update(buffer[:count])
+        progress.advance(count)
+
+    with closing(Reader(cluster, file, progress)) as reader:
+        _pump(reader.readinto, count_in, consume)
+    if md5.hexdigest() != file.md5:
+        raise InstallError(f"the image is damaged: its MD5 is {md5.hexdigest()}, and should be {file.md5}")
+
+
+def download_compressed(cluster: Cluster, file: Download, progress: Progress, writer: Writer) -> None:
+    """For a raw image in Zstandard, which Python lacks before 3.14."""
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
+    zstd = subprocess.Popen(("zstd", "-dc", "--no-check"), **pipes)
+    source, output = zstd.stdin, cast(BufferedReader, zstd.stdout)
+    assert source is not None
+    for pipe in (source, output):
+        fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, MIB)
+
+    def feed() -> None:
+        with suppress(BrokenPipeError), source:  # the exit code tells
+            download(cluster, file, progress, lambda buffer, count: source.write(buffer[:count]))
+
+    with zstd, ThreadPoolExecutor(1) as thread:
+        feeding = thread.submit(feed)
+        with output:  # closing it ends zstd, and so the download
+            _pump(output.readinto, writer.feed_padded)
+        feeding.result()
+    if zstd.returncode:
+        raise InstallError("the node's system is damaged; run `ringstead machine image` again")
