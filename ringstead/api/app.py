@@ -9,6 +9,7 @@ from starlette.types import ASGIApp
 from ringstead.api.alarming.api import API as ALARMING
 from ringstead.api.balancer.api import API as BALANCER
 from ringstead.api.balancer.key_manager import API as KEY_MANAGER
+from ringstead.api.baremetal.api import API as BAREMETAL
 from ringstead.api.compute.api import API as COMPUTE
 from ringstead.api.compute.placement import API as PLACEMENT
 from ringstead.api.console.app import console_routes
@@ -36,6 +37,7 @@ OPENSTACK_APIS: Final = (
     KEY_MANAGER,
     ALARMING,
     DATABASE,
+    BAREMETAL,
 )
 
 

@@ -26,7 +26,7 @@ from ringstead.processes.relay import Link, LinkBroken, open_link
 WAIT_S: Final = 20.0
 CLOUD_APIS: Final = frozenset(
     {"compute", "volume", "image", "network", "placement", "balancer", "keymanager", "ec2"}
-    | {"orchestration", "alarming", "database"}
+    | {"orchestration", "alarming", "database", "baremetal"}
 )
 """The first segments of the paths that can't be served without a controller."""
 LOCAL_PAGES: Final = ("/console/buckets", "/console/devices", "/console/services")

@@ -20,7 +20,7 @@ from typing import BinaryIO, Final
 import structlog
 import trio
 
-from scheduler.errors import SchedulerError
+from scheduler.errors import RequestError, SchedulerError
 from scheduler.images import formats, sandbox
 from scheduler.images.allow_list import AllowList
 from scheduler.images.download import Connected, download
@@ -33,6 +33,7 @@ PIECE_BYTES: Final = 1 << 20
 RESERVE_BYTES: Final = 256 << 20
 """Left free in the temporary folder: the controller's database may be on the same disk."""
 UNDO_S_MAX: Final = 30.0
+_ALGORITHMS: Final = {32: "md5", 64: "sha256", 128: "sha512"}
 
 log = structlog.get_logger("scheduler.images")
 
@@ -101,10 +102,17 @@ class _Connections:
                     each.shutdown(socket.SHUT_RDWR)
 
 
+def algorithm_of(checksum: str) -> str:
+    """The name of the hash function that has digests of this length. RequestError."""
+    if len(checksum) not in _ALGORITHMS or checksum.strip("0123456789abcdef"):
+        raise RequestError("a checksum is the file's MD5, SHA-256 or SHA-512, in hexadecimal digits")
+    return _ALGORITHMS[len(checksum)]
+
+
 async def receive_url(
-    library: ImageLibrary, name: str, url: str, allowed: AllowList, declared: str, bytes_max: int
+    library: ImageLibrary, name: str, url: str, allowed: AllowList, declared: str, bytes_max: int, checksum: str = ""
 ) -> Received:
-    """As `receive`, for the file that a URL serves."""
+    """As `receive`, for the file that a URL serves. It must have the `checksum`, if one is given."""
 
     def fetch(path: Path, connected: Connected) -> str:
         def watch(done: float) -> None:
@@ -114,6 +122,9 @@ async def receive_url(
         download(url, path, watch, allowed, connected)
         watch(1.0)
         with path.open("rb") as file:
+            if checksum and (found := hashlib.file_digest(file, algorithm_of(checksum)).hexdigest()) != checksum:
+                raise formats.BadImage(f"its checksum is {found}, not {checksum}")
+            file.seek(0)
             return hashlib.file_digest(file, "sha512").hexdigest()
 
     async def fill(path: Path) -> str:

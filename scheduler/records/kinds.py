@@ -375,12 +375,19 @@ KINDS: Final = (
         Stored("scheduler.records.machines.MachineRecord", "machines", unique=("name",), indexed="node", wide="log"),
         name="machine",
         listing=Listing("ListMachines", by_project=False),
+        command=Command(
+            "machine",
+            "ringstead.commands.cloud.machine.group",
+            HOSTS,
+            "Physical machines: install nodes and images on them.",
+        ),
     ),
     Kind(
         "machine port",
         Stored("scheduler.records.machines.MachinePortRecord", "machine_ports", unique=("mac",), indexed="machine_id"),
         name="machine-port",
     ),
+    Kind("chassis", Stored("scheduler.records.machines.ChassisRecord", "machine_chassis"), name="chassis"),
     # Parts of resources, and internal records.
     Kind("database", Stored("scheduler.records.databases.RepositoryRecord", "database_repositories")),
     Kind("database secret", Stored("scheduler.records.databases.DatabaseSecretsRecord", "database_secrets")),

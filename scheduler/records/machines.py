@@ -148,3 +148,13 @@ class InstallerRecord:
     order_id: str = ""
     sealed_order: bytes | None = None
     log: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class ChassisRecord:
+    """A group of machines for Ironic's clients. A machine names it in `attributes`."""
+
+    id: str
+    created_s: float
+    updated_s: float = 0.0
+    attributes: Mapping[str, Any] = field(default_factory=dict)

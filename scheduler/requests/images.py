@@ -150,11 +150,12 @@ class ImportStagedImage(Request[None], action="image.import-staged"):
 
 
 class ImportImage(Request[None], action="image.import"):
-    """Begin to download the file of a queued image."""
+    """Begin to download the file of a queued image. With `checksum`, its MD5, SHA-256 or SHA-512, no other file is taken."""
 
     name: str
     project: str
     url: str
+    checksum: str = ""
 
 
 class ListImageMembers(Request["tuple[ImageMember, ...]"], action="image.member-list"):

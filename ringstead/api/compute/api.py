@@ -19,4 +19,5 @@ API: Final = Api(
     fault_body,
     (versions.LOWEST, versions.HIGHEST),
     old_prefix=(versions.OLD_PREFIX, versions.PREFIX),
+    old_header="X-OpenStack-Nova-API",
 )

@@ -80,8 +80,8 @@ class Fields:
             raise self.wrong(name, "must be true or false")
         return value
 
-    def texts(self, name: str) -> tuple[str, ...]:
-        return tuple(self._text(name, value, TEXT_CHARS_MAX) for value in self._list(name))
+    def texts(self, name: str, *, chars_max: int = TEXT_CHARS_MAX) -> tuple[str, ...]:
+        return tuple(self._text(name, value, chars_max) for value in self._list(name))
 
     def text_map(self, name: str) -> dict[str, str]:
         """Texts by name, such as metadata; empty if absent."""

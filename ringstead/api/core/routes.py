@@ -118,6 +118,10 @@ class Api:
     quota_status: int = 403
     old_prefix: tuple[str, str] | None = None
     """An older version's prefix, and the one whose routes it repeats. Each request to it gets the lowest microversion."""
+    old_header: str = ""
+    """What preceded `OpenStack-API-Version`, up to its last word: `X-OpenStack-Nova-API`."""
+    states_range: bool = False
+    """Every answer names the lowest and the highest microversion, and public routes have one too, as in Ironic."""
 
     @property
     def routes(self) -> list[Route]:
@@ -169,16 +173,18 @@ class Api:
 
     def _headers(self, call: Call, status: int) -> dict[str, str]:
         """Nova and Cinder also send the headers that they had before OpenStack agreed on common ones."""
-        headers = {"x-openstack-request-id": call.request_id}
+        headers, old = {"x-openstack-request-id": call.request_id}, self.old_header.lower()
         if self.name in ("compute", "volume"):
             headers["x-compute-request-id"] = call.request_id
         if status == 401:
             headers["www-authenticate"] = f'Keystone uri="{call.url}/identity"'
         if call.version != (0, 0):
             headers |= {"openstack-api-version": f"{self.name} {dotted(call.version)}", "vary": "OpenStack-API-Version"}
-            if self.name == "compute":
-                headers["x-openstack-nova-api-version"] = dotted(call.version)
-                headers["vary"] += ", X-OpenStack-Nova-API-Version"
+            if old:
+                headers[f"{old}-version"] = dotted(call.version)
+                headers["vary"] += f", {self.old_header}-Version"
+        if self.states_range and self.versions:
+            headers[f"{old}-minimum-version"], headers[f"{old}-maximum-version"] = map(dotted, self.versions)
         return headers
 
     async def _handle(self, call: Call, routes: Mapping[str, Route]) -> Response:
@@ -195,6 +201,7 @@ class Api:
                 raise ApiError(
                     403, f"this request needs the role {route.rule.value}, which {call.user.name} lacks here"
                 )
+        if route.rule is not Rule.PUBLIC or self.states_range:
             call.version = self._version(request.headers)
         if call.version < route.since:
             raise ApiError(404, f"this request needs microversion {dotted(route.since)} or later")
@@ -210,7 +217,7 @@ class Api:
         if self.versions is None:
             return (0, 0)
         lowest, highest = self.versions
-        asked = headers.get("x-openstack-nova-api-version", "") if self.name == "compute" else ""
+        asked = headers.get(f"{self.old_header.lower()}-version", "") if self.old_header else ""
         for entry in headers.get("openstack-api-version", "").lower().split(","):
             service, _, number = entry.strip().partition(" ")
             asked = number.strip() if service == self.name else asked

@@ -42,6 +42,7 @@ def _services(call: Call) -> list[Service]:
         Service("alarming", "aodh", f"{call.url}/alarming", yields=True),
         Service("metric", "gnocchi", f"{call.url}/alarming", yields=True),
         Service("database", "trove", f"{call.url}/database/v1.0/{project}", yields=True),
+        Service("baremetal", "ironic", f"{call.url}/baremetal", yields=True),
     ]
     return [
         Service("identity", "keystone", f"{call.url}/identity"),

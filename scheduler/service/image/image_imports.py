@@ -50,6 +50,8 @@ async def import_staged_image(request: ImportStagedImage, context: Context) -> N
 @handles(ImportImage)
 async def import_image(request: ImportImage, context: Context) -> None:
     allowed = context.controller.self_service.image_imports
+    if request.checksum:
+        receive.algorithm_of(request.checksum)
 
     def begin(transaction: TransactionContext) -> tuple[ImageRecord, int]:
         image = own_image(context, transaction.connection, request.name, request.project)
@@ -81,7 +83,9 @@ async def _run(request: ImportImage, context: Context, image: ImageRecord, room_
         try:
             with scope, explained_failures(context):
                 name, declared = f"image-{image.transfer_id}", image.upload_format
-                got = await receive.receive_url(context.images, name, request.url, allowed, declared, room_bytes)
+                got = await receive.receive_url(
+                    context.images, name, request.url, allowed, declared, room_bytes, request.checksum
+                )
                 await record_file(context, image, got)
                 return
         except Exception as error:  # it would end the controller

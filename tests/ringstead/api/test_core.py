@@ -49,7 +49,8 @@ async def _where(call):
 async def client_of(folder, tls=None, **rules):
     """Logged in to that API."""
     async with served_api(folder, with_cloud=False) as api, trio.open_nursery() as nursery:
-        app = Router(list(Api("compute", [routes], fault_body, ((2, 1), (2, 10))).mounted(api.backend)))
+        compute = Api("compute", [routes], fault_body, ((2, 1), (2, 10)), old_header="X-OpenStack-Nova-API")
+        app = Router(list(compute.mounted(api.backend)))
         sockets = open_listeners("127.0.0.1", 0)
         client = await api.user()
         client.base_url = f"http://127.0.0.1:{sockets[0].getsockname()[1]}/compute"

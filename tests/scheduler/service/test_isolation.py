@@ -99,10 +99,13 @@ NOTHING = str(uuid.UUID(int=404))
 OPERATORS = (
     "aggregate",
     "backup-replica",
+    "chassis",
     "cloud",
     "database-repository",
     "flavor",
     "host",
+    "machine",
+    "machine-port",
     "pool",
     "pool-network",
     "qos-spec",

@@ -59,6 +59,7 @@ WITHOUT_ID = {
     "AddRouterPort": "the port exists",
     "AddStorage": "the hosts give storage its id, or find one on it",
     "CreateConsoleToken": "the id is the hash of a secret",
+    "DeployMachine": "the new id is that of the config drive's instance",
     **dict.fromkeys(("AddDatabaseUsers", "AddLogicalDatabases"), "the guest keeps them, by their names"),
     **dict.fromkeys(("AdoptServer", "AdoptVm", "AdoptVolume"), "the VM or disk exists, and may bring its id"),
     **dict.fromkeys(("ExercisePool", "PreviewVolume", "RevertVolume"), "the new id is for scratch use"),
@@ -107,6 +108,9 @@ def on_pools() -> Iterator[Any]:
     yield R.CreateFlavor("tiny", 256, 1, MIB, exist_ok=True)
     yield R.RegisterImage("other", "raw", MIB, MIB, "debian", "md5")
     yield R.QueueImage("queued", "demo", exist_ok=True)
+    yield R.CreateChassis({}, exist_ok=True)
+    yield R.CreateMachineEntry({"name": "m1"}, exist_ok=True)
+    yield R.CreateMachinePort("m1", "52:54:00:00:00:01", exist_ok=True)
     yield R.CreateKeyPair("key", "demo", generate("demo")[0].line)
     yield R.SetVolumeType("fast", tags=("ssd",))
     yield R.CreateNetwork("lan", "demo", NewNetwork(vlan=7), NewSubnet("10.0.0.0/24"))

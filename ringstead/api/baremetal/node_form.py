@@ -1,0 +1,169 @@
+"""A machine as Ironic's node, and a node's fields as the changes of a machine's entry. Pure."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from ringstead.api.baremetal.drivers import CONDUCTOR, INTERFACES, VIRTUAL_MEDIA, interfaces_of
+from ringstead.api.baremetal.forms import (
+    COMMON,
+    Field,
+    Form,
+    flag,
+    links,
+    long_text,
+    mapping,
+    text,
+    time_of,
+    uuid_or_none,
+)
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.fields import Fields
+from scheduler.metal.protocol import Inventory
+from scheduler.records.machines import MachineState
+from scheduler.requests.answers.machines import MachineDetails
+from scheduler.service.machine.entries import entry_of
+
+NODE: Final = "/v1/nodes/{machine}"
+_NAME: Final = re.compile(r"(?!(detail|states)$)[A-Za-z0-9._~-]+")
+_STATES: Final = {
+    MachineState.ENROLLED: "enroll",
+    MachineState.DEPLOYED: "active",
+    MachineState.ERASING: "cleaning",
+    MachineState.ERASE_FAILED: "clean failed",
+    MachineState.JOINING: "deploying",
+    MachineState.JOIN_FAILED: "deploy failed",
+    MachineState.NODE: "active",
+}
+"""The other states have the same names."""
+_WAITING: Final = {"inspecting": "inspect wait", "deploying": "wait call-back", "cleaning": "clean wait"}
+_TARGETS: Final = {"inspect": "manageable", "deploy": "active", "clean": "available"}
+
+
+def _name(fields: Fields, name: str) -> str | None:
+    if (value := text(fields, name)) and not _NAME.fullmatch(value):
+        raise fields.wrong(name, "may have only letters, digits and ._~-, and must not be a word of the API's paths")
+    return value
+
+
+def _always_true(fields: Fields, name: str) -> bool | None:
+    if not fields.flag(name, True):
+        raise fields.wrong(name, "cannot be false: the disks that were written are always erased")
+    return None if fields.values[name] is None else True
+
+
+def _instance_info(fields: Fields, name: str) -> Json:
+    for key in (info := mapping(fields, name)):
+        if key == "configdrive" or "password" in key:
+            raise fields.wrong(f"{name}.{key}", "is not supported, because it would be stored in the clear")
+    return info
+
+
+FORM: Final = Form(
+    "nodes",
+    {
+        **COMMON,
+        "name": Field(5, _name),
+        "driver": Field(1, Fields.text),
+        "driver_info": Field(1, mapping, {}),
+        "properties": Field(1, mapping, {}),
+        "instance_info": Field(1, _instance_info, {}),
+        "instance_uuid": Field(1, uuid_or_none),
+        "chassis_uuid": Field(1, uuid_or_none),
+        "maintenance": Field(1, flag, False),
+        "maintenance_reason": Field(1, long_text),
+        "resource_class": Field(21, text),
+        "automated_clean": Field(47, _always_true),
+        "protected": Field(48, flag, False),
+        "protected_reason": Field(48, long_text),
+        "description": Field(51, long_text),
+        "network_data": Field(66, mapping, {}),
+        **{f"{kind}_interface": Field(since, text) for kind, since in INTERFACES.items()},
+        # What the machine's state gives.
+        **dict.fromkeys(("power_state", "provision_state", "target_provision_state", "provision_updated_at"), Field()),
+        **dict.fromkeys(("last_error", "ports"), Field()),
+        "console_enabled": Field(default=False),
+        "driver_internal_info": Field(3, default={}),
+        "inspection_finished_at": Field(6),
+        "states": Field(14),
+        "conductor": Field(49, default=CONDUCTOR),
+        "boot_mode": Field(75),
+        # What never changes here.
+        **dict.fromkeys(("target_power_state", "reservation"), Field()),
+        "inspection_started_at": Field(6),
+        "clean_step": Field(7, default={}),
+        **dict.fromkeys(("raid_config", "target_raid_config"), Field(12, default={})),
+        "traits": Field(37, default=[]),
+        "fault": Field(42),
+        "deploy_step": Field(44, default={}),
+        "conductor_group": Field(46, default=""),
+        "owner": Field(50),
+        "allocation_uuid": Field(52),
+        "retired": Field(61, default=False),
+        "retired_reason": Field(61),
+        "lessee": Field(65),
+        "secure_boot": Field(75),
+    },
+    ("uuid", "name", "instance_uuid", "maintenance", "power_state", "provision_state"),
+)
+
+
+def state_of(machine: MachineDetails) -> str:
+    """By Ironic's newest names."""
+    state = _STATES.get(machine.record.state, machine.record.state.value)
+    return _WAITING.get(state, state) if machine.work and machine.work.is_waiting else state
+
+
+def _inspected(inventory: Inventory | None) -> Json:
+    if inventory is None:
+        return {}
+    return {"cpu_arch": inventory.architecture, "cpus": inventory.cpu_count, "memory_mb": inventory.memory_bytes >> 20}
+
+
+def settings_of(entry: Json, inventory: Inventory | None) -> Json:
+    """The fields that clients set. An interface that the present driver lacks reads as the default."""
+    settings = entry | {"properties": _inspected(inventory) | entry.get("properties", {})}
+    settings |= {"boot_interface": VIRTUAL_MEDIA} if entry["boot_from"] == "media" else {}
+    for kind, names in interfaces_of(entry["driver"]).items():
+        if settings.get(f"{kind}_interface") not in names:
+            settings[f"{kind}_interface"] = names[0]
+    return settings | {f"{switch}_reason": None for switch in ("maintenance", "protected") if not entry[switch]}
+
+
+def entry_changes(changes: Json, driver: str, inventory: Inventory | None = None) -> Json:
+    """The reverse of `settings_of`, for a node that has had this driver."""
+    changes, driver = dict(changes), changes.get("driver", driver)
+    for kind, names in interfaces_of(driver).items():
+        if changes.get(f"{kind}_interface") not in (None, *names):
+            raise ApiError(400, f"with driver {driver}, {kind}_interface must be {' or '.join(names)}")
+    if changes.get("boot_interface") == VIRTUAL_MEDIA:
+        changes |= {"boot_interface": None, "boot_from": "media"}
+    elif "boot_interface" in changes or changes.get("driver", "redfish") != "redfish":
+        changes["boot_from"] = ""
+    if "properties" in changes:  # the next inspection must still show
+        found = _inspected(inventory).items()
+        changes["properties"] = dict(each for each in changes["properties"].items() if each not in found)
+    return changes
+
+
+def document_of(call: Call, machine: MachineDetails) -> Json:
+    record, work, minor = machine.record, machine.work, call.version[1]
+    inventory, state = record.hardware.inventory, state_of(machine)
+    job = next((each for each in _TARGETS if _STATES.get(record.state, record.state.value).startswith(each)), "")
+    target = record.attributes.get("after_cleaning") if job == "clean" else None
+    older = {"available": None if minor < 2 else state, "inspect wait": "inspecting" if minor < 39 else state}
+    progress = {"step": work.step, "prompt": work.prompt, "held": work.held} if work else {}
+    values = {
+        "provision_state": older.get(state, state),
+        "target_provision_state": target or _TARGETS.get(job),
+        "provision_updated_at": time_of(record.state_changed_s),
+        "power_state": f"power {record.power}" if record.power else None,
+        "last_error": record.fault or None,
+        "driver_internal_info": {name: words for name, words in progress.items() if words},
+        "inspection_finished_at": time_of(record.inspected_s),
+        "boot_mode": (inventory.firmware or None) if inventory else None,
+        **{part: links(call, f"nodes/{record.id}/{part}") for part in ("ports", "states")},
+    }
+    return FORM.document(call, record, settings_of(entry_of(record, machine.bmc), inventory) | values)
