@@ -26,6 +26,7 @@ import pytest
 
 from ringstead.one_machine.hosts.mounts import QEMU_ID
 from ringstead.one_machine.hosts.namespaces import kill_inside
+from tests.nodes.checker import Checker
 from tests.nodes.cloud_site import CloudNode, CloudSite
 from tests.nodes.site import QUICK, tokens_in
 from tests.support import bmcs
@@ -38,7 +39,7 @@ from tests.support.waiting import until
 LAB_MARKS = [pytest.mark.cluster, pytest.mark.slow, full_size_only, needs_hosts, pytest.mark.timeout(3600)]
 BOOT_S = 900
 """Only ends a wait for an emulated machine that would never end."""
-DHCP_RANGE = "10.231.2.1,10.231.2.200"
+DHCP_RANGE = "10.231.2.1-10.231.2.200"
 _URI = "qemu:///system"
 _CPU_FEATURES = ("rdrand", "ssse3", "sse4.1", "sse4.2", "popcnt")
 """Beside those of `qemu64`, for which Linux turns on the fewest of its slow defences."""
@@ -102,6 +103,8 @@ class Lab(CloudSite):
         """Found the cluster, and join the others. `options` are for `node init`."""
         for node in self.nodes:
             add_service_user(node.host, 64900 + node.number)
+            node.before_start = _open_low_ports
+            node.before_start(node)
             (self.hosts.folder / f"disk{node.number}").mkdir()
 
         def place(node: CloudNode) -> str:
@@ -121,7 +124,7 @@ class Lab(CloudSite):
         if not foreign_dhcp:
             kill_inside(self.hosts.switch.dhcp)
         self.one(f"machine image --from {built('metal')}")
-        self.one(f"machine netboot on {BRIDGE}" + f" --range {DHCP_RANGE}" * (not foreign_dhcp))
+        self.one(f"machine netboot on --interface {BRIDGE}" + f" --range {DHCP_RANGE}" * (not foreign_dhcp))
 
     def machine(
         self,
@@ -173,6 +176,10 @@ class Lab(CloudSite):
             self._redfish = self._stack.enter_context(emulator)
         return self._redfish
 
+    def checker(self, address: str) -> Checker:
+        """An S3 client on the switch, for the node at this address."""
+        return Checker(self, self.credentials(), [f"https://{address}:8080"])
+
     def shell(self, address: str, script: str) -> str:
         """What a script prints as root on a machine. It waits for its SSH server."""
         ssh = (*self.ssh[:-1], f"root@{address}")
@@ -189,6 +196,11 @@ class Lab(CloudSite):
         super().print_logs()
         for machine in self.machines:
             print(f"--- {machine.name}\n{re.sub(r'[^ -~]+', chr(10), machine.console()[-8000:])}")
+
+
+def _open_low_ports(node: CloudNode) -> None:
+    """In the node's own namespace. It stands for the capability that the systemd unit gives."""
+    node.host.run("sh", "-c", "echo 0 >/proc/sys/net/ipv4/ip_unprivileged_port_start")
 
 
 def _domain(machine: Machine, is_uefi: bool, memory_mib: int, cache: str) -> str:
