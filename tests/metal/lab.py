@@ -32,7 +32,6 @@ from tests.nodes.site import QUICK, tokens_in
 from tests.support import bmcs
 from tests.support.guest import built
 from tests.support.hosts import BRIDGE, TestHost, TestHosts, needs_hosts
-from tests.support.service_user import add_service_user
 from tests.support.sizes import full_size_only
 from tests.support.waiting import until
 
@@ -81,12 +80,27 @@ class Machine:
         return self.console_log.read_text(errors="replace") if self.console_log.exists() else ""
 
 
+class LabNode(CloudNode):
+    """It runs as root, because it has no systemd unit to give dnsmasq its capabilities."""
+
+    def keep_settings(self) -> None:
+        """At each boot: the host's /etc is in memory."""
+        self.host.run("sh", "-ec", "mkdir -p /var/lib/settings; ln -s /var/lib/settings /etc/ringstead")
+
+    def power_on(self) -> None:
+        """Boot, and start the node."""
+        self.host.power_on(agent=False)
+        self.keep_settings()
+        self("node start")
+
+
 class Lab(CloudSite):
     """`nodes` are n1, n2, … in zones 1, 2, …; n1 has the controller. `key` is an SSH key."""
 
     def __init__(self, hosts: TestHosts, stack: ExitStack) -> None:
         super().__init__(hosts)
-        self.rack = self.nodes.pop().host
+        *others, self.rack = hosts.hosts
+        self.nodes: list[LabNode] = [LabNode(host, number) for number, host in enumerate(others, 1)]
         self.machines: list[Machine] = []
         self.password_file = hosts.folder / "bmc-password"
         self.password_file.write_text(bmcs.PASSWORD)
@@ -95,16 +109,14 @@ class Lab(CloudSite):
         self._redfish: bmcs.Emulator | None = None
 
     @property
-    def one(self) -> CloudNode:
+    def one(self) -> LabNode:
         """`lab.one("machine list")` runs that command on the first node."""
         return self.nodes[0]
 
     def form(self, options: str = "") -> None:
         """Found the cluster, and join the others. `options` are for `node init`."""
         for node in self.nodes:
-            add_service_user(node.host, 64900 + node.number)
-            node.before_start = _open_low_ports
-            node.before_start(node)
+            node.keep_settings()
             (self.hosts.folder / f"disk{node.number}").mkdir()
 
         def place(node: CloudNode) -> str:
@@ -196,11 +208,6 @@ class Lab(CloudSite):
         super().print_logs()
         for machine in self.machines:
             print(f"--- {machine.name}\n{re.sub(r'[^ -~]+', chr(10), machine.console()[-8000:])}")
-
-
-def _open_low_ports(node: CloudNode) -> None:
-    """In the node's own namespace. It stands for the capability that the systemd unit gives."""
-    node.host.run("sh", "-c", "echo 0 >/proc/sys/net/ipv4/ip_unprivileged_port_start")
 
 
 def _domain(machine: Machine, is_uefi: bool, memory_mib: int, cache: str) -> str:
