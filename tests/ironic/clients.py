@@ -51,7 +51,10 @@ class Admin:
                 "DEFAULT": {"log_dir": self.folder, "log_file": "tempest.log"},
                 "oslo_concurrency": {"lock_path": self.folder / "locks"},
                 "auth": {**auth, "admin_domain_name": "Default", "tempest_roles": "member"},
-                "identity": {"uri_v3": self.login["OS_AUTH_URL"], "v3_endpoint_type": "public"},
+                "identity": {
+                    "uri_v3": self.login["OS_AUTH_URL"],
+                    "ca_certificates_file": self.login.get("OS_CACERT", ""),
+                },
                 "service_available": {"ironic": True, "nova": False, "glance": True, "neutron": True},
                 "compute": {"fixed_network_name": "rack"},
                 "network": {"shared_physical_network": True},

@@ -15,6 +15,7 @@ from tests.ironic.clients import STEP_S_MAX, Admin
 from tests.metal.lab import Lab, Machine, open_lab
 from tests.support import bmcs
 from tests.support.guest import demo_image
+from tests.support.hosts import BRIDGE
 from tests.support.waiting import until
 
 SCENARIOS = {
@@ -26,12 +27,13 @@ SCENARIOS = {
 MIRROR = "http://10.231.0.1:8000"
 """On the switch."""
 SERIAL = "SYS-1"
+OPTIONS = f"--compute --bridge {BRIDGE} --set compute.hypervisor=emulation --set 'controller.image_import_allow=[\"{MIRROR}\"]'"
+"""The scenarios take a port of a network, and networks need a host."""
 
 
 def scenarios(folder: Path) -> None:
     """The lab's output goes to a file in the folder."""
-    allowed = f"--set 'controller.image_import_allow=[\"{MIRROR}\"]'"
-    with (folder / "lab.log").open("w", 1) as log, redirect_stdout(log), open_lab(options=allowed) as lab:
+    with (folder / "lab.log").open("w", 1) as log, redirect_stdout(log), open_lab(options=OPTIONS) as lab:
         admin = Admin(lab.credentials(), folder, lab.hosts.switch_command())
         _prepare(lab, admin)
         with ThreadPoolExecutor(len(SCENARIOS)) as pool:
@@ -65,9 +67,11 @@ def _prepare(lab: Lab, admin: Admin) -> None:
         sys.executable, "-m", "http.server", "-b", mirror.hostname, "-d", served, str(mirror.port)
     )
     lab.one(f"image create demo {demo_image()} --wait")
-    lab.one("network create rack --shared --subnet 10.231.0.0/16 --range 10.231.200.1-10.231.200.99")
+    until(lambda: lab.one.json("host list"), "the node is a host", poll_s=1)
+    addresses = "--subnet 10.231.0.0/16 --range 10.231.200.1-10.231.200.99"
+    lab.one(f"network create rack --pool-network {BRIDGE} --shared --protection none {addresses}")
     admin.configure(
-        whole_disk_image_ref=lab.one.json("image show demo")["image"]["id"],
+        whole_disk_image_ref=lab.one.json("image show demo")["id"],
         whole_disk_image_url=f"{MIRROR}/demo.qcow2",
         whole_disk_image_checksum=hashlib.sha256(demo_image().read_bytes()).hexdigest(),
         enabled_hardware_types="redfish,ipmi",
