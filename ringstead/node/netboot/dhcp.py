@@ -3,8 +3,8 @@
 A machine's firmware gets iPXE by TFTP. iPXE asks again, is recognized by its user class, and gets the script's URL.
 
 dnsmasq is not authoritative, so it ignores requests that are meant for another node. It pings nothing and broadcasts its
-answers, so it needs no capability but CAP_NET_BIND_SERVICE. Without the ping it must know which addresses are in use:
-those of nodes are reserved, and leases are copied to the store for the next node that gets the share.
+answers, so it uses only CAP_NET_BIND_SERVICE, though version 2.90 insists on CAP_NET_ADMIN too. Without the ping it must
+know which addresses are in use: those of nodes are reserved, and leases are copied to the store for the share's next node.
 """
 
 from __future__ import annotations

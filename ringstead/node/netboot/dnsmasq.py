@@ -7,6 +7,7 @@ parent thread ends, unless it changes its user or group. So the main thread star
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -19,7 +20,10 @@ import trio
 from ringstead.settings.cluster_key import write_private
 
 START_S_MAX: Final = 10.0
-RETRY_S: Final = 10.0
+_NO_RIGHTS: Final = (
+    "dnsmasq needs CAP_NET_ADMIN and CAP_NET_BIND_SERVICE; add them to AmbientCapabilities and CapabilityBoundingSet "
+    "with `systemctl edit ringstead`, and restart the node"
+)
 
 log = structlog.get_logger("ringstead.netboot")
 
@@ -28,75 +32,72 @@ def find_dnsmasq() -> str | None:
     return shutil.which("dnsmasq", path=f"{os.environ.get('PATH', os.defpath)}:/usr/sbin")
 
 
+def command(file: Path) -> list[str]:
+    """`--user` and `--group` matter only to root, which would otherwise change them."""
+    options = ["--keep-in-foreground", "--pid-file", "--log-facility=-", "--user=root", "--group=root"]
+    return ["setpriv", "--pdeathsig=KILL", find_dnsmasq() or "dnsmasq", f"--conf-file={file}", *options]
+
+
 class Dnsmasq:
-    """One set of settings. `problem` is empty while it serves."""
+    """One process, with one set of settings."""
 
     def __init__(self, settings: str, folder: Path) -> None:
+        """Raises OSError."""
         self.settings = settings
-        self.problem = "dnsmasq is starting"
-        self._file = folder / "dnsmasq.conf"
-        self._process: subprocess.Popen[bytes] | None = None
-        self._scope = trio.CancelScope()
-        self._tried = trio.Event()
-
-    async def start(self, nursery: trio.Nursery) -> None:
-        """Returns when it serves or has failed. It is started again whenever it ends. Raises OSError."""
-        write_private(self._file, self.settings)
-        nursery.start_soon(self._keep_running)
-        with trio.move_on_after(START_S_MAX):
-            await self._tried.wait()
-
-    def stop(self) -> None:
-        """Its ports are free afterwards."""
-        self._scope.cancel()
-        self._end()
-
-    def reload(self) -> None:
-        """Have it read the reserved addresses again."""
-        if self._process is not None:
-            self._process.send_signal(signal.SIGHUP)
-
-    async def _keep_running(self) -> None:
-        with self._scope:
-            while True:
-                await trio.lowlevel.checkpoint()
-                try:
-                    self.problem = await self._run()
-                except OSError as error:
-                    self.problem = f"dnsmasq cannot be started: {error}"
-                finally:
-                    self._end()
-                self._tried.set()
-                await trio.sleep(RETRY_S)
-
-    async def _run(self) -> str:
-        """Returns why it has ended."""
-        options = [f"--conf-file={self._file}", "--keep-in-foreground", "--pid-file", "--log-facility=-"]
-        self._process = process = subprocess.Popen(  # noqa: ASYNC220 (trio would start it from a thread that ends)
-            ["setpriv", "--pdeathsig=KILL", find_dnsmasq() or "dnsmasq", *options, "--user=root", "--group=root"],
+        write_private(file := folder / "dnsmasq.conf", settings)
+        self._process = subprocess.Popen(  # trio would start it from a thread that ends
+            command(file),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.PIPE,
             env={**os.environ, "LC_ALL": "C"},
         )
-        assert process.stderr is not None
-        complaint, rest = "", b""
-        with process.stderr:
-            output = trio.lowlevel.FdStream(os.dup(process.stderr.fileno()))
-        async with output:
-            async for piece in output:
-                *lines, rest = (rest + piece).split(b"\n")
-                for line in filter(None, lines):
-                    text = line.decode(errors="replace").split(": ", 1)[-1]
-                    log.info("dnsmasq", said=text)
-                    if text.startswith("started, version"):
-                        self.problem = ""
-                        self._tried.set()
-                    complaint = complaint or text
-        return f"dnsmasq does not start: {complaint or 'it said nothing'}" if self.problem else "dnsmasq has died"
+        self._complaint = ""
+        self._has_started = False
+        self._tried = trio.Event()
 
-    def _end(self) -> None:
-        if (process := self._process) is not None:
-            self._process = None
-            process.kill()
-            process.wait()
+    @property
+    def runs(self) -> bool:
+        return self._process.poll() is None
+
+    async def start(self, nursery: trio.Nursery) -> str:
+        """Wait until it serves, or return why it does not. It ends with the nursery at the latest."""
+        nursery.start_soon(self._watch)
+        with trio.move_on_after(START_S_MAX):
+            await self._tried.wait()
+        if self._has_started:
+            return ""
+        self.stop()
+        if re.search(r"required capability|bind .*: Permission denied", self._complaint):
+            return _NO_RIGHTS
+        return f"dnsmasq does not start: {self._complaint or 'it said nothing'}"
+
+    def stop(self) -> None:
+        """Its ports are free afterwards."""
+        self._process.kill()
+        self._process.wait()
+
+    def reload(self) -> None:
+        """Have it read the reserved addresses again."""
+        self._process.send_signal(signal.SIGHUP)
+
+    async def _watch(self) -> None:
+        assert self._process.stderr is not None
+        rest = b""
+        try:
+            async with trio.lowlevel.FdStream(os.dup(self._process.stderr.fileno())) as output:
+                async for piece in output:
+                    *lines, rest = (rest + piece).split(b"\n")
+                    for line in filter(None, lines):
+                        self._note(line.decode(errors="replace").split(": ", 1)[-1])
+        finally:
+            self.stop()
+            self._process.stderr.close()
+            self._tried.set()
+
+    def _note(self, line: str) -> None:
+        log.info("dnsmasq", said=line)
+        self._complaint = self._complaint or line
+        if line.startswith("started, version"):
+            self._has_started = True
+            self._tried.set()

@@ -36,15 +36,15 @@ class BootKeeper:
     def __init__(self, node: Node, store: ObjectStore) -> None:
         self._node = node
         self._store = store
-        self._cluster: tuple[Record, HostPorts] | None = None
+        self._cluster = Record(0), HostPorts()
+        self._knows_cluster = trio.Event()
         self._service: BootService | None = None
         self._wanted, self._next_polled = trio.Event(), trio.Event()
 
     def follow(self, record: Record, hosts: HostPorts) -> None:
         """Take in the cluster's records."""
-        if self._cluster is None:
-            self._wanted.set()
         self._cluster = record, hosts
+        self._knows_cluster.set()
 
     async def state(self, request: Mapping[str, Any]) -> dict[str, Any]:
         """See `BootService.state`; empty if the service is not in use. With `poll`, the record is followed first."""
@@ -54,6 +54,7 @@ class BootKeeper:
         return self._service.state if self._service else {}
 
     async def run(self) -> None:
+        await self._knows_cluster.wait()
         while True:
             try:
                 async with trio.open_nursery() as nursery:
@@ -81,8 +82,6 @@ class BootKeeper:
 
     async def _poll(self, nursery: trio.Nursery) -> bool:
         """Returns whether the cluster is known not to use the service."""
-        if self._cluster is None:
-            return False
         if (data := (await self._store.records.read(NETBOOT)).data) is None:
             return True
         if self._service is None:

@@ -39,6 +39,8 @@ from ringstead.settings.wire_tls import server_context
 from storage_node.wire.transport import TlsTransport
 
 UNCONFIRMED_S_MAX: Final = 60.0
+RETRY_S: Final = 30.0
+"""After dnsmasq did not start. Meanwhile another node can take the share."""
 _LIMITS: Final = HttpLimits(connection_count_max=256, paused_count_max=128)
 _SIOCGIFADDR, _SIOCGIFNETMASK = 0x8915, 0x891B
 
@@ -70,6 +72,7 @@ class BootService:
         self._handlers = BootServer(self._store, key, node.directory.run_dir, lambda: self._record, self._options)
         self._servers: dict[tuple[str, int], HttpServer] = {}
         self._dnsmasq: Dnsmasq | None = None
+        self._failure, self._retry_s = "", 0.0
         self._loaders_of = self._reserved = ""
         self._stored_leases: dhcp.Leases = {}
 
@@ -78,13 +81,16 @@ class BootService:
 
     async def follow(self, data: bytes, cluster: Record, hosts: HostPorts) -> None:
         """Act on the record, which a majority has just given. Raises StoreError, RingsteadError and OSError."""
-        self._record, self._cluster, self._confirmed_s = Netboot.loads(data), cluster, trio.current_time()
+        before, self._record = self._record, Netboot.loads(data)
+        self._cluster, self._confirmed_s = cluster, trio.current_time()
+        if self._record.dhcp != before.dhcp or trio.current_time() > self._retry_s:
+            self._failure = ""
         settings, installer, own_address = self._record.dhcp, self._record.installer, self._node.member.place.address
         index, own = find_interface(settings.interface) if settings else (0, None)
         problems = self._listen({own_address, str(own.ip) if own else own_address} if installer else set())
         is_serving = installer is not None and not problems
         if settings and index:
-            problems += filter(None, [_obstacle(settings, own)])
+            problems += filter(None, [_obstacle(settings, own), self._failure])
         if problems or not installer or self._has_left(self._node.member.number):
             own = None
         if own is None:
@@ -95,15 +101,14 @@ class BootService:
             await self._run_dnsmasq(settings, installer, own, index, hosts)
         else:
             self._stop_dnsmasq()
-        problems += filter(None, [self._dnsmasq and self._dnsmasq.problem])
         self.state = {
             "has_installer": installer is not None,
             "is_serving": is_serving,
             "interface": settings.interface if settings else "",
             "has_interface": bool(index),
             "address": str(own.ip) if own else "",
-            "dhcp": "" if not self._dnsmasq or problems else f"{share[0]}-{share[1]}" if share else "proxy",
-            "problem": next(iter(problems), ""),
+            "dhcp": "" if not self._dnsmasq else f"{share[0]}-{share[1]}" if share else "proxy",
+            "problem": next(iter(problems), self._failure),
         }
         await self._store_leases()
         await self._store.delete_expired(self._record)
@@ -162,14 +167,14 @@ class BootService:
         url = f"http://{own.ip}:{http_port(self._node.member.place)}/boot.ipxe"
         # dnsmasq binds to the interface's index, so one that was made anew needs a restart.
         text = f"# interface {index}\n{dhcp.settings(settings, own, share, url, self._folder)}"
-        if self._dnsmasq is None or self._dnsmasq.settings != text:
+        if self._dnsmasq is None or self._dnsmasq.settings != text or not self._dnsmasq.runs:
             self._stop_dnsmasq()
             if share:
                 leases = await self._store.add_leases(self._leases())
                 write_private(self._folder / "leases", dhcp.lease_file(leases, share))
             dnsmasq = Dnsmasq(text, self._folder)
-            await dnsmasq.start(self._nursery)
-            self._dnsmasq = dnsmasq
+            self._failure, self._retry_s = await dnsmasq.start(self._nursery), trio.current_time() + RETRY_S
+            self._dnsmasq = None if self._failure else dnsmasq
 
     def _stop_dnsmasq(self) -> None:
         if self._dnsmasq is not None:

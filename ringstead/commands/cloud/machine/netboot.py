@@ -81,7 +81,7 @@ def show(as_json: bool) -> None:
     "--package",
     type=click.Path(exists=True, dir_okay=False, path_type=Path, resolve_path=True),
     metavar="FILE.deb",
-    help="The Ringstead package for new nodes.  [the installed one]",
+    help="The Debian package for new nodes.  [built from this checkout]",
 )
 @click.option("--output", type=_FOLDER, metavar="FOLDER", help="Only build, into this folder. It needs no cluster.")
 @click.option("--from", "source", type=_FOLDER, metavar="FOLDER", help="Only store the files that --output has built.")
