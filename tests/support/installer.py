@@ -150,7 +150,18 @@ def virtio_disk(file: Path, serial: str) -> list[str]:
 @contextmanager
 def qemu(folder: Path, options: Sequence[str], *, is_uefi: bool = False) -> Iterator[subprocess.Popen[bytes]]:
     """A machine with 1 GiB that ends instead of rebooting. Run it where there is only loopback. It writes `console`."""
-    command = ["qemu-system-x86_64", "-machine", "q35", "-m", "1024", "-display", "none", "-no-reboot"]
+    command = [
+        "qemu-system-x86_64",
+        "-machine",
+        "q35",
+        "-cpu",
+        "Nehalem",
+        "-m",
+        "1024",
+        "-display",
+        "none",
+        "-no-reboot",
+    ]
     command += ["-serial", f"file:{folder}/console", "-nic", "user,model=virtio-net-pci,mac=52:54:00:00:00:01"]
     if is_uefi:
         if not (folder / "nvram").exists():

@@ -88,6 +88,8 @@ def _fill_root(debian: Debian, package: Path, root: Path) -> None:
     (root / "etc/apt/sources.list.d/debian.sources").write_text(_SOURCES.format(debian.codename, FIRMWARE, KEYRING))
     (root / "etc/grub.d/enable_cloud").touch()  # so that an update of GRUB installs both boot loaders again
     (root / "boot/efi").mkdir()
+    (root / "etc/ssh/sshd_config.d/host-key.conf").write_text("HostKey /etc/ssh/ssh_host_ed25519_key\n")
+    (root / "etc/default/locale").write_text("LANG=C.UTF-8\n")
     for platform in (grub.BIOS, grub.UEFI):
         modules, only_modules = root / "usr/lib/grub" / platform, shutil.ignore_patterns("monolithic")
         shutil.copytree(modules, root / "boot/grub" / platform, ignore=only_modules)

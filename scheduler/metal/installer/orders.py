@@ -71,9 +71,8 @@ class Machine:
     def check_for_boot(self, approval: Approval, size_bytes: int) -> Disk:
         disk, _ = self.check(approval)
         if disk.size_bytes < size_bytes:
-            raise InstallError(
-                f"the disk {disk.serial} is too small: it has {size_text(disk.size_bytes)}, and needs {size_text(size_bytes)}"
-            )
+            sizes = f"it has {size_text(disk.size_bytes)}, and needs {size_text(size_bytes)}"
+            raise InstallError(f"the disk {disk.serial} is too small: {sizes}")
         if (sector_bytes := drive.sector_bytes(disk.name)) != SECTOR_BYTES:
             raise InstallError(f"the disk {disk.serial} has sectors of {sector_bytes} bytes, and images need 512")
         return disk

@@ -7,7 +7,7 @@ import os
 import secrets
 import signal
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -100,12 +100,16 @@ def _with_nics(facts: Inventory, cluster: Cluster) -> Inventory:
     return replace(facts, nics=nics, boot_mac=calling.mac, dns=network.read_dns(calling.name))
 
 
-def serve(options: Mapping[str, str], secret: str) -> Leave:
-    """Raises ValueError if the kernel's command line is wrong."""
+def read_options(command_line: str) -> tuple[Cluster, network.Network]:
+    """Raises ValueError."""
+    options = {name: value for name, _, value in (word.partition("=") for word in command_line.split())}
     if not options.get("ringstead.servers") or not options.get("ringstead.ca"):
         raise ValueError("it names no cluster; get the ISO from `ringstead machine image`")
     cluster = Cluster(options["ringstead.servers"].split(","), options["ringstead.ca"])
-    links = network.Network(options.get("BOOTIF", ""), options.get("ringstead.ip", ""))
+    return cluster, network.Network(options.get("BOOTIF", ""), options.get("ringstead.ip", ""))
+
+
+def serve(cluster: Cluster, links: network.Network, secret: str) -> Leave:
     facts, drivers = hardware.describe(), hardware.Drivers()
     installer = Installer(cluster, Machine(hardware.list_disks, facts.firmware), facts, secret)
     log.addHandler(installer.session.log)
@@ -136,12 +140,12 @@ def main() -> None:
     secret = secrets.token_hex(32)
     log.setLevel(logging.INFO)
     log.addHandler(Screens(protocol.key_of(secret)))
-    words = read_text(Path("/proc/cmdline")).split()
     try:
-        leave = serve({name: value for name, _, value in (word.partition("=") for word in words)}, secret)
+        cluster, links = read_options(read_text(Path("/proc/cmdline")))
     except ValueError as error:
         log.info("the kernel's command line is wrong: %s", error)
     else:
+        leave = serve(cluster, links, secret)
         log.info("%s", "switching off" if leave.power_off else "restarting")
         os.sync()
         run("poweroff" if leave.power_off else "reboot", "-f")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import signal
 import subprocess
 import threading
 from dataclasses import replace
@@ -41,6 +42,8 @@ class Progress:
 def run(*command: str | Path, given: str = "", accept: tuple[int, ...] = ()) -> str:
     """Returns the program's output. Raises InstallError with its last line, unless its exit code is 0 or accepted."""
     done = subprocess.run(command, input=given, capture_output=True, encoding="utf-8", errors="replace", check=False)
+    if done.returncode == -signal.SIGILL:
+        raise InstallError(f"the processor lacks an instruction that {command[0]} needs; a node needs x86-64-v2")
     if done.returncode and done.returncode not in accept:
         lines = [line for line in done.stderr.splitlines() if line[:1].strip()]
         raise InstallError(lines[-1] if lines else f"{command[0]} ended with code {done.returncode}")
