@@ -197,7 +197,7 @@ class JoinPlanner:
         """As its last installation had it, or else as the installer got it from DHCP."""
         last, nics = self.machine.setup, {nic.mac: nic for nic in self.inventory.nics}
         mac = check_mac(wanted.mac) if wanted.mac else last.mac if last.mac in nics else self.inventory.boot_mac
-        nic = nics.get(mac, Nic("", mac))
+        nic = self._nic(mac)
         known = [(last.address, last.gateway), (nic.address, nic.gateway)]
         text = wanted.address.strip() or (model.address if model else "") or last.address or nic.address
         if not text:
@@ -211,10 +211,14 @@ class JoinPlanner:
         dns = wanted.dns or last.dns or self.inventory.dns
         return replace(setup, mac=mac, address=str(address), gateway=gateway, dns=tuple(map(_address, dns)))
 
+    def _nic(self, mac: str) -> Nic:
+        if (nic := next((each for each in self.inventory.nics if each.mac == mac), None)) is None:
+            raise RequestError(f"the machine has no NIC {short(mac)!r}; `ringstead machine show` lists them")
+        return nic
+
     def _check_network(self, setup: NodeSetup) -> None:
         address = _interface(setup.address)
-        if all(nic.mac != setup.mac for nic in self.inventory.nics):
-            raise RequestError(f"the machine has no NIC {short(setup.mac)!r}; `machine show` lists them")
+        self._nic(setup.mac)
         if setup.gateway and ip_address(_address(setup.gateway)) not in address.network:
             raise RequestError(f"the gateway {setup.gateway} is not in {address.network}")
         if any(each != _address(each) for each in (*setup.dns, *filter(None, [setup.gateway]))):

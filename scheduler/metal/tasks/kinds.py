@@ -35,10 +35,12 @@ def record_result(connection: Connection, task: TaskRecord) -> None:
     """Withdraw the order, keep the log, and give the machine its new state."""
     data, is_done = MachineData.of(task.data), task.state is TaskState.DONE
     changes: dict[str, object] = {"state": MachineState(data.ends_as if is_done else data.fails_as)}
-    changes["fault"] = "" if is_done else "it was aborted" if task.cancelled else task.error
+    changes["fault"] = "" if is_done else "it was aborted" if task.error == "cancelled" else task.error
     if installer := store.find(connection, InstallerRecord, data.key, lock=True):
         changes["log"] = installer.log
         installers.withdraw_order(connection, installer.id)
+    if not is_done and data.setup and data.setup.reinstalls and not data.key:
+        changes["state"] = MachineState(data.was)  # its system is untouched
     if is_done and task.kind == "machine-erase":
         changes |= {"disks": (), "image_id": "", "node": "", "setup": NodeSetup()}
     if is_done and data.node:

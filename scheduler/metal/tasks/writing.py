@@ -18,7 +18,7 @@ from scheduler.metal.tasks import marks
 from scheduler.metal.tasks.work import POLL_S, SILENT_S_MAX, Silence, Work, action
 from scheduler.records import store
 from scheduler.records.machines import InstallerRecord, NodeSetup
-from scheduler.records.types import Firmware, ImageRecord, ImageState
+from scheduler.records.types import Firmware, ImageRecord, ImageState, Transfer
 from scheduler.tasks.tools import Outcome
 from scheduler.transactions.operations import WrongStateForThis
 
@@ -27,8 +27,9 @@ IMPORT_S_MAX: Final = 7200.0
 
 def check_image(image: ImageRecord, inventory: Inventory | None) -> None:
     """Raises RequestError and WrongStateForThis. The installer also looks at the image's partitions and boot code."""
-    if image.state is ImageState.ERROR:
-        raise WrongStateForThis(f"image {image.name} cannot be used: {image.fault}")
+    is_coming = image.transfer in (Transfer.SAVING, Transfer.IMPORTING) or image.state is ImageState.SAVING
+    if image.state is not ImageState.READY and not is_coming:
+        raise WrongStateForThis(f"image {image.name} cannot be used: {image.fault or 'it has no file yet'}")
     if image.format == "iso" or image.template:
         raise RequestError(f"image {image.name} is an ISO or a template; deploy a cloud image of one disk")
     if inventory and inventory.firmware == "bios" and image.firmware in (Firmware.UEFI, Firmware.SECURE_BOOT):

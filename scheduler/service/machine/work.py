@@ -147,7 +147,7 @@ class _Subject:
             check(transaction)
             self._check_others(connection, data)
             more = MachineData(nonce=transaction.new_id(), earlier_mark=mark, has_bmc=self.login is not None)
-            transaction.submit(kind, machine.id, NO_PROJECT, **{**data, **more})
+            transaction.submit(kind, machine.id, NO_PROJECT, **{**data, **replace(more, was=machine.state.value)})
             change_machine(connection, machine.id, now_s, state=state, fault="")
             return machine_details(connection, machine.id, now_s)
 

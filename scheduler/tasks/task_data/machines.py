@@ -22,9 +22,10 @@ class MachineData(TaskData):
     earlier_calls: Mapping[str, int] = field(default_factory=dict)
     """The `call_count` of each installer that claimed to be the machine when its power was off."""
     has_bmc: bool = False
+    was: str = ""
     ends_as: str = ""
     fails_as: str = ""
-    """The machine's state afterwards."""
+    """The machine's state before and afterwards."""
     erase_devices: tuple[str, ...] = ()
     disks: tuple[str, ...] = ()
     is_quick: bool = False

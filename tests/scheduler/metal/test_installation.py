@@ -1,0 +1,241 @@
+"""Deploying, erasing and joining write only what was approved, and only once."""
+
+from __future__ import annotations
+
+import base64
+from dataclasses import replace
+
+import pytest
+import trio
+
+from scheduler.errors import ServiceError
+from scheduler.metal.protocol import UNKNOWN_DEVICE
+from scheduler.records.machines import MachineState
+from scheduler.records.types import Firmware, TaskRecord
+from scheduler.requests import images, machines
+from tests.scheduler.metal.models import GB
+from tests.scheduler.metal.rig import Rig
+
+KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl operator"
+DEPLOY = machines.DeployMachine("a", "debian", "a-SSD", ssh_keys=(KEY,), user_data=b"#!/bin/sh\necho private")
+
+
+def contents(model) -> dict[str, tuple[str, ...]]:
+    return {serial: disk.contents for serial, disk in model.disks.items() if disk.contents}
+
+
+async def a_node(rig: Rig, name: str = "a", **more):
+    model = await rig.enrol(name, **more)
+    assert not (await rig.join(name, zone="z4")).record.fault
+    rig.site.apply()
+    return model
+
+
+@pytest.mark.parametrize("has_bmc", [True, False])
+async def test_a_deployment_and_its_end(rig: Rig, autojump_clock, has_bmc: bool) -> None:
+    """Only the named disk is written and erased, and the deployed machine boots it even if it tries the network first."""
+    model = await rig.enrol("a", has_bmc=has_bmc)
+    model.disks["a-HDD1"] = replace(model.disks["a-HDD1"], contents=("ntfs",))
+    assert (await rig.do(DEPLOY)).record.state is MachineState.DEPLOYED
+    await rig.until(lambda: model.runs == "image")
+    drives = [base64.b64decode(each) for each in model.orders[0].write_image.config_drives]
+    assert [(each[32808:32816].strip(), KEY.split()[1].encode() in each) for each in drives] == [
+        (b"cidata", True),
+        (b"config-2", True),
+    ]
+    assert "private" not in str([dict(task.data) for task in rig.world.records(TaskRecord)])
+    model.disks["a-SSD"] = replace(model.disks["a-SSD"], device=UNKNOWN_DEVICE)  # its user has added LVM
+    shown = await rig.ask(machines.UndeployMachine("a"))
+    if not has_bmc:
+        await trio.sleep(5)
+        assert "restart it now" in (await rig.ask(machines.ShowMachine("a"))).work.prompt
+        model.press()
+    shown = await rig.settled("a")
+    assert (shown.record.state, shown.record.disks, model.is_on) == (MachineState.AVAILABLE, (), not has_bmc)
+    assert contents(model) == {"a-HDD1": ("ntfs",)}
+
+
+@pytest.mark.parametrize(
+    ("change", "refusal"),
+    [
+        ({"serial": "other"}, "no disk with the serial number 'a-SSD'; it has other, a-HDD1"),
+        ({"size_bytes": GB // 2}, "too small: it has 500 MB, and 1.1 GB are needed"),
+        ({"device": "disk1-9"}, "holds the Ringstead device disk1-9; to destroy that, add --erase-device a-SSD"),
+        ({"device": UNKNOWN_DEVICE}, "may hold a Ringstead device"),
+        ({"device": "disk1-9,disk1-2"}, "of node n2, which the ring needs"),
+        ({"is_system": True}, "holds the system of a Ringstead node"),
+    ],
+)
+async def test_a_disk_is_checked_by_its_fresh_inventory(rig: Rig, autojump_clock, change: dict, refusal: str) -> None:
+    """It has changed since the inspection. The second request is refused at once."""
+    model = await rig.enrol("a")
+    await rig.ask(machines.PowerMachine("a", "off"))
+    model.disks["a-SSD"] = replace(model.disks["a-SSD"], **change)
+    failed = (await rig.do(DEPLOY)).record
+    assert (failed.state, failed.disks, model.orders) == (MachineState.DEPLOY_FAILED, (), [])
+    assert refusal in failed.fault
+    assert refusal in str(await rig.attempt(DEPLOY))
+
+
+async def test_two_disks_with_one_serial_are_not_written(rig: Rig, autojump_clock) -> None:
+    """Cheap enclosures report the same number for each."""
+    model = await rig.enrol("a")
+    model.disks["a-HDD1"] = replace(model.disks["a-HDD1"], serial="a-SSD")
+    await trio.sleep(5)
+    assert "2 disks have the serial number" in (await rig.do(DEPLOY)).record.fault
+
+
+async def test_a_device_is_erased_only_by_name_and_while_all_nodes_run(rig: Rig, autojump_clock) -> None:
+    """It may be the last copy otherwise."""
+    model, request = rig.model("a"), replace(DEPLOY, erase_devices=("a-SSD",))
+    model.disks["a-SSD"] = replace(model.disks["a-SSD"], device="disk1-9")
+    await rig.ask(machines.AddMachine("a", model.url, "admin", "secret"))
+    rig.site.change("n3", is_up=False)
+    assert "may have the last copy of some data while n3 is down" in (await rig.do(request)).record.fault
+    rig.site.change("n3", is_up=True)
+    assert not (await rig.do(request)).record.fault
+    assert model.orders[0].write_image.disk.device == "disk1-9"
+
+
+async def test_an_image_for_other_firmware_is_refused(rig: Rig, autojump_clock) -> None:
+    """Before anything is written."""
+    await rig.enrol("a")
+    await rig.ask(images.RegisterImage("uefi", "raw", 8, GB, "image-1", "md5", firmware=Firmware.UEFI))
+    with pytest.raises(ServiceError, match="boots only with UEFI"):
+        await rig.ask(replace(DEPLOY, image="uefi"))
+
+
+async def test_an_abort_stops_the_installer(rig: Rig, autojump_clock) -> None:
+    """The log is kept, and undeploying erases the half-written disk."""
+    model = await rig.enrol("a")
+    await rig.ask(DEPLOY)
+    await rig.until(lambda: contents(model))
+    aborted = (await rig.ask(machines.AbortMachine("a"))).record
+    assert (aborted.state, aborted.fault) == (MachineState.DEPLOY_FAILED, "it was aborted")
+    await trio.sleep(60)
+    assert (contents(model), await rig.ask(machines.ShowMachineLog("a"))) == ({"a-SSD": ("junk",)}, "log of b1")
+    await rig.do(machines.UndeployMachine("a"))
+    assert not contents(model)
+
+
+async def test_a_restored_database_repeats_nothing(rig: Rig, autojump_clock) -> None:
+    """From whichever moment of a deployment it is, and although nothing holds its tasks."""
+    model, copies = await rig.enrol("a"), {}
+    await rig.ask(machines.PowerMachine("a", "off"))
+    rig.on_step = lambda: copies.setdefault(rig.world.records(TaskRecord)[-1].stage, rig.world.save())
+    await rig.do(DEPLOY)
+    rig.on_step, events = lambda: None, []
+    await rig.until(lambda: model.runs == "image")
+    model.on_event = lambda *event: events.append(event)
+    assert copies.keys() >= {"image", "boot", "call", "write", "leave", "start"}
+    for database in copies.values():
+        rig.restart(database)
+        await rig.settled("a")
+    assert (events, model.runs) == ([], "image")
+
+
+@pytest.mark.parametrize("has_bmc", [True, False])
+async def test_a_machine_joins(rig: Rig, autojump_clock, has_bmc: bool) -> None:
+    """The smallest empty disk gets the system, and the other empty ones get data."""
+    model = rig.model("a", {"HDD1": 4000, "NTFS": 10, "SSD": 20, "TINY": 1})
+    model.disks["a-NTFS"] = replace(model.disks["a-NTFS"], contents=("ntfs",))
+    model.press()
+    await rig.until(lambda: model.screen)
+    await rig.ask(machines.AddMachine("a", *(model.url, "admin", "secret") * has_bmc, key=model.key))
+    plan = await rig.ask(machines.PlanJoin("a", "Z4", is_host=True, ssh_keys=(KEY,)))
+    assert (plan.setup.system_disk, plan.setup.data_disks) == ("a-SSD", ("a-HDD1", "a-TINY"))
+    assert (plan.setup.address, plan.setup.gateway, plan.warnings) == ("192.0.2.101/24", "192.0.2.254", ())
+    joined = (await rig.do(machines.JoinMachine("a", plan.setup, plan.key))).record
+    assert (joined.state, joined.node, model.disks["a-NTFS"].contents) == (MachineState.NODE, model.node, ("ntfs",))
+    assert model.orders[-1].join.options == ("--address", "192.0.2.101", "--zone", "z4", "--compute", "--bridge", "br0")
+    assert (await rig.ask(machines.ShowMachineLog("a"))).startswith("log of b1\n--- the first boot")
+
+
+@pytest.mark.parametrize(
+    ("wanted", "refusal"),
+    [
+        ({"zone": ""}, "name the machine's zone"),
+        ({"address": "192.0.2.2"}, "node n2 has the address 192.0.2.2"),
+        ({"address": "198.51.100.7"}, "with its prefix length"),
+        ({"address": "192.0.2.9/24\nup evil"}, "is not an IP address"),
+        ({"gateway": "198.51.100.1"}, "is not in 192.0.2.0/24"),
+        ({"mac": "52:54:00:ff:ff:ff"}, "has no NIC"),
+        ({"is_host": True, "bridge": "br0; evil"}, "--bridge is for a host"),
+        ({"system_disk": "a-HDD1", "data_disks": ("a-HDD1",)}, "one purpose only"),
+        ({"data_disks": ()}, "no empty disk is left for data"),
+        ({"replaces": "n2"}, "node n2 is running"),
+        ({"replaces": "n9"}, "there is no node 'n9'"),
+    ],
+)
+async def test_a_bad_plan_is_refused(rig: Rig, autojump_clock, wanted: dict, refusal: str) -> None:
+    """Each with its cause."""
+    await rig.enrol("a")
+    assert refusal in str(await rig.attempt(machines.PlanJoin("a", **{"zone": "z4"} | wanted)))
+
+
+async def test_a_plan_is_for_the_installer_that_it_names(rig: Rig, autojump_clock) -> None:
+    """A machine without a BMC that has restarted has another key, which the operator has not seen."""
+    model = await rig.enrol("a", has_bmc=False)
+    plan = await rig.ask(machines.PlanJoin("a", "z4"))
+    model.press()
+    await trio.sleep(30)
+    for key in (plan.key, ""):
+        assert "has restarted" in str(await rig.attempt(machines.JoinMachine("a", plan.setup, key)))
+    later = await rig.ask(machines.PlanJoin("a", "z4"))
+    assert (plan.is_approved, later.key, later.is_approved) == (True, model.key, False)
+
+
+async def test_a_dead_node_is_replaced_in_one_step(rig: Rig, autojump_clock) -> None:
+    """The machine gets its zone and its address."""
+    model = await rig.enrol("a")
+    rig.site.change("n2", is_up=False)
+    await rig.join("a", replaces="n2")
+    assert "n2" not in rig.site.members
+    assert (rig.site.members[model.node].address, rig.site.members[model.node].zone) == ("192.0.2.2", "z2")
+
+
+async def test_a_reinstalled_node_keeps_its_data_disks(rig: Rig, autojump_clock) -> None:
+    """Also on a new system disk. It cannot be deployed or erased."""
+    model = await a_node(rig)
+    node, data = model.node, [model.disks[each] for each in ("a-HDD1", "a-HDD2")]
+    for request in (DEPLOY, machines.UndeployMachine("a")):
+        assert f"is node {node}" in str(await rig.attempt(request))
+    assert not (await rig.join("a")).record.fault
+    model.unplug()
+    model.disks["new"] = replace(model.disks.pop("a-SSD"), serial="new", contents=(), is_system=False)
+    await rig.do(machines.InspectMachine("a"))
+    again = (await rig.join("a")).record
+    assert (again.fault, again.node, again.setup.system_disk, model.runs) == ("", node, "new", "node")
+    assert [model.disks[each] for each in ("a-HDD1", "a-HDD2")] == data
+    assert model.orders[-3].install_node.kept == ("a-HDD1", "a-HDD2")
+
+
+async def test_a_node_that_may_not_stop_keeps_running(rig: Rig, autojump_clock) -> None:
+    """Whichever request would stop it."""
+    model = await a_node(rig)
+    rig.site.change("n1", is_up=False)
+    assert "may not stop: n1 is down" in str(await rig.attempt(machines.PowerMachine("a", "cycle")))
+    assert "may not stop" in (await rig.do(machines.InspectMachine("a", restart=True))).record.fault
+    refused = (await rig.join("a")).record
+    assert ("may not stop" in refused.fault, refused.state, model.runs) == (True, MachineState.NODE, "node")
+    assert (await rig.ask(machines.PowerMachine("a", "off", force=True))).record.power == "off"
+
+
+async def test_of_two_nodes_only_one_is_switched_off(rig: Rig, autojump_clock) -> None:
+    """Each may stop by itself."""
+    models = [await a_node(rig, name) for name in "ab"]
+    async with trio.open_nursery() as nursery:
+        for name in "ab":
+            nursery.start_soon(rig.attempt, machines.PowerMachine(name, "off"))
+    assert sorted(each.is_on for each in models) == [False, True]
+
+
+async def test_a_power_cut_in_the_first_boot_is_followed_by_a_second_try(rig: Rig, autojump_clock) -> None:
+    """The member that the first try has left is replaced."""
+    model = await rig.enrol("a")
+    plan = await rig.ask(machines.PlanJoin("a", "z4"))
+    await rig.ask(machines.JoinMachine("a", plan.setup, plan.key))
+    await rig.until(lambda: len(rig.site.members) == 4)
+    model.press()
+    assert (await rig.settled("a")).record.state is MachineState.NODE
+    assert [*rig.site.members] == ["n1", "n2", "n3", model.node]
