@@ -137,6 +137,8 @@ class DatabaseRecord:
     has_data: bool = False
     is_forced: bool = False
     """Its deletion does not wait for the last log to be archived."""
+    loses_server: bool = field(default=False, kw_only=True)
+    """Its deletion has reached the server. This outlasts the server's tasks, which are forgotten."""
     operation_id: str = ""
     stage: str = ""
     fault: str = ""

@@ -37,6 +37,8 @@ async def delete(step: Step, grants: Grants) -> None:
     instance, record, project = step.instance, step.record, step.record.project
     if await _may_have_log(step):
         await _archive(step, grants)
+    if instance.server:
+        await step.note(loses_server=True)
     if instance.floating:
         await step.ask(DeleteFloatingIp(record.floating_id, project, detach=True))
     if instance.server:
@@ -58,8 +60,10 @@ async def delete(step: Step, grants: Grants) -> None:
 
 async def _may_have_log(step: Step) -> bool:
     record, server = step.record, step.instance.server
-    # A server without a record and without tasks was not deleted. The records may be older than its build.
-    is_deleted = server.state is ServerState.DELETING if server else bool(await step.tasks(record.server_id))
+    if server is not None:
+        is_deleted = server.state is ServerState.DELETING
+    else:  # that alone proves nothing: the records may be older than its build
+        is_deleted = record.loses_server or bool(await step.tasks(record.server_id))
     if is_deleted or record.tested_id or record.is_forced:
         return False
     await backups.note_backups(step)
@@ -73,7 +77,8 @@ async def _archive(step: Step, grants: Grants) -> None:
         reason = f"the records show no finished server; see `ringstead {'task list' if server else 'reconcile'}`"
         raise Waiting(_ARCHIVING, fault=_unarchived(reason), pause_s=RETRY_S)
     try:
-        await parts.grow_volume(step)
+        with suppress(ServiceError):  # the disk may have room enough as it is
+            await parts.grow_volume(step)
         await parts.start_server(step)
         if step.status is None and step.silent_s > HUNG_S:
             await parts.reset_server(step)
