@@ -71,7 +71,8 @@ class Story:
             self._due = []
             await self._settle_all()
         self.world.note("all heals")
-        for self._name in self.permits:
+        for name in self.permits:
+            self._name = name
             await self._make_node()
 
     async def _settle_all(self) -> None:
