@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 import pytest
 
 from ringstead.commands.access import open_store
-from ringstead.node.netboot.dnsmasq import find_dnsmasq
+from ringstead.node.netboot.launcher import find_dnsmasq
 from ringstead.node.state import Node
 from ringstead.node.tokens import Token
 from ringstead.processes.life import one_failure
@@ -217,6 +217,7 @@ def test_nodes_share_a_range_and_pass_a_share_on_with_its_leases(tmp_path: Path)
         for mac in range(1, 6):
             lease(site.client, offer := discover(site.client, 3, mac=mac)[1], mac)
             taken.append(offer.address)
+        discover(site.client, 3, mac=9)  # with each line of its log, a node learns its leases
         two.run("machine", "netboot", "show")  # which has each node poll
         with pytest.raises(RequestError, match="is running"):
             ask_site(site, one, lambda it: it.invite(replaces="n2"))

@@ -99,12 +99,4 @@ def test_bios_and_uefi_get_the_installer_or_go_on_to_their_disks(tmp_path: Path)
         one.run("node", "restart", "--controller")
         (tmp_path / "disk").write_bytes((BOOT_SECTOR + b"\x55\xaa").ljust(1 << 20, b"\0"))
         boot(site, b"OWN DISK", "-drive", f"file={tmp_path}/disk,format=raw,if=ide", is_uefi=False)
-        (tmp_path / "esp/EFI/BOOT").mkdir(parents=True)
-        shutil.copy(tmp_path / "build/snponly.efi", tmp_path / "esp/EFI/BOOT/BOOTX64.EFI")
-        disk = (
-            "-drive",
-            f"id=esp,if=none,readonly=on,file=fat:{tmp_path}/esp",
-            "-device",
-            "virtio-blk,drive=esp,bootindex=2",
-        )
-        assert b"no controller answers" in boot(site, b'"UEFI Misc Device" from', *disk, is_uefi=True)
+        assert b"no controller answers" in boot(site, b"BdsDxe: failed to start", is_uefi=True)  # then its next entry

@@ -11,19 +11,75 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from ringstead.node.netboot.record import RANGE_MAX, Dhcp
+from ring.messages import short
+from ringstead.errors import UsageError
 
+SHARE_COUNT: Final = 3
+RANGE_MAX: Final = 4096
+"""All leases are in one stored record."""
+DNS_MAX: Final = 8
 LEASE_TIME: Final = "12h"
 LOADERS: Final = {0: "undionly.kpxe", 7: "snponly.efi", 9: "snponly.efi"}
 """By the client's architecture. 0 is BIOS. RFC 4578 and its errata disagree on x86-64 UEFI, so firmware sends 7 or 9."""
+_LEASE: Final = re.compile(r"^([0-9]+) ([0-9a-f:-]+) ([0-9.]+) .*\n", re.MULTILINE)
 
 Share: TypeAlias = tuple[IPv4Address, IPv4Address]
 Leases: TypeAlias = Mapping[str, tuple[int, str]]
 """When each address's lease ends, and its MAC address."""
+
+
+@dataclass(frozen=True)
+class Dhcp:
+    """What `machine netboot on` has set. Without `first` and `last`, another server leases the addresses."""
+
+    interface: str
+    first: str = ""
+    last: str = ""
+    gateway: str = ""
+    dns: tuple[str, ...] = ()
+
+    @classmethod
+    def parse(cls, interface: str, addresses: str | None, gateway: str | None, dns: tuple[str, ...]) -> Dhcp:
+        """Check the operator's words, which end up in dnsmasq's settings. Raises UsageError."""
+        if not re.fullmatch(r"\w[\w.-]{0,14}", interface, re.ASCII) or interface == "lo":
+            raise UsageError(f"{short(interface)!r} is not a network interface; `ip link` lists them")
+        if addresses is None:
+            if gateway is not None or dns:
+                raise UsageError("--gateway and --dns need --range; without it, the existing DHCP server gives them")
+            return cls(interface)
+        if addresses.count("-") != 1:
+            raise UsageError(f"--range {short(addresses)!r}: write it as in 192.0.2.100-192.0.2.199")
+        first, last = (ipv4_address(each, "--range") for each in addresses.split("-"))
+        if not SHARE_COUNT <= int(last) - int(first) + 1 <= RANGE_MAX:
+            raise UsageError(
+                f"--range {first}-{last} must have {SHARE_COUNT} to {RANGE_MAX} addresses, the lowest first"
+            )
+        if len(dns) > DNS_MAX:
+            raise UsageError(f"give --dns at most {DNS_MAX} times")
+        router = "" if gateway is None else str(ipv4_address(gateway, "--gateway"))
+        return cls(interface, str(first), str(last), router, tuple(str(ipv4_address(each, "--dns")) for each in dns))
+
+    def share(self, index: int) -> tuple[IPv4Address, IPv4Address]:
+        """The first and the last address of a share."""
+        first = IPv4Address(self.first)
+        count = int(IPv4Address(self.last)) - int(first) + 1
+        return first + count * index // SHARE_COUNT, first + count * (index + 1) // SHARE_COUNT - 1
+
+
+def ipv4_address(text: str, option: str) -> IPv4Address:
+    """Raises UsageError."""
+    try:
+        address = IPv4Address(text.strip())
+    except ValueError:
+        raise UsageError(f"{option}: {short(text)!r} is not an IPv4 address; the installer has no IPv6") from None
+    if address.is_unspecified or address.is_loopback or address.is_multicast or address.is_reserved:
+        raise UsageError(f"{option}: no machine can have the address {address}")
+    return address
 
 
 def obstacle(dhcp: Dhcp, own: IPv4Interface) -> str:
@@ -82,12 +138,12 @@ def reservations(addresses: Iterable[str], share: Share) -> str:
 
 def parse_leases(text: str) -> Leases:
     """The whole lines of a lease file, which dnsmasq may be rewriting."""
-    lines = re.findall(r"^(\d+) (\S+) (\d+\.\d+\.\d+\.\d+) .*\n", text, re.MULTILINE)
-    return {address: (int(until_s), mac) for until_s, mac, address in lines}
+    return {address: (int(until_s), mac) for until_s, mac, address in _LEASE.findall(text)}
 
 
 def lease_file(leases: Leases, share: Share) -> str:
-    return "".join(f"{until_s} {mac} {each} * *\n" for each, (until_s, mac) in leases.items() if _is_in(each, share))
+    lines = (f"{until_s} {mac} {each} * *\n" for each, (until_s, mac) in leases.items() if _is_in(each, share))
+    return "".join(filter(_LEASE.fullmatch, lines))
 
 
 def merged(one: Leases, other: Leases, now_s: float) -> Leases:

@@ -1,103 +1,111 @@
-"""dnsmasq as a child of the agent. Its log goes into the agent's.
+"""The agent's end of its connection to `launcher`, which runs dnsmasq. dnsmasq's log goes into the agent's.
 
-Invariant: it never outlives the agent, because it would lease addresses by old settings. The kernel kills it when its
-parent thread ends, unless it changes its user or group. So the main thread starts it, and it keeps both.
+Invariant: dnsmasq ends with this connection, and so with the agent. Otherwise it would lease addresses by old settings.
 """
 
 from __future__ import annotations
 
-import os
+import json
 import re
-import shutil
-import signal
+import socket
 import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import asdict
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import structlog
 import trio
 
-from ringstead.settings.cluster_key import write_private
+from ringstead.node.netboot import launcher
+from ringstead.node.netboot.dhcp import Leases
 
-START_S_MAX: Final = 10.0
+START_S_MAX: Final = 30.0
+STOP_S_MAX: Final = 10.0
 _NO_RIGHTS: Final = (
-    "dnsmasq needs CAP_NET_ADMIN and CAP_NET_BIND_SERVICE; add them to AmbientCapabilities and CapabilityBoundingSet "
-    "with `systemctl edit ringstead`, and restart the node"
+    "dnsmasq needs CAP_NET_ADMIN and CAP_NET_BIND_SERVICE; with the Debian package, run "
+    "`systemctl start ringstead-dhcp.socket`"
 )
+_BROKEN: Final = (trio.BrokenResourceError, trio.ClosedResourceError)
 
 log = structlog.get_logger("ringstead.netboot")
 
 
-def find_dnsmasq() -> str | None:
-    return shutil.which("dnsmasq", path=f"{os.environ.get('PATH', os.defpath)}:/usr/sbin")
-
-
-def command(file: Path) -> list[str]:
-    """`--user` and `--group` matter only to root, which would otherwise change them."""
-    options = ["--keep-in-foreground", "--pid-file", "--log-facility=-", "--user=root", "--group=root"]
-    return ["setpriv", "--pdeathsig=KILL", find_dnsmasq() or "dnsmasq", f"--conf-file={file}", *options]
-
-
 class Dnsmasq:
-    """One process, with one set of settings."""
+    """One process, with one set of settings. `leases` are those that it has now."""
 
-    def __init__(self, settings: str, folder: Path) -> None:
-        """Raises OSError."""
-        self.settings = settings
-        write_private(file := folder / "dnsmasq.conf", settings)
-        self._process = subprocess.Popen(  # trio would start it from a thread that ends
-            command(file),
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.PIPE,
-            env={**os.environ, "LC_ALL": "C"},
-        )
+    def __init__(self, unit_socket: Path | None) -> None:
+        """Without a socket, the launcher is a child of this process. Raises OSError."""
+        self.leases: Leases = {}
+        self._child: subprocess.Popen[bytes] | None = None
         self._complaint = ""
         self._has_started = False
-        self._tried = trio.Event()
+        self._tried, self._ended = trio.Event(), trio.Event()
+        if unit_socket is None:
+            ours, theirs = socket.socketpair()
+            with theirs:
+                command = [sys.executable, "-I" if sys.flags.isolated else "-P", "-m", launcher.__name__]
+                self._child = subprocess.Popen(command, stdin=theirs, cwd="/")
+        else:
+            ours = socket.socket(socket.AF_UNIX)
+            ours.setblocking(False)
+            ours.connect(str(unit_socket))
+        self._stream = trio.SocketStream(trio.socket.from_stdlib_socket(ours))
 
     @property
     def runs(self) -> bool:
-        return self._process.poll() is None
+        return not self._ended.is_set()
 
-    async def start(self, nursery: trio.Nursery) -> str:
+    async def start(self, start: launcher.Start, nursery: trio.Nursery) -> str:
         """Wait until it serves, or return why it does not. It ends with the nursery at the latest."""
         nursery.start_soon(self._watch)
         with trio.move_on_after(START_S_MAX):
+            await self._send(asdict(start))
             await self._tried.wait()
         if self._has_started:
             return ""
-        self.stop()
+        await self.stop()
         if re.search(r"required capability|bind .*: Permission denied", self._complaint):
             return _NO_RIGHTS
         return f"dnsmasq does not start: {self._complaint or 'it said nothing'}"
 
-    def stop(self) -> None:
-        """Its ports are free afterwards."""
-        self._process.kill()
-        self._process.wait()
+    async def reserve(self, addresses: Sequence[str]) -> None:
+        """From now on it leases none of these."""
+        await self._send({"reserved": addresses})
 
-    def reload(self) -> None:
-        """Have it read the reserved addresses again."""
-        self._process.send_signal(signal.SIGHUP)
+    async def stop(self) -> None:
+        """Its ports are free afterwards, unless the launcher hangs."""
+        with trio.move_on_after(STOP_S_MAX), suppress(*_BROKEN):
+            await self._stream.send_eof()
+            await self._ended.wait()
+
+    async def _send(self, message: Mapping[str, Any]) -> None:
+        with suppress(*_BROKEN):  # `runs` tells
+            await self._stream.send_all(json.dumps(message).encode() + b"\n")
 
     async def _watch(self) -> None:
-        assert self._process.stderr is not None
         rest = b""
         try:
-            async with trio.lowlevel.FdStream(os.dup(self._process.stderr.fileno())) as output:
-                async for piece in output:
+            with self._stream.socket, suppress(*_BROKEN):
+                async for piece in self._stream:
                     *lines, rest = (rest + piece).split(b"\n")
-                    for line in filter(None, lines):
-                        self._note(line.decode(errors="replace").split(": ", 1)[-1])
+                    for line in lines:
+                        self._take(json.loads(line))
         finally:
-            self.stop()
-            self._process.stderr.close()
             self._tried.set()
+            self._ended.set()
+            if self._child is not None:
+                with trio.CancelScope(shield=True, relative_deadline=STOP_S_MAX):
+                    await trio.to_thread.run_sync(self._child.wait, abandon_on_cancel=True)
 
-    def _note(self, line: str) -> None:
-        log.info("dnsmasq", said=line)
-        self._complaint = self._complaint or line
-        if line.startswith("started, version"):
-            self._has_started = True
-            self._tried.set()
+    def _take(self, message: Mapping[str, Any]) -> None:
+        if "leases" in message:
+            self.leases = {address: (until_s, mac) for address, (until_s, mac) in message["leases"].items()}
+        elif said := message.get("said"):
+            log.info("dnsmasq", said=said)
+            self._complaint = self._complaint or said
+            if said.startswith("started, version"):
+                self._has_started = True
+                self._tried.set()

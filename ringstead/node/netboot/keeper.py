@@ -74,7 +74,7 @@ class BootKeeper:
             except (StoreError, RingsteadError, OSError) as error:
                 is_unused = False
                 if self._service is not None:
-                    self._service.failed(error)
+                    await self._service.failed(error)
             finally:
                 polled.set()
             with trio.move_on_at(next_poll_s(UNUSED_POLL_S if is_unused else POLL_S)):

@@ -16,22 +16,16 @@ Invariant: a build's objects exist only while the record names it, so an interru
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass, field, replace
-from ipaddress import IPv4Address
 from typing import Any, Final
 
-from ring.messages import short
-from ringstead.errors import RingsteadError, UsageError
+from ringstead.errors import RingsteadError
+from ringstead.node.netboot.dhcp import SHARE_COUNT, Dhcp
 from ringstead.node.record import Place
 from scheduler.metal.image.manifest import Manifest
 
 VERSION: Final = 1
-SHARE_COUNT: Final = 3
-RANGE_MAX: Final = 4096
-"""All leases are in one stored record."""
-DNS_MAX: Final = 8
 KEEP_S: Final = 6 * 3600
 """How long a replaced build stays for running installations, and how long an upload may take."""
 NO_INSTALLER: Final = "there is no installer yet; `ringstead machine image` builds it"
@@ -44,55 +38,6 @@ def http_port(place: Place) -> int:
 
 def tls_port(place: Place) -> int:
     return place.port + 103
-
-
-@dataclass(frozen=True)
-class Dhcp:
-    """What `machine netboot on` has set. Without `first` and `last`, another server leases the addresses."""
-
-    interface: str
-    first: str = ""
-    last: str = ""
-    gateway: str = ""
-    dns: tuple[str, ...] = ()
-
-    @classmethod
-    def parse(cls, interface: str, addresses: str | None, gateway: str | None, dns: tuple[str, ...]) -> Dhcp:
-        """Check the operator's words, which end up in dnsmasq's settings. Raises UsageError."""
-        if not re.fullmatch(r"\w[\w.-]{0,14}", interface, re.ASCII) or interface == "lo":
-            raise UsageError(f"{short(interface)!r} is not a network interface; `ip link` lists them")
-        if addresses is None:
-            if gateway is not None or dns:
-                raise UsageError("--gateway and --dns need --range; without it, the existing DHCP server gives them")
-            return cls(interface)
-        if addresses.count("-") != 1:
-            raise UsageError(f"--range {short(addresses)!r}: write it as in 192.0.2.100-192.0.2.199")
-        first, last = (ipv4_address(each, "--range") for each in addresses.split("-"))
-        if not SHARE_COUNT <= int(last) - int(first) + 1 <= RANGE_MAX:
-            raise UsageError(
-                f"--range {first}-{last} must have {SHARE_COUNT} to {RANGE_MAX} addresses, the lowest first"
-            )
-        if len(dns) > DNS_MAX:
-            raise UsageError(f"give --dns at most {DNS_MAX} times")
-        router = "" if gateway is None else str(ipv4_address(gateway, "--gateway"))
-        return cls(interface, str(first), str(last), router, tuple(str(ipv4_address(each, "--dns")) for each in dns))
-
-    def share(self, index: int) -> tuple[IPv4Address, IPv4Address]:
-        """The first and the last address of a share."""
-        first = IPv4Address(self.first)
-        count = int(IPv4Address(self.last)) - int(first) + 1
-        return first + count * index // SHARE_COUNT, first + count * (index + 1) // SHARE_COUNT - 1
-
-
-def ipv4_address(text: str, option: str) -> IPv4Address:
-    """Raises UsageError."""
-    try:
-        address = IPv4Address(text.strip())
-    except ValueError:
-        raise UsageError(f"{option}: {short(text)!r} is not an IPv4 address; the installer has no IPv6") from None
-    if address.is_unspecified or address.is_loopback or address.is_multicast or address.is_reserved:
-        raise UsageError(f"{option}: no machine can have the address {address}")
-    return address
 
 
 @dataclass(frozen=True)

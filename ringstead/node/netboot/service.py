@@ -9,9 +9,11 @@ Invariants:
 
 from __future__ import annotations
 
+import base64
 import fcntl
 import socket
 from contextlib import suppress
+from dataclasses import asdict
 from functools import partial
 from ipaddress import IPv4Interface
 from typing import Any, Final
@@ -27,14 +29,17 @@ from proxy.store.store import ObjectStore
 from proxy.store.streams import read_all
 from ringstead.errors import RingsteadError
 from ringstead.node.hosts import HostPorts
+from ringstead.node.location import SYSTEM_FILE
 from ringstead.node.netboot import dhcp, scripts
-from ringstead.node.netboot.dnsmasq import Dnsmasq, find_dnsmasq
-from ringstead.node.netboot.record import Build, Dhcp, Netboot, http_port, tls_port
+from ringstead.node.netboot.dhcp import Dhcp
+from ringstead.node.netboot.dnsmasq import Dnsmasq
+from ringstead.node.netboot.launcher import SOCKET, Start, find_dnsmasq
+from ringstead.node.netboot.record import Build, Netboot, http_port, tls_port
 from ringstead.node.netboot.server import BootServer
 from ringstead.node.netboot.stored import BootStore
 from ringstead.node.record import Record
 from ringstead.node.state import Node
-from ringstead.settings.cluster_key import load_cluster_key, write_private
+from ringstead.settings.cluster_key import load_cluster_key
 from ringstead.settings.wire_tls import server_context
 from storage_node.wire.transport import TlsTransport
 
@@ -66,14 +71,16 @@ class BootService:
         self._cluster = cluster
         self._record = Netboot()
         self._confirmed_s = trio.current_time()
-        self._folder = node.directory.path / "netboot"
         self._authority = node.tls.authority.read_text()
         key = load_cluster_key(node.directory.key_file)
         self._handlers = BootServer(self._store, key, node.directory.run_dir, lambda: self._record, self._options)
         self._servers: dict[tuple[str, int], HttpServer] = {}
         self._dnsmasq: Dnsmasq | None = None
         self._failure, self._retry_s = "", 0.0
-        self._loaders_of = self._reserved = ""
+        self._started_for: object = None
+        self._reserved: list[str] = []
+        self._leases: dhcp.Leases = {}
+        """Those of the last dnsmasq that has ended."""
         self._stored_leases: dhcp.Leases = {}
 
     def _options(self) -> str:
@@ -94,29 +101,31 @@ class BootService:
         if problems or not installer or self._has_left(self._node.member.number):
             own = None
         if own is None:
-            self._stop_dnsmasq()
+            await self._stop_dnsmasq()
+            await self._store_leases()
         await self._enter(str(own.ip) if own else "")
         share = self._share(settings)
-        if settings and installer and own and (share or not settings.first):
+        if settings and installer and own and (share is not None or not settings.first):
             await self._run_dnsmasq(settings, installer, own, index, hosts)
         else:
-            self._stop_dnsmasq()
+            await self._stop_dnsmasq()
+        leased = "-".join(map(str, settings.share(share))) if settings and share is not None else ""
         self.state = {
             "has_installer": installer is not None,
             "is_serving": is_serving,
             "interface": settings.interface if settings else "",
             "has_interface": bool(index),
             "address": str(own.ip) if own else "",
-            "dhcp": "" if not self._dnsmasq else f"{share[0]}-{share[1]}" if share else "proxy",
+            "dhcp": (leased or "proxy") if self._dnsmasq else "",
             "problem": next(iter(problems), self._failure),
         }
         await self._store_leases()
         await self._store.delete_expired(self._record)
 
-    def failed(self, error: StoreError | RingsteadError | OSError) -> None:
+    async def failed(self, error: StoreError | RingsteadError | OSError) -> None:
         """The record could not be read, or acted on."""
         if trio.current_time() - self._confirmed_s > UNCONFIRMED_S_MAX:
-            self._stop_dnsmasq()
+            await self._stop_dnsmasq()
             self.state["dhcp"] = ""
         self.state["problem"] = f"it cannot follow the boot settings: {error or type(error).__name__}"
 
@@ -151,60 +160,41 @@ class BootService:
         if enter(self._record) != self._record:
             self._record = await self._store.change(enter)
 
-    def _share(self, settings: Dhcp | None) -> dhcp.Share | None:
+    def _share(self, settings: Dhcp | None) -> int | None:
         shares, number = self._record.shares, self._node.member.number
-        return settings.share(shares.index(number)) if settings and settings.first and number in shares else None
+        return shares.index(number) if settings and settings.first and number in shares else None
 
     async def _run_dnsmasq(
         self, settings: Dhcp, build: Build, own: IPv4Interface, index: int, hosts: HostPorts
     ) -> None:
+        of_nodes = (each for addresses in hosts.all_endpoints(self._cluster)[0].values() for each in addresses)
+        reserved = sorted({*of_nodes, *self._record.addresses.values(), settings.gateway, *settings.dns} - {""})
         share = self._share(settings)
-        await self._copy_loaders(build)
-        if share:
-            of_nodes = (each for addresses in hosts.all_endpoints(self._cluster)[0].values() for each in addresses)
-            taken = (*of_nodes, *self._record.addresses.values(), *filter(None, (settings.gateway, *settings.dns)))
-            self._reserve(dhcp.reservations(taken, share))
-        url = f"http://{own.ip}:{http_port(self._node.member.place)}/boot.ipxe"
-        # dnsmasq binds to the interface's index, so one that was made anew needs a restart.
-        text = f"# interface {index}\n{dhcp.settings(settings, own, share, url, self._folder)}"
-        if self._dnsmasq is None or self._dnsmasq.settings != text or not self._dnsmasq.runs:
-            self._stop_dnsmasq()
-            if share:
-                leases = await self._store.add_leases(self._leases())
-                write_private(self._folder / "leases", dhcp.lease_file(leases, share))
-            dnsmasq = Dnsmasq(text, self._folder)
-            self._failure, self._retry_s = await dnsmasq.start(self._nursery), trio.current_time() + RETRY_S
-            self._dnsmasq = None if self._failure else dnsmasq
+        wanted = (settings, own, share, build.id, index)  # an interface that was made anew has another index
+        if self._dnsmasq is None or self._started_for != wanted or not self._dnsmasq.runs:
+            loaders = {name: await self._read_base64(build, name) for name in set(dhcp.LOADERS.values())}
+            await self._stop_dnsmasq()
+            leases = {} if share is None else await self._store.add_leases(self._leases)
+            place, is_packaged = self._node.member.place, self._node.settings.file == SYSTEM_FILE
+            start = Start(asdict(settings), str(own), http_port(place), share, loaders, leases, reserved)
+            dnsmasq = Dnsmasq(SOCKET if is_packaged and SOCKET.exists() else None)
+            self._failure, self._retry_s = await dnsmasq.start(start, self._nursery), trio.current_time() + RETRY_S
+            self._dnsmasq, self._started_for = None if self._failure else dnsmasq, wanted
+        elif reserved != self._reserved:
+            await self._dnsmasq.reserve(reserved)
+        self._reserved = reserved
 
-    def _stop_dnsmasq(self) -> None:
+    async def _stop_dnsmasq(self) -> None:
         if self._dnsmasq is not None:
-            self._dnsmasq.stop()
-            self._dnsmasq = None
+            await self._dnsmasq.stop()
+            self._leases, self._dnsmasq = self._dnsmasq.leases, None
 
-    def _reserve(self, text: str) -> None:
-        if text != self._reserved or self._dnsmasq is None:
-            write_private(self._folder / "reserved", text)
-            self._reserved = text
-            if self._dnsmasq is not None:
-                self._dnsmasq.reload()
-
-    async def _copy_loaders(self, build: Build) -> None:
-        if build.id == self._loaders_of:
-            return
-        (self._folder / "tftp").mkdir(parents=True, exist_ok=True)
-        for name in set(dhcp.LOADERS.values()):
-            found, draft = await self._store.open(build.object_name(name)), self._folder / "loader.new"
-            draft.write_bytes(await read_all(found.stream(0, found.info.size_bytes)))
-            draft.chmod(0o644)  # as root, dnsmasq sends only what everybody may read
-            draft.replace(self._folder / "tftp" / name)
-        self._loaders_of = build.id
-
-    def _leases(self) -> dhcp.Leases:
-        file = self._folder / "leases"
-        return dhcp.parse_leases(file.read_text(errors="replace")) if file.exists() else {}
+    async def _read_base64(self, build: Build, name: str) -> str:
+        found = await self._store.open(build.object_name(name))
+        return base64.b64encode(await read_all(found.stream(0, found.info.size_bytes))).decode()
 
     async def _store_leases(self) -> None:
-        if (leases := self._leases()) != self._stored_leases:
+        if (leases := self._dnsmasq.leases if self._dnsmasq else self._leases) != self._stored_leases:
             await self._store.add_leases(leases)
             self._stored_leases = leases
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-import os
+import shutil
 import subprocess
 import sys
-from contextlib import ExitStack
-from ipaddress import IPv4Address, IPv4Interface
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import asdict, replace
+from ipaddress import IPv4Address
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trio
@@ -21,17 +24,18 @@ from ringstead.commands.cloud.machine.netboot import image
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.health.findings import netboot_findings
 from ringstead.node.netboot import dhcp
-from ringstead.node.netboot.dnsmasq import Dnsmasq, command, find_dnsmasq
-from ringstead.node.netboot.record import KEEP_S, RANGE_MAX, SHARE_COUNT, Dhcp, Netboot
+from ringstead.node.netboot.dhcp import RANGE_MAX, SHARE_COUNT, Dhcp
+from ringstead.node.netboot.dnsmasq import Dnsmasq
+from ringstead.node.netboot.launcher import Start, find_dnsmasq
+from ringstead.node.netboot.record import KEEP_S, Netboot
 from ringstead.node.netboot.server import Patched
 from ringstead.node.netboot.stored import BootStore
 from scheduler.metal.image.manifest import FILES
 from tests.proxy.store.records.site import site_of
 from tests.support.memory import memory_folder
-from tests.support.namespaces import Network, missing
+from tests.support.namespaces import Machine, Network, missing
 from tests.support.netboot import discover, lease, random_build
-
-needs_dnsmasq = pytest.mark.skipif(find_dnsmasq() is None, reason="dnsmasq is not installed")
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize(
@@ -167,36 +171,76 @@ def test_an_agent_loads_no_boot_service_by_itself() -> None:
     assert said == "['ringstead.node.netboot.keeper']\n"
 
 
-@needs_dnsmasq
-async def test_a_dnsmasq_that_does_not_start_says_why(tmp_path: Path) -> None:
-    """Its own complaint is the problem."""
+START = Start(
+    asdict(Dhcp("eth0", "10.213.0.10", "10.213.0.18")),
+    "10.213.0.1/24",
+    6302,
+    0,
+    dict.fromkeys(dhcp.LOADERS.values(), "aVBYRQ=="),
+    {"10.213.0.11": (2**32, "02:00:00:00:00:07"), "10.213.0.12": (2**32, "x\ndhcp-script=/x")},
+    ["10.213.0.10", "fd00::1"],
+)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"settings": {**START.settings, "interface": "lo\ndhcp-script=/x"}},
+        {"settings": {**START.settings, "dns": ["1.1.1.1\ndhcp-script=/x"]}},
+        {"address": "10.213.0.1/24\ndhcp-script=/x"},
+        {"http_port": "1\ndhcp-script=/x"},
+        {"reserved": ["10.213.0.10,set\n"]},
+        {"share": 3},
+    ],
+)
+async def test_the_launcher_takes_no_text_for_dnsmasq(change: dict[str, Any]) -> None:
+    """It refuses before dnsmasq starts."""
     async with trio.open_nursery() as nursery:
-        problem = await Dnsmasq("no-such-setting\n", tmp_path).start(nursery)
-    assert problem.startswith("dnsmasq does not start: bad option at line 1")
+        assert "its launcher has failed" in await Dnsmasq(None).start(replace(START, **change), nursery)
 
 
-@needs_dnsmasq
+@contextmanager
+def dhcp_unit(server: Machine, capabilities: str) -> Iterator[Path]:
+    """Do what ringstead-dhcp.socket does. The user can read this checkout and its Python, wherever they are."""
+    sets = (f"--{kind}=-all,+dac_read_search,{capabilities}" for kind in ("bounding-set", "inh-caps", "ambient-caps"))
+    user = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "--no-new-privs", *sets]
+    with memory_folder() as folder:
+        unit = ["ip", "netns", "exec", server.namespace, "systemd-socket-activate", "--inetd", "-a", f"-l{folder}/sock"]
+        with subprocess.Popen([*unit, *user, sys.executable, "-I", "-m", Start.__module__]) as systemd:
+            try:
+                until((folder / "sock").exists, "nothing listens")
+                yield folder / "sock"
+            finally:
+                systemd.kill()
+
+
 @pytest.mark.slow
 @pytest.mark.cluster
-def test_dnsmasq_runs_as_a_user_with_two_capabilities(tmp_path: Path) -> None:
-    """It leases addresses with those that the manual names, from a folder with any name."""
+@pytest.mark.skipif(
+    not find_dnsmasq() or not shutil.which("systemd-socket-activate"), reason="needs dnsmasq and systemd"
+)
+async def test_the_packages_unit_leases_addresses_until_the_connection_ends(tmp_path: Path) -> None:
+    """Its two capabilities suffice. Without them, or without the interface, the problem is named."""
     if reason := missing():
         pytest.skip(reason)
-    unit = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "--no-new-privs"]
-    unit += [f"--{kind}=-all,+net_bind_service,+net_admin" for kind in ("bounding-set", "inh-caps", "ambient-caps")]
-    with memory_folder() as parent, Network(tmp_path, 2) as network:
-        (server, client), folder = network.machines, parent / 'a, "b" #c'
-        (folder / "tftp").mkdir(parents=True)
-        parent.chmod(0o755)
-        os.chown(folder, 65534, 65534)
-        settings, own = Dhcp("eth0", "10.213.0.10", "10.213.0.15"), IPv4Interface(f"{server.address}/24")
-        (folder / "reserved").write_text(dhcp.reservations(["10.213.0.10", "fd00::1"], settings.share(0)))
-        (folder / "conf").write_text(dhcp.settings(settings, own, settings.share(0), "http://x/", folder))
-        with subprocess.Popen(["ip", "netns", "exec", server.namespace, *unit, *command(folder / "conf")]) as process:
-            try:
+    with Network(tmp_path, 2) as network:
+        server, client = network.machines
+        with dhcp_unit(server, "+net_admin") as path:
+            async with trio.open_nursery() as nursery:
+                assert "start ringstead-dhcp.socket" in await Dnsmasq(path).start(START, nursery)
+        with dhcp_unit(server, "+net_admin,+net_bind_service") as path:
+            async with trio.open_nursery() as nursery:
+                elsewhere = replace(START, settings={**START.settings, "interface": "eth9"})
+                assert await Dnsmasq(path).start(elsewhere, nursery) == "dnsmasq does not start: unknown interface eth9"
+                dnsmasq = Dnsmasq(path)
+                assert await dnsmasq.start(START, nursery) == ""
                 (offer,) = discover(client, 1)
+                assert (offer.address, offer.options.get(3)) == ("10.213.0.12", None)
                 lease(client, offer, 1)
-            finally:
-                process.kill()
-        assert offer.address == "10.213.0.11"
-        assert 3 not in offer.options
+                discover(client, 1)  # its log then has a line that follows the lease
+                await dnsmasq.stop()
+        assert sorted(dnsmasq.leases) == ["10.213.0.11", "10.213.0.12"]
+        assert (
+            b":67 " not in (await trio.run_process(["ss", "-N", server.namespace, "-lun"], capture_stdout=True)).stdout
+        )

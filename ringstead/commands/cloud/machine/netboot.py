@@ -47,7 +47,7 @@ def on(interface: str, addresses: str | None, gateway: str | None, dns: tuple[st
 
     Give --range only if the network has no DHCP server. Whoever is on that network can pose as a boot server.
     """
-    from ringstead.node.netboot.record import Dhcp
+    from ringstead.node.netboot.dhcp import Dhcp
 
     dhcp = Dhcp.parse(interface, addresses, gateway, dns)
     record, nodes = _survey(lambda record: replace(record, dhcp=dhcp))
@@ -234,7 +234,7 @@ def _save(folder: Path) -> None:
 
 
 def _ip_option(address: str | None, gateway: str | None) -> str:
-    from ringstead.node.netboot.record import ipv4_address
+    from ringstead.node.netboot.dhcp import ipv4_address
 
     if address is None:
         return ""
