@@ -27,13 +27,14 @@ SCENARIOS = {
 MIRROR = "http://10.231.0.1:8000"
 """On the switch."""
 SERIAL = "SYS-1"
-OPTIONS = f"--compute --bridge {BRIDGE} --set compute.hypervisor=emulation --set 'controller.image_import_allow=[\"{MIRROR}\"]'"
+HOST = f"--compute --bridge {BRIDGE} --set compute.hypervisor=emulation"
 """The scenarios take a port of a network, and networks need a host."""
 
 
 def scenarios(folder: Path) -> None:
     """The lab's output goes to a file in the folder."""
-    with (folder / "lab.log").open("w", 1) as log, redirect_stdout(log), open_lab(options=OPTIONS) as lab:
+    options = f"{HOST} --set 'controller.image_import_allow=[\"{MIRROR}\"]'"
+    with (folder / "lab.log").open("w", 1) as log, redirect_stdout(log), open_lab(options=options) as lab:
         admin = Admin(lab.credentials(), folder, lab.hosts.switch_command())
         _prepare(lab, admin)
         with ThreadPoolExecutor(len(SCENARIOS)) as pool:

@@ -37,6 +37,7 @@ KEYS: Final = {
 """By driver, with their descriptions."""
 _AS_WE_DO: Final = {"redfish_auth_type": ("auto", "basic"), "ipmi_protocol_version": ("2.0",), "ipmi_bridging": ("no",)}
 _PASSWORDS: Final = tuple(f"{driver}_password" for driver in KEYS)
+_DESTINATION: Final = ("redfish_address", "redfish_verify_ca", "ipmi_address", "ipmi_port", "ipmi_cipher_suite")
 _VERIFY: Final = {"true": "system", "false": "off"}
 _VALUE_CHARACTERS_MAX: Final = 240
 
@@ -49,6 +50,14 @@ def masked(info: Mapping[str, Any]) -> dict[str, Any]:
         if not isinstance(value, str | int) or len(str(value)) > _VALUE_CHARACTERS_MAX:
             raise RequestError(f"driver_info.{key} must be text of at most {_VALUE_CHARACTERS_MAX} characters")
     return {key: MASK if key in _PASSWORDS else value for key, value in info.items() if value != ""}
+
+
+def without_stale_password(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any]:
+    """A sealed password goes only to the address, and under the checks, that it was given for, or to the first address."""
+    has_moved = any(f"{driver}_address" in old for driver in KEYS) and any(
+        str(old.get(key)) != str(new.get(key)) for key in _DESTINATION
+    )
+    return {key: value for key, value in new.items() if not (has_moved and key in _PASSWORDS and value == MASK)}
 
 
 def password_of(driver: str, info: Mapping[str, Any], sealed: str) -> str:

@@ -110,6 +110,7 @@ def _change(
             new[f"{switch}_reason"] = None
     if any(new[name] != old[name] for name in ("driver", "driver_info", "boot_from")):
         _check_driver(connection, machine, new["driver"])
+        new["driver_info"] = driver_info.without_stale_password(old["driver_info"], new["driver_info"])
         _set_bmc(connection, secrets, machine, new["driver"], new["driver_info"])
     new["driver_info"] = driver_info.masked(new["driver_info"])
     columns = {column: new.pop(name) for name, column in _COLUMNS.items()}

@@ -88,7 +88,7 @@ async def ironic(tmp_path, monkeypatch):
 
 
 async def test_a_login_may_come_in_pieces_and_its_password_stays_sealed(ironic):
-    """The BMC exists once its driver's keys are complete, follows the driver, and is never another machine's."""
+    """The BMC exists once its keys are complete and is never another machine's; a new address gets no old password."""
     node = await ironic.node("m1", driver="ipmi")
     for key in reversed(IPMI):
         assert await ironic.login(node) is None
@@ -103,8 +103,12 @@ async def test_a_login_may_come_in_pieces_and_its_password_stays_sealed(ironic):
     shown = await ironic.patch(
         "m1", {"driver": "redfish"} | {f"driver_info/redfish_{k}": v for k, v in redfish.items()}
     )
+    assert await ironic.login(node) is None
+    assert "lacks redfish_password" in await ironic.provision("m1", "manage", 400)
+    await ironic.patch("m1", {"driver_info/redfish_password": IPMI["ipmi_password"]})
+    await ironic.patch("m1", {"driver_info/redfish_system_id": "/redfish/v1/Systems/1"})
     login = await ironic.login(node)
-    assert (str(login.address), login.password, login.verify) == ("redfish://[::1]:8443", IPMI["ipmi_password"], "off")
+    assert (login.address.host, login.password, login.verify) == ("::1", IPMI["ipmi_password"], "off")
     assert shown["power_interface"] == "redfish"
     rows = await ironic.api.cloud.controller.read(
         lambda c: [c.execute(select(t)).all() for t in METADATA.tables.values()]
