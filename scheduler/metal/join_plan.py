@@ -18,7 +18,7 @@ from scheduler.first_boot.guest import hostname_for
 from scheduler.first_boot.keys import public_keys
 from scheduler.metal.disks import Consent, gigabytes, has_device_of
 from scheduler.metal.machines import node_of
-from scheduler.metal.protocol import UNKNOWN_DEVICE, Approval, Disk, InstallNode, Inventory, Nic
+from scheduler.metal.protocol import Approval, Disk, InstallNode, Inventory, Nic
 from scheduler.metal.recognition import check_mac
 from scheduler.metal.site import BootService, SiteNode
 from scheduler.pools.placement_requests import parse_zone
@@ -70,10 +70,11 @@ class JoinPlanner:
             bridge=wanted.bridge or (last.bridge or DEFAULT_BRIDGE) * is_host,
             system_disk=system_disk,
             data_disks=() if self.reinstalled else tuple(dict.fromkeys(data_disks)),
-            kept_disks=self._kept_disks((*last.kept_disks, *last.data_disks), is_stale=True),
+            kept_disks=self._kept_disks((*last.kept_disks, *last.data_disks)),
             ssh_keys=tuple(key.line for text in wanted.ssh_keys for key in public_keys(text)) or last.ssh_keys,
             replaces=replaced.name if replaced else "",
             reinstalls=self.reinstalled.name if self.reinstalled else "",
+            node_port=self.reinstalled.port if self.reinstalled else 0,
         )
         setup = self._with_network(setup, wanted, model)
         self.check(setup)
@@ -111,11 +112,9 @@ class JoinPlanner:
         if self.service.system is None:
             raise WrongStateForThis("the cluster has no installer; build it with `ringstead machine image`")
         system, data = self.check(setup)
-        kept = tuple(each for each in self._kept_disks(setup.kept_disks) if each != setup.system_disk)
-        if (node := self.reinstalled) and node.devices and not kept:
-            raise WrongStateForThis(
-                f"it has no device of node {node.name}; if they are lost, use --replace {node.name}"
-            )
+        kept = self._kept_disks()
+        if node := self.reinstalled:
+            self._check_devices(node, system, kept)
         network = setup.mac, setup.address, setup.gateway, setup.dns, setup.bridge
         return InstallNode(
             system, self.service.system, hostname_for(self.machine.name), *network, data, kept, setup.ssh_keys
@@ -181,15 +180,25 @@ class JoinPlanner:
             raise RequestError(f"no empty disk has the {gigabytes(needed)} of the system; name one with --system-disk")
         return min(free, key=lambda disk: (disk.size_bytes, disk.is_rotational)).serial
 
-    def _kept_disks(self, expected: Sequence[str], *, is_stale: bool = False) -> tuple[str, ...]:
-        """A stale inventory may be from before the devices were made."""
+    def _kept_disks(self, expected: Sequence[str] = ()) -> tuple[str, ...]:
+        """`expected` is for an inventory that may be from before the devices were made."""
         if (node := self.reinstalled) is None:
             return ()
-        unsure = (UNKNOWN_DEVICE, "") if is_stale else (UNKNOWN_DEVICE,)
-        kept = (
-            d for d in self.inventory.disks if has_device_of(d, node) or (d.serial in expected and d.device in unsure)
-        )
-        return tuple(disk.serial for disk in kept if disk.serial)
+        disks = (disk for disk in self.inventory.disks if disk.serial)
+        return tuple(d.serial for d in disks if has_device_of(d, node) or (d.serial in expected and not d.device))
+
+    def _check_devices(self, node: SiteNode, system: Approval, kept: Sequence[str]) -> None:
+        found = {name for disk in self.inventory.disks if disk.serial in kept for name in disk.device.split(",")}
+        if node.devices and not found:
+            raise WrongStateForThis(
+                f"it has no device of node {node.name}; if they are lost, use --replace {node.name}"
+            )
+        missing = [name for name in node.devices if name not in found]
+        if missing and system.is_system and system.serial not in self.erase_devices:
+            raise WrongStateForThis(
+                f"the device {missing[0]} of node {node.name} was not found, and may be a folder on its system disk; "
+                f"to do without it, add --erase-device {system.serial}"
+            )
 
     # --------------------------------------------------------------------------------------------------------------- network
 
@@ -230,7 +239,8 @@ class JoinPlanner:
 def join_options(setup: NodeSetup) -> tuple[str, ...]:
     """For `ringstead node join`."""
     host = ("--compute", *(("--bridge", setup.bridge) if setup.bridge else ())) if setup.is_host else ()
-    return "--address", str(_interface(setup.address).ip), "--zone", _zone(setup.zone), *host
+    port = ("--node-port", str(setup.node_port)) if setup.node_port else ()
+    return "--address", str(_interface(setup.address).ip), "--zone", _zone(setup.zone), *host, *port
 
 
 def _zone(text: str) -> str:

@@ -19,7 +19,7 @@ from scheduler.metal.recognition import is_mac
 from scheduler.metal.site import SiteNode
 from scheduler.records import store
 from scheduler.records.bmcs import BmcRecord
-from scheduler.records.machines import Hardware, MachinePortRecord, MachineRecord, MachineState
+from scheduler.records.machines import Hardware, MachinePortRecord, MachineRecord
 from scheduler.records.secrets import PoolSecrets, SecretUnreadable
 from scheduler.records.types import HostRecord, PoolRecord
 
@@ -52,13 +52,21 @@ def record_inventory(
 
 
 def node_of(machine: MachineRecord, nodes: Sequence[SiteNode]) -> SiteNode | None:
-    """The member that the machine is. After a join that did not end well, that is the one at its address."""
-    setup, is_unsure = machine.setup, machine.state in (MachineState.JOINING, MachineState.JOIN_FAILED)
-    at_address = (
-        node for node in nodes if node.address == setup.address.partition("/")[0] and node.name != setup.replaces
-    )
-    named = (node for node in nodes if node.name == machine.node)
-    return next(named, None) or (next(at_address, None) if is_unsure and setup.system_disk in machine.disks else None)
+    """The member that the machine is. After a join that has failed late, that is the one at its address."""
+    setup = machine.setup
+    found = [node for node in nodes if node.name == machine.node]
+    if setup.is_invited and not found:
+        found = [
+            node for node in nodes if node.address == setup.address.partition("/")[0] and node.name != setup.replaces
+        ]
+    return next(iter(found), None)
+
+
+def release_address(connection: Connection, machine_id: str, address: str, now_s: float) -> None:
+    """The node at this address is this machine, and so no other that was once invited there."""
+    for other in store.all_of(connection, MachineRecord):
+        if other.id != machine_id and other.setup.is_invited and other.setup.address.partition("/")[0] == address:
+            change_machine(connection, other.id, now_s, setup=replace(other.setup, is_invited=False))
 
 
 def hosts_of(connection: Connection, node: str) -> list[HostRecord]:

@@ -26,6 +26,20 @@ def site_of(tools: Tools) -> Site:
     return tools.site
 
 
+async def last_nonce(tools: Tools, machine_id: str) -> str:
+    """Of the last task that has acted on a machine, by its mark in the store."""
+    return (await tools.site.read_mark(machine_id)).partition("/")[0] if tools.site else ""
+
+
+async def check_known(tools: Tools, machine: MachineRecord) -> None:
+    """Raises WrongStateForThis if a restored database has missed work on it. It may have become a node since."""
+    if await last_nonce(tools, machine.id) not in ("", *machine.nonces):
+        raise WrongStateForThis(
+            f"the controller's database is older than the last work on machine {machine.name}; if it is a node, say so "
+            "with `ringstead machine set --node`, or else switch it off with --force"
+        )
+
+
 async def stop_if_allowed(
     tools: Tools,
     machine: MachineRecord,
@@ -34,7 +48,7 @@ async def stop_if_allowed(
     loses_system: bool = False,
 ) -> None:
     """Run `stop`, unless the machine is a node that may not lose power. Raises WrongStateForThis and SiteUnavailable."""
-    may_be_node = machine.node or machine.setup.address
+    may_be_node = machine.node or machine.setup.is_invited
     node = node_of(machine, await tools.site.nodes()) if tools.site and may_be_node else None
     _STOPPING.set(lock := _STOPPING.get() or trio.Lock())
     async with lock if node else trio.Lock():

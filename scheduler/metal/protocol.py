@@ -109,6 +109,8 @@ class Report:
     total_bytes: int = 0
     is_ended: bool = False
     error: str = ""
+    is_untouched: bool = False
+    """The order has ended before any disk was opened for writing."""
 
 
 @dataclass(frozen=True)

@@ -31,6 +31,7 @@ class SiteNode:
     is_in_ring: bool = False
     is_up: bool = False
     is_host: bool = False
+    port: int = 0
 
 
 @dataclass(frozen=True, slots=True)

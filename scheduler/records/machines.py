@@ -50,6 +50,8 @@ class NodeSetup(JsonFields):
     kept_disks   keep their devices
     replaces     the dead node whose place it takes
     reinstalls   the node that it is already
+    node_port    that node's; 0 for the default
+    is_invited   it has had a join token, so the node at its address may be its own
     """
 
     zone: str = ""
@@ -65,6 +67,8 @@ class NodeSetup(JsonFields):
     ssh_keys: tuple[str, ...] = ()
     replaces: str = ""
     reinstalls: str = ""
+    node_port: int = 0
+    is_invited: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +84,8 @@ class MachineRecord:
     disks          the serial numbers of the disks that were written since the last `undeploy`
     node           the name of the node that it is
     setup          of its last `machine join`
+    nonces         of the tasks that its mark in the store may name; see `scheduler.metal.tasks.marks`
+    written_by     the nonce of the last task that has written to it
     log            the installer's, from the last task
     attributes     what only Ironic's clients set and read
     """
@@ -106,6 +112,8 @@ class MachineRecord:
     """Against undeploying and deleting."""
     in_maintenance: bool = False
     """No task starts."""
+    nonces: tuple[str, ...] = ()
+    written_by: str = ""
     log: str = ""
     attributes: Mapping[str, Any] = field(default_factory=dict)
 

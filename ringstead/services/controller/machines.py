@@ -77,6 +77,7 @@ class ClusterSite:
                 is_in_ring=any(disk.id in in_ring for disk in each.disks),
                 is_up=each in agents or self._has_device_up(each),
                 is_host=each.number in hosts.ports,
+                port=each.place.port,
             )
             for each in members
         )
@@ -112,7 +113,7 @@ class ClusterSite:
         with _explained():
             member = (await self._record()).member(node)
             if not await self._is_up(member):
-                return ""
+                return await self._has_last_copies(member) if loses_system else ""
             if loses_system and (reason := await self._lost_with_system(member)):
                 return reason
             for pause_s in (0.0, CONFIRM_S):
@@ -120,6 +121,15 @@ class ClusterSite:
                 permission = await may_stop(self._settings, self._store, [member.name], power_off=True)
                 if not permission.may_stop:
                     return permission.reason
+        return ""
+
+    async def _has_last_copies(self, member: Member) -> str:
+        """A host keeps its copies of disks on the ring on its system disk."""
+        hosts = [each for each in await self.nodes() if each.is_host]
+        down = [each.name for each in hosts if not each.is_up]
+        if member.name in down and down[1:]:
+            other = next(name for name in down if name != member.name)
+            return f"host {other} is down too, so this one may have the last copy of a server's disk"
         return ""
 
     async def _lost_with_system(self, member: Member) -> str:

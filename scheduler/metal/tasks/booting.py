@@ -12,7 +12,6 @@ import trio
 from sqlalchemy import Connection
 
 from scheduler.bmc import power
-from scheduler.bmc.login import BmcLogin
 from scheduler.metal.machines import record_inventory
 from scheduler.metal.power import stop_if_allowed
 from scheduler.metal.protocol import Caller, Leave, Order
@@ -124,23 +123,20 @@ async def end_installer(work: Work) -> Outcome:
         is_uefi = (await work.installer()).status.inventory.firmware == "uefi"
         await power.connect(login).set_boot_device("disk", is_persistent=True, is_uefi=is_uefi)
     order, silence = Order(work.order_id("leave"), leave=Leave(power_off=login is not None)), Silence()
+    had_left = (await work.installer()).status.report.order_id == order.id  # so it may run its own system by now
     await work.give(order, work.change(approved_key=""))
     while (installer := await work.installer()).status.caller is Caller.RAMDISK:
-        has_left = installer.status.report.order_id == order.id
-        if (has_left and (login is None or await work.is_off())) or silence.measure(installer) >= LEAVE_S_MAX:
-            if login is not None:
-                await _switch_off(work, login)
+        if installer.status.report.order_id == order.id and (login is None or await work.is_off()):
+            break
+        if silence.measure(installer) >= LEAVE_S_MAX:
+            if login is not None and not had_left:  # the installer has synced its disks, so the power may go
+                await work.commit()
+                await power.power_off(login)
             break
         await trio.sleep(POLL_S)
-    return Outcome()
-
-
-async def _switch_off(work: Work, login: BmcLogin) -> None:
-    """The installer has synced its disks, so the power may go."""
-    await work.commit(work.change(power="off"))
-    await power.power_off(login)
-    if uses_media(work.machine, await work.site.boot_service()):
+    if login is not None and uses_media(work.machine, await work.site.boot_service()):
         await power.connect(login).eject_media()
+    return Outcome(changes=[work.change(power="off")] * (login is not None))
 
 
 @action

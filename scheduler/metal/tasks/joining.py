@@ -6,6 +6,8 @@ on no disk, and a power cut in the middle of `node join` is followed by a second
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import trio
 
 from scheduler.metal.join_plan import join_options
@@ -29,7 +31,8 @@ async def join_cluster(work: Work) -> Outcome:
         if status.report.order_id == order_id and status.report.error:
             raise WrongStateForThis(f"it is installed, but did not join: {status.report.error}")
         if status.caller is Caller.SYSTEM and installer.order_id != order_id:
-            await work.give(Order(order_id, join=Join(join_options(setup), await _invite(work, setup))))
+            order = Order(order_id, join=Join(join_options(setup), await _invite(work, setup)))
+            await work.give(order, work.change(setup=replace(setup, is_invited=True)))
         if silence.measure(installer) >= BOOT_S_MAX:
             raise WrongStateForThis(
                 f"its new system did not call within {BOOT_S_MAX / 60:.0f} minutes; look at the machine's screen, and check "
@@ -54,5 +57,5 @@ async def _invite(work: Work, setup: NodeSetup) -> tuple[str, ...]:
     nodes = await work.site.nodes()
     earlier = [node.name for node in nodes if node.name == setup.replaces]
     unused = [node for node in nodes if not node.is_in_ring]
-    earlier += [node.name for node in unused if node == _at_address(nodes, setup) or node.name == work.machine.node]
+    earlier += [node.name for node in unused if node == _at_address(nodes, setup) or node.name == work.data.node]
     return await work.site.invite(replaces=next(iter(earlier), ""))

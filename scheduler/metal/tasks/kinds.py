@@ -15,7 +15,7 @@ from scheduler.metal.tasks.booting import end_installer, find_installer, start_i
 from scheduler.metal.tasks.joining import join_cluster
 from scheduler.metal.tasks.writing import await_image, erase_disks, install_node, write_image
 from scheduler.records import store
-from scheduler.records.machines import InstallerRecord, MachineState, NodeSetup
+from scheduler.records.machines import InstallerRecord, MachineRecord, MachineState, NodeSetup
 from scheduler.records.types import TaskRecord, TaskState
 from scheduler.tasks.machine import DONE, FAILED, step, until_done
 from scheduler.tasks.task_data.machines import MachineData
@@ -24,6 +24,7 @@ from scheduler.tasks.tools import Job, Outcome
 
 ATTEMPTS_MAX: Final = 8
 """About a minute, for a BMC or a store that does not answer."""
+_IN_USE: Final = (MachineState.DEPLOYED, MachineState.NODE)
 
 
 async def close_mark(job: Job) -> Outcome:
@@ -39,12 +40,13 @@ def record_result(connection: Connection, task: TaskRecord) -> None:
     if installer := store.find(connection, InstallerRecord, data.key, lock=True):
         changes["log"] = installer.log
         installers.withdraw_order(connection, installer.id)
-    if not is_done and data.setup and data.setup.reinstalls and not data.key:
-        changes["state"] = MachineState(data.was)  # its system is untouched
+    machine, is_in_use = store.find(connection, MachineRecord, task.subject), data.earlier.state in _IN_USE
+    if not is_done and is_in_use and machine and machine.written_by != data.nonce:
+        changes["state"] = data.earlier.state
     if is_done and task.kind == "machine-erase":
         changes |= {"disks": (), "image_id": "", "node": "", "setup": NodeSetup()}
     if is_done and data.node:
-        changes["node"] = data.node
+        changes |= {"node": data.node, "setup": data.setup}
     change_machine(connection, task.subject, task.finished_s, **changes)
 
 

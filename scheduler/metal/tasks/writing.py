@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import Final
 
 import trio
@@ -100,11 +101,16 @@ async def install_node(work: Work) -> Outcome:
 async def _carry_out(work: Work, make: Callable[[Inventory], Awaitable[Order]]) -> Outcome:
     """Raises WrongStateForThis if the order fails, or its installer is lost."""
     installer, order_id, tools = await work.installer(), work.order_id("write"), work.job.tools
+    earlier = work.data.earlier
     await marks.claim(work.site, work.machine.id, work.data, installer.id)
     if order_id not in (installer.order_id, installer.status.report.order_id):
         order, disks = await make(installer.status.inventory), dict.fromkeys((*work.machine.disks, *work.data.disks))
-        setup = {} if work.data.setup is None else {"setup": work.data.setup}
-        await work.give(order, work.change(disks=tuple(disks), image_id=work.data.image, **setup))
+        changes: dict[str, object] = {"disks": tuple(disks), "image_id": work.data.image, "written_by": work.data.nonce}
+        if setup := work.data.setup:
+            changes["setup"] = replace(
+                setup, is_invited=bool(work.data.node and setup.address == earlier.setup.address)
+            )
+        await work.give(order, work.change(**changes))
     silence = Silence()
     while (report := installer.status.report).order_id != order_id or not report.is_ended:
         if report.order_id == order_id and report.total_bytes:
@@ -116,7 +122,8 @@ async def _carry_out(work: Work, make: Callable[[Inventory], Awaitable[Order]]) 
     def record(connection: Connection) -> None:
         record_inventory(connection, work.machine.id, installer.status.inventory, tools.now_s(), tools.new_id)
 
-    await work.commit(record)
+    undo = work.change(disks=earlier.disks, image_id=earlier.image_id, setup=earlier.setup, written_by="")
+    await work.commit(record, *[undo] * bool(report.error and report.is_untouched))
     if report.error:
         raise WrongStateForThis(report.error)
     return Outcome()

@@ -28,7 +28,7 @@ from scheduler.tasks import holds
 from scheduler.tasks.tasks import open_task
 
 UNWANTED_S: Final = 600.0
-UNWANTED_NODE_S: Final = 60.0
+UNWANTED_NODE_S: Final = 180.0
 """For a machine that has the system of a node: the cluster misses it."""
 DISMISSED_S: Final = 1800.0
 """For this long a dismissed machine boots from its disk."""
@@ -86,7 +86,8 @@ def _is_unwanted(
     connection: Connection, installer: InstallerRecord, machine: MachineRecord | None, now_s: float
 ) -> bool:
     disks = installer.status.inventory.disks
-    if (machine and machine.state is not MachineState.ENROLLED) or not any(disk.contents for disk in disks):
+    is_taken = machine and (machine.approved_key == installer.id or machine.inspected_s >= installer.created_s)
+    if is_taken or not any(disk.contents for disk in disks):
         return False
     if now_s - installer.created_s < (UNWANTED_NODE_S if any(disk.is_system for disk in disks) else UNWANTED_S):
         return False

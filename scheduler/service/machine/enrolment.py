@@ -15,8 +15,9 @@ from scheduler.lifecycle.failover.fencing import forget_bmc
 from scheduler.metal import machines
 from scheduler.metal.installers import DISMISSAL, Fleet
 from scheduler.metal.machines import change_machine, find_machine
-from scheduler.metal.power import site_of
+from scheduler.metal.power import last_nonce, site_of
 from scheduler.metal.recognition import check_mac
+from scheduler.metal.site import SiteNode
 from scheduler.records import store
 from scheduler.records.bmcs import BmcRecord
 from scheduler.records.machines import (
@@ -72,7 +73,7 @@ async def add_machine(request: AddMachine, context: Context) -> MachineDetails:
     if request.name:
         check_name("machine", request.name)
     bmc = await _try(request.bmc, request.user, request.password, request.verify) if request.bmc else None
-    node = await _checked_node(context, request.node)
+    node = await _checked_node(context, request.node, bmc)
 
     def add(transaction: TransactionContext) -> MachineDetails:
         connection, machine_id = transaction.connection, request.id or transaction.new_id()
@@ -91,31 +92,54 @@ async def add_machine(request: AddMachine, context: Context) -> MachineDetails:
 
 @handles(SetMachine)
 async def set_machine(request: SetMachine, context: Context) -> MachineDetails:
-    def read(connection: Connection) -> tuple[BmcRecord | None, str]:
+    def read(connection: Connection) -> tuple[MachineRecord, BmcRecord | None, str]:
         machine = find_machine(connection, request.name)
         old = store.find(connection, BmcRecord, machine.id)
         # A stored password goes only to the BMC, and under the checks, that it was given for.
         is_same = old is not None and request.bmc in (None, old.url) and request.verify in (None, old.verify)
-        login = machines.login_of(connection, context.secrets, machine) if is_same and not request.password else None
-        return old, login.password if login else request.password or ""
+        needs_password = is_same and not request.password and (has_login or request.node)
+        login = machines.login_of(connection, context.secrets, machine) if needs_password else None
+        return machine, old, login.password if login else request.password or ""
 
-    bmc = None
-    if request.bmc != "" and (request.bmc, request.user, request.password, request.verify) != (None,) * 4:
-        old, password = await context.read(read)
+    has_login = (request.bmc, request.user, request.password, request.verify) != (None,) * 4
+    (machine, old, password), bmc = await context.read(read), None
+    if request.bmc != "" and (has_login or (request.node and old)):
         if not (url := request.bmc or (old.url if old else "")):
             raise RequestError(f"machine {request.name} has no BMC; give its URL, user and password")
         verify = request.verify or (old.verify if old and old.url[:4] == url.strip()[:4] else "")
         bmc = await _try(url, request.user or (old.user if old else ""), password, verify)
-    change = replace(request, node=request.node and await _checked_node(context, request.node))
-    return await context.request(lambda transaction: _apply(transaction, context, change, bmc))
+    if request.node is None:
+        if bmc and machine.node:
+            _check_power(
+                next((each for each in await site_of(context.tools).nodes() if each.name == machine.node), None), bmc
+            )
+        return await context.request(lambda transaction: _apply(transaction, context, request, bmc))
+    change = replace(request, node=await _checked_node(context, request.node, bmc))
+    nonces = (await last_nonce(context.tools, machine.id),)
+
+    def link(transaction: TransactionContext) -> MachineDetails:
+        """The operator's word also stands for what a restored database has missed."""
+        change_machine(transaction.connection, machine.id, transaction.now_s, nonces=nonces)
+        return _apply(transaction, context, change, bmc)
+
+    return await context.request(link)
 
 
-async def _checked_node(context: Context, name: str) -> str:
+async def _checked_node(context: Context, name: str, bmc: _TriedBmc | None) -> str:
     nodes = await site_of(context.tools).nodes() if name else ()
-    found = next((node.name for node in nodes if name.strip().lower() in (node.name, node.address)), "")
+    found = next((node for node in nodes if name.strip().lower() in (node.name, node.address)), None)
     if name and not found:
         raise RequestError(f"there is no node {short(name)!r}; `ringstead node list` shows them")
-    return found
+    _check_power(found, bmc)
+    return found.name if found else ""
+
+
+def _check_power(node: SiteNode | None, bmc: _TriedBmc | None) -> None:
+    """Fencing through another machine's BMC would declare a running host dead."""
+    if node and node.is_up and bmc and bmc.is_off:
+        raise RequestError(
+            f"{bmc.login.address} says that its machine is off, so it is not the BMC of the running {node.name}"
+        )
 
 
 def _apply(
@@ -142,7 +166,7 @@ def _apply(
         and isinstance(host := machines.other_holder(connection, machine.id, bmc.login.address), HostRecord)
     ):
         node = host.name if host in machines.hosts_of(connection, host.name) else None
-    if node is not None and node != machine.node:
+    if node or (node == "" and (machine.node or machine.setup.is_invited)):
         _link(transaction, context, machine, node)
     if bmc is not None or change.bmc == "":
         _set_bmc(transaction, context, machine, bmc)
@@ -177,14 +201,19 @@ def _set_bmc(transaction: TransactionContext, context: Context, machine: Machine
 def _link(transaction: TransactionContext, context: Context, machine: MachineRecord, node: str) -> None:
     """A host's BMC passes to its machine."""
     connection = transaction.connection
-    if node and (others := store.all_of(connection, MachineRecord, node=node)):
+    if node and (
+        others := [each for each in store.all_of(connection, MachineRecord, node=node) if each.id != machine.id]
+    ):
         raise WrongStateForThis(f"node {node} is machine {others[0].name}")
     for host in machines.hosts_of(connection, node):
         machines.move_bmc(connection, context.secrets, host.id, machine.id, host.name)
     bmc = store.find(connection, BmcRecord, machine.id)
     driver = BmcAddress.parse(bmc.url).protocol if bmc else machine.driver
     state = MachineState.NODE if node else MachineState.DEPLOYED  # it still has a system
-    change_machine(connection, machine.id, transaction.now_s, node=node, state=state, driver=driver)
+    setup = replace(machine.setup, is_invited=False)
+    change_machine(
+        connection, machine.id, transaction.now_s, node=node, state=state, driver=driver, setup=setup, fault=""
+    )
 
 
 def _approve(transaction: TransactionContext, machine: MachineRecord, text: str) -> None:

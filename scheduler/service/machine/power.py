@@ -15,7 +15,7 @@ from scheduler.bmc.login import BmcLogin
 from scheduler.errors import RequestError
 from scheduler.metal.installers import RUNNING_S, Fleet
 from scheduler.metal.machines import change_machine, find_machine, login_of
-from scheduler.metal.power import stop_if_allowed
+from scheduler.metal.power import check_known, stop_if_allowed
 from scheduler.records import store
 from scheduler.records.machines import FAKE_DRIVER, InstallerRecord, MachineRecord
 from scheduler.requests.answers.machines import MachineDetails
@@ -57,6 +57,8 @@ async def power_machine(request: PowerMachine, context: Context) -> MachineDetai
             await stop_if_allowed(context.tools, machine)
         raise WrongStateForThis(f"machine {machine.name} has no BMC: {_BUTTONS[request.change]}")
     else:
+        if stops and not request.force:
+            await check_known(context.tools, machine)
         seen = await _switch(request, context, machine, login)
 
     def record(connection: Connection) -> MachineDetails:

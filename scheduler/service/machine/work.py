@@ -21,8 +21,8 @@ from scheduler.metal import installers
 from scheduler.metal.config_drive import ROOM_BYTES, seal_drives
 from scheduler.metal.disks import Consent
 from scheduler.metal.join_plan import JoinPlanner
-from scheduler.metal.machines import change_machine, find_machine, hosts_of, login_of, node_of
-from scheduler.metal.power import site_of
+from scheduler.metal.machines import change_machine, find_machine, hosts_of, login_of, node_of, release_address
+from scheduler.metal.power import check_known, site_of
 from scheduler.metal.site import BootService, SiteNode, SiteUnavailable
 from scheduler.metal.tasks import marks
 from scheduler.networks.layout import read_port
@@ -43,7 +43,7 @@ from scheduler.service.machine.details import machine_details
 from scheduler.service.machine.enrolment import check_unprotected
 from scheduler.service.service import Context, handles
 from scheduler.tasks import tasks
-from scheduler.tasks.task_data.machines import MachineData
+from scheduler.tasks.task_data.machines import Earlier, MachineData
 from scheduler.transactions.operations import Busy, TransactionContext, WrongStateForThis
 
 State = MachineState
@@ -123,8 +123,10 @@ class _Subject:
                 raise WrongStateForThis(f"machine {machine.name} has neither a BMC nor a known MAC; {advice}")
             return
         uses_media(machine, self.service)
-        is_off = await power.connect(self.login).is_off()
-        if not (is_off or may_restart or self.shown.key or machine.state in _FAILED):
+        if self.shown.key or await power.connect(self.login).is_off():
+            return
+        await check_known(self.context.tools, machine)
+        if not (may_restart or machine.state in _FAILED):
             advice = f"shut it down, or run `ringstead machine inspect {machine.name} --restart`"
             raise WrongStateForThis(f"machine {machine.name} is on, and may be in use; {advice}")
 
@@ -147,8 +149,10 @@ class _Subject:
             check(transaction)
             self._check_others(connection, data)
             more = MachineData(nonce=transaction.new_id(), earlier_mark=mark, has_bmc=self.login is not None)
-            transaction.submit(kind, machine.id, NO_PROJECT, **{**data, **replace(more, was=machine.state.value)})
-            change_machine(connection, machine.id, now_s, state=state, fault="")
+            earlier = Earlier(state=machine.state, disks=machine.disks, image_id=machine.image_id, setup=machine.setup)
+            transaction.submit(kind, machine.id, NO_PROJECT, **{**data, **replace(more, earlier=earlier)})
+            nonces = (mark.partition("/")[0], more.nonce)
+            change_machine(connection, machine.id, now_s, state=state, fault="", nonces=nonces)
             return machine_details(connection, machine.id, now_s)
 
         return await self.context.request(submit)
@@ -205,6 +209,9 @@ async def deploy_machine(request: DeployMachine, context: Context) -> MachineDet
     if subject.is_fake:
         return await subject.submit("machine-deploy", State.DEPLOYING, data)
     subject.check_no_node()
+    if (request.user_data or request.config_drive) and not (subject.login or subject.shown.is_approved):
+        advice = f"boot the installer, and run `ringstead machine approve KEY {machine.name}`"
+        raise WrongStateForThis(f"user data goes only to an approved installer; {advice}")
     image = await context.read(lambda each: references.find_image(each, request.image, request.project or None))
     check_image(image, machine.hardware.inventory)
     subject.check_disks([request.disk], request.erase_devices, image.disk_bytes + ROOM_BYTES)
@@ -283,8 +290,8 @@ async def _planner(subject: _Subject, erase_devices: Sequence[str], replaces: st
             f"the disks of machine {machine.name} are unknown; run `ringstead machine inspect` first"
         )
     planner = JoinPlanner(machine, machine.hardware.inventory, subject.nodes, subject.service, erase_devices, replaces)
-    if planner.reinstalled:
-        await subject.context.read(lambda connection: _check_empty(connection, machine.node))
+    if own := planner.own:
+        await subject.context.read(lambda connection: _check_empty(connection, own.name))
     return planner
 
 
@@ -322,12 +329,12 @@ async def join_machine(request: JoinMachine, context: Context) -> MachineDetails
     disks = (setup.system_disk, *setup.data_disks)
     data = MachineData(key=request.key, setup=setup, disks=disks, erase_devices=request.erase_devices)
     data = replace(data, ends_as=State.NODE.value, fails_as=State.JOIN_FAILED.value)
-    node = planner.own.name if planner.own else ""
+    data = replace(data, node=planner.own.name if planner.own else "")
 
     def approve(transaction: TransactionContext) -> None:
-        change_machine(
-            transaction.connection, subject.machine.id, transaction.now_s, approved_key=request.key, node=node
-        )
+        connection, machine_id = transaction.connection, subject.machine.id
+        change_machine(connection, machine_id, transaction.now_s, approved_key=request.key)
+        release_address(connection, machine_id, setup.address.partition("/")[0], transaction.now_s)
 
     return await subject.submit("machine-join", State.JOINING, data, approve)
 

@@ -5,8 +5,19 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from scheduler.records.machines import NodeSetup
+from scheduler.records.json_fields import JsonFields
+from scheduler.records.machines import MachineState, NodeSetup
 from scheduler.records.types import TaskData
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Earlier(JsonFields):
+    """The machine before the task. It is so again after a task that has written nothing."""
+
+    state: MachineState = MachineState.ENROLLED
+    disks: tuple[str, ...] = ()
+    image_id: str = ""
+    setup: NodeSetup = field(default_factory=NodeSetup)
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -22,10 +33,10 @@ class MachineData(TaskData):
     earlier_calls: Mapping[str, int] = field(default_factory=dict)
     """The `call_count` of each installer that claimed to be the machine when its power was off."""
     has_bmc: bool = False
-    was: str = ""
     ends_as: str = ""
     fails_as: str = ""
-    """The machine's state before and afterwards."""
+    """The machine's state afterwards."""
+    earlier: Earlier = field(default_factory=Earlier)
     erase_devices: tuple[str, ...] = ()
     disks: tuple[str, ...] = ()
     is_quick: bool = False
@@ -34,4 +45,4 @@ class MachineData(TaskData):
     """Sealed; see `scheduler.metal.config_drive`."""
     setup: NodeSetup | None = None
     node: str = ""
-    """What a join has made of it."""
+    """The node that the machine was before a join, and then the one that it has become."""

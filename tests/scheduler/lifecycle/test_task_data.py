@@ -72,7 +72,7 @@ RELEASED: list[tuple[str, type[TaskData], dict[str, Any]]] = [
     ("machine-inspect machine-deploy machine-erase machine-join", machines.MachineData, {
         "nonce": "n", "earlier_mark": "m/ended", "key": "k", "earlier_calls": {"j": 2}, "has_bmc": True, "ends_as": "node",
         "fails_as": "join failed", "erase_devices": [], "disks": ["S1"], "is_quick": False, "image": "i", "drives": "d",
-        "setup": {"zone": "z2", "system_disk": "S1"}, "node": "n4", "was": "available",
+        "setup": {"zone": "z2", "system_disk": "S1"}, "node": "n4", "earlier": {"state": "available"},
     }),
     ("drain level", hosts.HostsData, {"hosts": ["h1"], "any_zone": False}),
     ("drain", hosts.DrainProgress, {"stranded": {}, "children": [], "moved": 0, "failed": ["s"], "looks": 1, "stuck": []}),

@@ -116,6 +116,8 @@ class ModelMachine:
         self.disks = {serial: Disk(f"/dev/{serial}", serial, size_gb * GB) for serial, size_gb in disks.items()}
         self.password, self.bmc_is_up, self.has_cable, self.device, self.media = "secret", True, True, "", ""
         self.is_on, self.runs, self.secret, self.node, self.screen = False, "", "", "", ""
+        self.refusal = ""
+        """Why its installer writes nothing."""
         self.orders: list[Order] = []
         self.on_event: Callable[[str, str], None] = lambda kind, subject: None
         self._life, self._boots = trio.CancelScope(), itertools.count()
@@ -231,6 +233,9 @@ class ModelMachine:
         with scope:
             self.on_event("order", order.id)
             error = ""
+            if self.refusal and not (order.join or order.leave):
+                self._report = Report(order.id, is_ended=True, error=self.refusal, is_untouched=True)
+                return
             if image := order.write_image:
                 await self._write(image.disk.serial, ("mbr", image.image.path), "image")
             elif erase := order.erase:

@@ -239,3 +239,67 @@ async def test_a_power_cut_in_the_first_boot_is_followed_by_a_second_try(rig: Ri
     model.press()
     assert (await rig.settled("a")).record.state is MachineState.NODE
     assert [*rig.site.members] == ["n1", "n2", "n3", model.node]
+
+
+async def test_a_disk_that_the_installer_refused_is_not_erased_later(rig: Rig, autojump_clock) -> None:
+    """And a rebuild that has written nothing leaves the machine deployed."""
+    model = await rig.enrol("a")
+    model.refusal = "its sectors are too large"
+    assert (await rig.do(replace(DEPLOY, disk="a-HDD1"))).record.fault == model.refusal
+    model.refusal = ""
+    assert (await rig.do(DEPLOY)).record.disks == ("a-SSD",)
+    model.refusal = "no"
+    rebuilt = (await rig.do(replace(DEPLOY, rebuild=True))).record
+    assert (rebuilt.state, rebuilt.fault, rebuilt.disks) == (MachineState.DEPLOYED, "no", ("a-SSD",))
+
+
+async def test_user_data_needs_an_approved_installer(rig: Rig, autojump_clock) -> None:
+    """Without a BMC, only the operator can approve a new boot."""
+    (await rig.enrol("a", has_bmc=False)).press()
+    await trio.sleep(30)
+    assert "only to an approved installer" in str(await rig.attempt(DEPLOY))
+    assert not (await rig.do(replace(DEPLOY, user_data=b""))).record.fault
+
+
+async def test_a_failed_join_does_not_claim_a_later_node_at_its_address(rig: Rig, autojump_clock) -> None:
+    """It had a token, but did not use it."""
+    model = await rig.enrol("a")
+    model.on_event = lambda kind, subject: model.unplug() if "/join/" in subject else None
+    model._join = lambda order: trio.sleep_forever()
+    assert (await rig.join("a", zone="z4", address="192.0.2.50")).record.state is MachineState.JOIN_FAILED
+    await rig.enrol("b")
+    assert not (await rig.join("b", zone="z4", address="192.0.2.50")).record.fault
+    assert "has the address 192.0.2.50" in str(await rig.attempt(machines.PlanJoin("a", "z4")))
+    assert not (await rig.do(machines.UndeployMachine("a"))).record.fault
+
+
+async def test_a_reinstallation_asks_about_a_device_that_it_cannot_find(rig: Rig, autojump_clock) -> None:
+    """It may be a folder on the system disk."""
+    model = await a_node(rig)
+    model.disks["a-HDD2"] = replace(model.disks["a-HDD2"], device=UNKNOWN_DEVICE)
+    refused = (await rig.join("a")).record
+    assert (refused.state, "add --erase-device a-SSD" in refused.fault) == (MachineState.NODE, True)
+    assert not (await rig.join("a", erase_devices=("a-SSD",))).record.fault
+    assert model.orders[-3].install_node.kept == ("a-HDD1",)
+
+
+async def test_a_database_that_has_missed_a_join_does_not_stop_the_node(rig: Rig, autojump_clock) -> None:
+    """Until the operator tells it which node that is."""
+    model = await rig.enrol("a")
+    older = rig.world.save()
+    await rig.join("a", zone="z4")
+    rig.restart(older)
+    for request in (machines.PowerMachine("a", "off"), machines.InspectMachine("a", restart=True)):
+        assert "database is older than the last work" in str(await rig.attempt(request))
+    await rig.ask(machines.SetMachine("a", node=model.node))
+    assert (await rig.ask(machines.PowerMachine("a", "off"))).record.power == "off"
+
+
+async def test_a_running_node_refuses_a_bmc_that_is_off(rig: Rig, autojump_clock) -> None:
+    """Fencing would cut the wrong power."""
+    url = rig.model("a").url
+    assert "not the BMC of the running n2" in str(
+        await rig.attempt(machines.AddMachine("a", url, "admin", "secret", node="n2"))
+    )
+    await rig.ask(machines.AddMachine("a", url, "admin", "secret"))
+    assert "not the BMC of the running n2" in str(await rig.attempt(machines.SetMachine("a", node="n2")))
