@@ -56,8 +56,9 @@ class Ipmi:
     async def set_boot_device(self, device: str, *, is_persistent: bool, is_uefi: bool | None = None) -> None:
         with suppress(_Refused):
             await self._raw(*_KEEP_BOOT_FLAGS)
-        if is_uefi is None:
-            is_uefi = bool((await self._boot_flags())[0] & _UEFI)
+        if is_uefi is None:  # the request must name a mode, and many servers have only UEFI
+            now, _ = await self._boot_flags()
+            is_uefi = bool(now & _UEFI or not now & _VALID)
         flags = _VALID | _PERSISTENT * is_persistent | _UEFI * is_uefi
         await self._raw(*_SET_BOOT_FLAGS, flags, _DEVICES[device], 0, 0, 0)
 
