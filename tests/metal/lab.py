@@ -25,12 +25,12 @@ from pathlib import Path
 import pytest
 
 from ringstead.one_machine.hosts.mounts import QEMU_ID
-from ringstead.one_machine.hosts.namespaces import kill_inside
+from ringstead.one_machine.hosts.namespaces import SYSTEM_PATH, kill_inside
 from tests.nodes.checker import Checker
 from tests.nodes.cloud_site import CloudNode, CloudSite
 from tests.nodes.site import QUICK, tokens_in
 from tests.support import bmcs
-from tests.support.guest import built
+from tests.support.guest import ROOT, built, demo_image
 from tests.support.hosts import BRIDGE, TestHost, TestHosts, needs_hosts
 from tests.support.sizes import full_size_only
 from tests.support.waiting import until
@@ -39,6 +39,8 @@ LAB_MARKS = [pytest.mark.cluster, pytest.mark.slow, full_size_only, needs_hosts,
 BOOT_S = 900
 """Only ends a wait for an emulated machine that would never end."""
 DHCP_RANGE = "10.231.2.1-10.231.2.200"
+ENVIRONMENT = {"PATH": SYSTEM_PATH, "PYTHONPATH": str(ROOT)}
+"""For programs on a node."""
 _URI = "qemu:///system"
 _CPU_FEATURES = ("rdrand", "ssse3", "sse4.1", "sse4.2", "popcnt")
 """Beside those of `qemu64`, for which Linux turns on the fewest of its slow defences."""
@@ -187,6 +189,16 @@ class Lab(CloudSite):
             emulator = bmcs.sushy(self.hosts.folder / "redfish", self.rack.address, backend, inside)
             self._redfish = self._stack.enter_context(emulator)
         return self._redfish
+
+    def cloud_image(self) -> Path:
+        """The demo image as qcow2, changed to look for its config drive where cloud-init finds it: on its own disk."""
+        raw, image = self.hosts.folder / "cloud.raw", self.hosts.folder / "cloud.qcow2"
+        subprocess.run(["qemu-img", "convert", "-O", "raw", demo_image(), raw], check=True)
+        data, searched = raw.read_bytes(), b"/dev/vd[b-z]1 /dev/xvd[b-z]1"
+        assert searched in data
+        raw.write_bytes(data.replace(searched, b"/dev/vda[3-9]".ljust(len(searched))))
+        subprocess.run(["qemu-img", "convert", "-f", "raw", "-O", "qcow2", raw, image], check=True)
+        return image
 
     def checker(self, address: str) -> Checker:
         """An S3 client on the switch, for the node at this address."""
