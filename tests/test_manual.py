@@ -156,7 +156,12 @@ def test_settings_files_are_valid(page: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("page", "heading"), [("operation/troubleshooting.md", "## By message"), ("operation/xen.md", "## Messages")]
+    ("page", "heading"),
+    [
+        ("operation/troubleshooting.md", "## By message"),
+        ("operation/xen.md", "## Messages"),
+        ("how-to/machines.md", "## Failures"),
+    ],
 )
 def test_messages_exist(page: str, heading: str) -> None:
     """Each message that a page explains is one that the product has."""

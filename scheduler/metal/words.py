@@ -32,7 +32,9 @@ def contents_text(disk: Disk) -> str:
     if disk.device == UNKNOWN_DEVICE:
         return "unreadable, may hold a Ringstead device"
     ours = [f"Ringstead device {disk.device}"] * bool(disk.device) + ["a node's system"] * disk.is_system
-    return "empty" if is_empty(disk) else ", ".join(ours or disk.contents)
+    if disk.is_spare and not ours:  # not "empty": a node's inventory is from before its first boot
+        return "formatted for a node's data"
+    return ", ".join(ours or disk.contents) or "empty"
 
 
 def disk_uses(setup: NodeSetup) -> dict[str, str]:

@@ -150,6 +150,7 @@ async def show(visit: Visit) -> Page:
         subtitle=_state(machine),
         buttons=[Button(path, {"name": record.id}) for path in _ACTIONS if _offers(machine, path)],
         crumbs=[Link("Machines", "/machines")],
+        styles=["screen.css"],
     )
 
 

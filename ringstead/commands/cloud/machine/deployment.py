@@ -76,13 +76,17 @@ def undeploy(
 ) -> None:
     """Erase the disks that were written, and free the machine."""
     record = session.send(ShowMachine(name), typed=True).record
-    serials = dict.fromkeys((*record.disks, *disks), "erased")
-    if serials and (inventory := record.hardware.inventory):
+    inventory = record.hardware.inventory
+    gone = [each for each in record.disks if inventory and all(disk.serial != each for disk in inventory.disks)]
+    serials = dict.fromkeys((*(each for each in record.disks if each not in gone), *disks), "erased")
+    if serials and inventory:
         with for_people(session):
             print_disks(inventory, serials)
     confirm(safe_text(f"Stop what runs on {record.name}, and erase {', '.join(serials)}?"), yes=yes or not serials)
     started = session.send(UndeployMachine(name, disks, quick, erase_devices), typed=True)
-    finish(session, started, "is available" + f"; erased{' quickly' * quick}: {', '.join(serials)}" * bool(serials))
+    results = {f"erased{' quickly' * quick}": list(serials), "not found, and not erased": gone}
+    parts = [f"{what}: {', '.join(which)}" for what, which in results.items() if which]
+    finish(session, started, "; ".join(["is available", *parts]))
 
 
 COMMANDS = (deploy, undeploy)

@@ -8,6 +8,7 @@ Invariant: an installer that no BMC has started gets the join token only if a pe
 from __future__ import annotations
 
 import json
+import re
 import uuid
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from ring.messages import short
 from ringstead.commands.cloud.logins import FILE
 from ringstead.commands.cloud.machine.enrolment import needs_inspection
 from ringstead.commands.cloud.machine.following import failure_text, follow_all, started_text
@@ -174,9 +176,9 @@ def join(
         _prepare_file(run, file, keys_of)
     elif file is None and name is not None:
         key = parse_key(fields.pop("key")) if "key" in fields else ""
-        run.wanted = [PlanJoin(name, **fields | {"ssh_keys": keys_of(options["ssh_keys"])})]
+        wanted = PlanJoin(name, **fields | {"ssh_keys": keys_of(options["ssh_keys"])})
         details = session.send(ShowMachine(name), typed=True)
-        _need_zone(run.wanted[0], details.record.node, "--zone")
+        run.wanted = [_with_zone(wanted, details.record.node, "--zone")]
         run.prepare(details, key)
     else:
         raise UsageError("give either NAME with its options, or --file")
@@ -191,10 +193,14 @@ def join(
         click.echo(json.dumps(results if file else results[0]))
 
 
-def _need_zone(wanted: PlanJoin, node: str, option: str) -> None:
-    """The controller checks this too, but only after the inspection."""
+def _with_zone(wanted: PlanJoin, node: str, option: str) -> PlanJoin:
+    """The controller checks the zone too, but only after the inspection. A bare number is taken, as by `node join`."""
     if not (wanted.zone or wanted.replaces or node):
         raise UsageError(f"machine {wanted.name} needs {option}, such as z2")
+    zone = wanted.zone.strip().lower()
+    if zone and not re.fullmatch(r"(r[0-9]+z|z)?[0-9]+", zone):
+        raise UsageError(f"machine {wanted.name}: {short(zone)!r} is not a zone; write z2, or r1z2 with a region")
+    return replace(wanted, zone="z" * zone.isdigit() + zone)
 
 
 def _prepare_file(run: _Run, file: Path, keys_of: Callable[[tuple[str, ...]], tuple[str, ...]]) -> None:
@@ -208,8 +214,8 @@ def _prepare_file(run: _Run, file: Path, keys_of: Callable[[tuple[str, ...]], tu
         if details and details.record.state.value in ("node", "joining"):
             run.tell(f"machine {name} is {'joining' if details.work else 'a node'} already, and is skipped")
             continue
-        _need_zone(entry.wanted, details.record.node if details else "", "a zone")
-        wanted = replace(entry.wanted, ssh_keys=keys_of(entry.wanted.ssh_keys))
+        wanted = _with_zone(entry.wanted, details.record.node if details else "", "a zone")
+        wanted = replace(wanted, ssh_keys=keys_of(wanted.ssh_keys))
         request = ShowMachine(name) if details else replace(entry.enrolment(), id=str(uuid.uuid4()))
         if run.dry_run and not (details and details.record.hardware.inventory):
             run.tell(f"machine {name} has no plan yet: it would first be {'' if details else 'enrolled and '}inspected")

@@ -26,7 +26,7 @@ class _PowerCommand(click.Command):
 @click.command(cls=_PowerCommand)
 @click.argument("name")
 @click.argument("change", type=click.Choice(_CHANGES), required=False)
-@click.option("--force", is_flag=True, help="Switch a node off although `node may-stop` objects.")
+@click.option("--force", is_flag=True, help="Switch it off even if it is a node that the cluster needs.")
 @pass_session
 def power(session: Session, name: str, change: str | None, force: bool) -> None:
     """Show or switch a machine's power.

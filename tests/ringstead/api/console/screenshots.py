@@ -4,6 +4,7 @@
     python -m tests.ringstead.api.console.screenshots diagram          only that of the networks
     python -m tests.ringstead.api.console.screenshots matrix FOLDER    every page, and the console's speed
     python -m tests.ringstead.api.console.screenshots databases FOLDER only the pages of database instances
+    python -m tests.ringstead.api.console.screenshots machines FOLDER  only the pages of physical machines
     python -m tests.ringstead.api.console.screenshots speed            the speed alone
 
 The matrix follows links from the first page, with zero, ten and ten thousand items, at three widths, light and dark. It
@@ -31,6 +32,7 @@ from ringstead.api.console.cluster.survey import FRESH_S
 from tests.ringstead.api.console import sample_data
 from tests.ringstead.api.console.browser import CHROMIUM, TIMEOUT_MS, Tab, chromium
 from tests.ringstead.api.console.database_sample import DatabaseSample, served_databases
+from tests.ringstead.api.console.machine_sample import MachineSample, served_machines
 from tests.ringstead.api.console.network_sample import Sample, sample_for_browser
 from tests.support.cluster import TestCluster
 
@@ -156,16 +158,26 @@ def inspect_databases(folder: Path) -> int:
     """They need libvirt hosts, so they have a cloud of their own; -> the number of faults."""
     tabs = {f"shop-{tab}": f"/{tab}?name=shop" for tab in ("show", "backups", "contents", "settings", "metrics", "log")}
     paths = {"list": "", **tabs, "troubled": "/show?name=reports", "deleted": "/backups?name=wiki"}
+    return inspect_sample(folder, "databases", paths, DatabaseSample.add_shop, served_databases)
+
+
+def inspect_machines(folder: Path) -> int:
+    """They need installers that call, so they have a cloud of their own; -> the number of faults."""
+    paths = {"list": "", **{name: f"/show?name={name}" for name in ("joining", "failed", "manual")}}
+    return inspect_sample(folder, "machines", paths, MachineSample.add_rack, served_machines)
+
+
+def inspect_sample(folder: Path, area: str, paths: dict[str, str], fill, served) -> int:
     with (
         tempfile.TemporaryDirectory() as data,
-        sample_for_browser(Path(data), DatabaseSample.add_shop, served_databases) as cluster,
+        sample_for_browser(Path(data), fill, served) as cluster,
         chromium() as browser,
     ):
         tab, fault_count = Tab(browser, cluster), 0
         tab.sign_in()
         for name, path in paths.items():
-            tab.open(f"/databases{path}")
-            fault_count += inspect(tab, folder, f"databases-{name}", axe=True)
+            tab.open(f"/{area}{path}")
+            fault_count += inspect(tab, folder, f"{area}-{name}", axe=True)
     return fault_count
 
 
@@ -243,7 +255,7 @@ def matrix(folder: Path, items: str | None) -> None:
             if count == sample_data.MANY:
                 measure_lists(tab, LONG_LISTS)
             fault_count += sum(inspect(tab, folder / str(count), name, axe=count == 10) for name in pages(tab))
-    fault_count += inspect_databases(folder / "10") if 10 in stages else 0
+    fault_count += inspect_databases(folder / "10") + inspect_machines(folder / "10") if 10 in stages else 0
     if fault_count:
         raise click.ClickException(f"{fault_count} faults")
 
@@ -253,6 +265,14 @@ def matrix(folder: Path, items: str | None) -> None:
 def databases(folder: Path) -> None:
     """Photograph and check the pages of database instances."""
     if fault_count := inspect_databases(folder):
+        raise click.ClickException(f"{fault_count} faults")
+
+
+@main.command()
+@click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
+def machines(folder: Path) -> None:
+    """Photograph and check the pages of physical machines."""
+    if fault_count := inspect_machines(folder):
         raise click.ClickException(f"{fault_count} faults")
 
 
