@@ -50,6 +50,8 @@ CHANGING: Final = frozenset({
     # These hand out keys or access.
     "backup cluster", "key backup", "node token", "server console",
 })  # fmt: skip
+ON_THIS_NODE: Final = ("node ", "machine image", "machine netboot ")
+"""How the commands begin that take no `--data`, because they are about this machine's node."""
 READING_WITH_ONLY: Final[Mapping[str, tuple[str, ...]]] = {
     "backup compare": ("target", "verify", "objects"),
     "backup replicate": ("wait",),

@@ -19,6 +19,7 @@ import click
 from click.core import ParameterSource
 
 from ringstead.commands.audit.arguments import arguments_text
+from ringstead.commands.audit.kinds import ON_THIS_NODE
 from ringstead.processes.audit_spool import SpoolFile, wake_collectors
 
 _INTERRUPTED: Final = {"status": 499, "message": "The command was interrupted. It may have made its change."}
@@ -101,7 +102,7 @@ def _run_folder(ctx: click.Context, command: str) -> Path | None:
     """The services' `socket_dir`; None if the command is about no cluster on this machine. Raises OSError."""
     if config := _path_option(ctx, "config"):
         return _path_setting(config, "socket_dir", Path("run"))
-    if command.startswith("node "):
+    if command.startswith(ON_THIS_NODE):
         from ringstead.node.location import SYSTEM_STATE, node_file
 
         data = _path_setting(node_file(), "state_dir", SYSTEM_STATE)

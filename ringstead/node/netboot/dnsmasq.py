@@ -47,7 +47,7 @@ class Dnsmasq:
             ours, theirs = socket.socketpair()
             with theirs:
                 command = [sys.executable, "-I" if sys.flags.isolated else "-P", "-m", launcher.__name__]
-                self._child = subprocess.Popen(command, stdin=theirs, cwd="/")
+                self._child = subprocess.Popen(command, stdin=theirs.fileno(), cwd="/")
         else:
             ours = socket.socket(socket.AF_UNIX)
             ours.setblocking(False)

@@ -64,7 +64,7 @@ def test_every_changing_command_can_be_recorded(commands):
     """It says which cluster it is about, and has no context of its own that would bypass the hook."""
     for name, command in commands.items():
         assert command.context_class is click.Command.context_class, name
-        if kinds.is_change(name, ["anything"]) and not name.startswith("node "):
+        if kinds.is_change(name, ["anything"]) and not name.startswith(kinds.ON_THIS_NODE):
             assert "data" in {parameter.name for parameter in command.params}, name
 
 
