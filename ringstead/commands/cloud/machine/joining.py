@@ -222,8 +222,8 @@ def _prepare_file(run: _Run, file: Path, keys_of: Callable[[tuple[str, ...]], tu
             continue
         run.wanted.append(wanted)
         steps.append((name, request, entry.key))
-    for name, request, key in steps:
-        run.prepare(run.send(name, request), key)
+    for name, step, key in steps:
+        run.prepare(run.send(name, step), key)
 
 
 def _ask(plans: Sequence[JoinPlan], *, yes: bool, key_option: str) -> None:
