@@ -14,7 +14,6 @@ from urllib.parse import urlsplit
 from tests.ironic.clients import STEP_S_MAX, Admin
 from tests.metal.lab import Lab, Machine, open_lab
 from tests.support import bmcs
-from tests.support.guest import demo_image
 from tests.support.hosts import BRIDGE
 from tests.support.waiting import until
 
@@ -62,19 +61,19 @@ def scenarios(folder: Path) -> None:
 def _prepare(lab: Lab, admin: Admin) -> None:
     """The image, in the store and at a URL, and the switch's network."""
     (served := lab.hosts.folder / "mirror").mkdir()
-    shutil.copy(demo_image(), served / "demo.qcow2")
+    image = Path(shutil.copy(lab.cloud_image(), served / "demo.qcow2"))
     mirror = urlsplit(MIRROR)
     lab.hosts.start_in_switch(
         sys.executable, "-m", "http.server", "-b", mirror.hostname, "-d", served, str(mirror.port)
     )
-    lab.one(f"image create demo {demo_image()} --wait")
+    lab.one(f"image create demo {image} --wait")
     until(lambda: lab.one.json("host list"), "the node is a host", poll_s=1)
     addresses = "--subnet 10.231.0.0/16 --range 10.231.200.1-10.231.200.99"
     lab.one(f"network create rack --pool-network {BRIDGE} --shared --protection none {addresses}")
     admin.configure(
         whole_disk_image_ref=lab.one.json("image show demo")["id"],
         whole_disk_image_url=f"{MIRROR}/demo.qcow2",
-        whole_disk_image_checksum=hashlib.sha256(demo_image().read_bytes()).hexdigest(),
+        whole_disk_image_checksum=hashlib.sha256(image.read_bytes()).hexdigest(),
         enabled_hardware_types="redfish,ipmi",
         enabled_boot_interfaces="ipxe",
         enabled_inspect_interfaces="agent",
