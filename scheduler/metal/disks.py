@@ -16,9 +16,9 @@ from dataclasses import dataclass
 
 from ring.messages import short
 from scheduler.errors import RequestError
-from scheduler.metal.protocol import UNKNOWN_DEVICE, Approval, Disk, Inventory
-from scheduler.metal.site import SiteNode
+from scheduler.installer_protocol import UNKNOWN_DEVICE, Approval, Disk, Inventory
 from scheduler.records.machines import MachineRecord
+from scheduler.tasks.machine_site import SiteNode
 from scheduler.transactions.operations import WrongStateForThis
 
 

@@ -15,8 +15,8 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler.metal import protocol
-from scheduler.metal.protocol import Call, Caller, Inventory, Order
+from scheduler import installer_protocol as protocol
+from scheduler.installer_protocol import Call, Caller, Inventory, Order
 from scheduler.metal.recognition import bounded, owner_of, printable
 from scheduler.records import store
 from scheduler.records.machines import InstallerRecord, InstallerStatus, MachinePortRecord, MachineRecord

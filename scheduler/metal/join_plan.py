@@ -16,13 +16,13 @@ from ring.topology import ZONE_MAX
 from scheduler.errors import RequestError
 from scheduler.first_boot.guest import hostname_for
 from scheduler.first_boot.keys import public_keys
+from scheduler.installer_protocol import Approval, Disk, InstallNode, Inventory, Nic
 from scheduler.metal.disks import Consent, gigabytes, has_device_of
 from scheduler.metal.machines import node_of
-from scheduler.metal.protocol import Approval, Disk, InstallNode, Inventory, Nic
 from scheduler.metal.recognition import check_mac
-from scheduler.metal.site import BootService, SiteNode
 from scheduler.pools.placement_requests import parse_zone
 from scheduler.records.machines import MachineRecord, NodeSetup
+from scheduler.tasks.machine_site import BootService, SiteNode
 from scheduler.transactions.operations import WrongStateForThis
 
 if TYPE_CHECKING:
@@ -153,8 +153,8 @@ class JoinPlanner:
         own, replaced = self.own, self._replaced()
         consent = Consent.of(self.machine, self.nodes, self.erase_devices)
         by_hand = next((disk.serial for disk in self.inventory.disks if own and disk.is_system), "")
-        names = {"leaving": replaced.name if replaced else "", "own_node": own.name if own else ""}
-        return replace(consent, own_system=consent.own_system or by_hand, **names)
+        leaving, own_node = replaced.name if replaced else "", own.name if own else ""
+        return replace(consent, own_system=consent.own_system or by_hand, leaving=leaving, own_node=own_node)
 
     def _is_free(self, disk: Disk) -> bool:
         is_unique = sum(other.serial == disk.serial for other in self.inventory.disks) == 1

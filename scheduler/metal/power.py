@@ -11,8 +11,8 @@ from typing import Final
 import trio
 
 from scheduler.metal.machines import node_of
-from scheduler.metal.site import Site
 from scheduler.records.machines import MachineRecord
+from scheduler.tasks.machine_site import Site
 from scheduler.tasks.tools import Tools
 from scheduler.transactions.operations import WrongStateForThis
 

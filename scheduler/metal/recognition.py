@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 
 from ring.messages import short
 from scheduler.errors import RequestError
-from scheduler.metal.protocol import Inventory
+from scheduler.installer_protocol import Inventory
 from scheduler.records.machines import MachineRecord
 
 T = TypeVar("T")
@@ -75,10 +75,10 @@ def printable(text: str) -> str:
 def bounded(value: T) -> T:
     """A value of the protocol with short, printable texts, short lists, and numbers that JSON can hold."""
     made: Any = value
-    if type(value) is str:
-        made = printable(value[:TEXT_CHARACTERS_MAX]).strip()
-    elif type(value) is int:
-        made = min(max(value, 0), 2**53)
+    if type(made) is str:
+        made = printable(made[:TEXT_CHARACTERS_MAX]).strip()
+    elif type(made) is int:
+        made = min(max(made, 0), 2**53)
     elif isinstance(value, tuple):
         made = tuple(map(bounded, value[:ITEMS_MAX]))
     elif is_dataclass(value) and not isinstance(value, type):

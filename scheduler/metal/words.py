@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from scheduler.metal.protocol import Disk, Inventory
+    from scheduler.installer_protocol import Disk, Inventory
     from scheduler.records.machines import NodeSetup
 
 
@@ -27,7 +27,7 @@ def is_empty(disk: Disk) -> bool:
 
 
 def contents_text(disk: Disk) -> str:
-    from scheduler.metal.protocol import UNKNOWN_DEVICE
+    from scheduler.installer_protocol import UNKNOWN_DEVICE
 
     if disk.device == UNKNOWN_DEVICE:
         return "unreadable, may hold a Ringstead device"

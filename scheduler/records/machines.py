@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any, Final
 
-from scheduler.metal.protocol import Caller, Inventory, Report
+from scheduler.installer_protocol import Caller, Inventory, Report
 from scheduler.records.json_fields import JsonFields
 
 FAKE_DRIVER: Final = "fake-hardware"

@@ -212,6 +212,6 @@ class ChooseBoot(Request[bool], action="machine.choose-boot", reads=True):
 
 
 class InstallerCall(Request[str], action="machine.call"):
-    """A `scheduler.metal.protocol.Call`, answered with a `Reply`. Both are JSON. A boot server passes it on."""
+    """A `scheduler.installer_protocol.Call`, answered with a `Reply`. Both are JSON. A boot server passes it on."""
 
     call: str = field(repr=False)

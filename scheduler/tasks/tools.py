@@ -48,8 +48,8 @@ if TYPE_CHECKING:  # commands import this module, and must not load numpy
     from scheduler.backups.replica import OpenBucket
     from scheduler.backups.repository import BackupStore
     from scheduler.claims.booking import Booked
-    from scheduler.metal.site import Site
     from scheduler.placement.moves import Move, MovePlan
+    from scheduler.tasks.machine_site import Site
 
 LACKS: Final = "lacks"
 """The key of `TaskData.lacks`, which is CAPACITY or QUOTA. A released name."""

@@ -21,7 +21,7 @@ from ringstead.api.baremetal.forms import (
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
-from scheduler.metal.protocol import Inventory
+from scheduler.installer_protocol import Inventory
 from scheduler.records.machines import MachineState
 from scheduler.requests.answers.machines import MachineDetails
 from scheduler.service.machine.entries import entry_of

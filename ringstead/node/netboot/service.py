@@ -12,10 +12,11 @@ from __future__ import annotations
 import base64
 import fcntl
 import socket
+from collections.abc import Collection
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from functools import partial
-from ipaddress import IPv4Interface
+from ipaddress import IPv4Address, IPv4Interface
 from typing import Any, Final
 
 import trio
@@ -60,6 +61,15 @@ def find_interface(name: str) -> tuple[int, IPv4Interface | None]:
     return index, None
 
 
+def boot_interface(named: str, own_address: str, others: Collection[str]) -> str:
+    """A node without an interface of that name takes the one with its address, if that is on the others' boot network."""
+    for name in () if find_interface(named)[0] else (name for _, name in socket.if_nameindex()):
+        own = find_interface(name)[1]
+        if own and str(own.ip) == own_address and any(IPv4Address(each) in own.network for each in others):
+            return name
+    return named
+
+
 class BootService:
     """Its servers run in `nursery`. `state` is for `machine netboot show`, `status` and the controller."""
 
@@ -93,6 +103,9 @@ class BootService:
         if self._record.dhcp != before.dhcp or trio.current_time() > self._retry_s:
             self._failure = ""
         settings, installer, own_address = self._record.dhcp, self._record.installer, self._node.member.place.address
+        if settings:
+            name = boot_interface(settings.interface, own_address, self._record.addresses.values())
+            settings = replace(settings, interface=name)
         index, own = find_interface(settings.interface) if settings else (0, None)
         problems = self._listen({own_address, str(own.ip) if own else own_address} if installer else set())
         is_serving = installer is not None and not problems

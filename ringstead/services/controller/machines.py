@@ -1,4 +1,4 @@
-"""The cluster around the controller, as machines need it (`scheduler.metal.site.Site`).
+"""The cluster around the controller, as machines need it (`scheduler.tasks.machine_site.Site`).
 
 It reads the same stored records, and asks the same agents, as the commands of `ringstead node` do.
 
@@ -34,9 +34,9 @@ from ringstead.one_machine.layout import DataDirectory
 from ringstead.processes.sockets import tcp_address
 from ringstead.settings.config import ServiceConfig
 from scheduler.errors import RequestError
-from scheduler.metal.protocol import Download
-from scheduler.metal.site import BootService, SiteNode, SiteUnavailable
+from scheduler.installer_protocol import Download
 from scheduler.records.types import ImageRecord
+from scheduler.tasks.machine_site import BootService, SiteNode, SiteUnavailable
 
 TOKENS_MAX: Final = 3
 

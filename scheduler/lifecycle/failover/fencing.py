@@ -27,9 +27,9 @@ from scheduler.drivers.fencing import FencingVerbs, Signs, fencing_verbs
 from scheduler.drivers.hypervisor import HostFacts, HypervisorError, WrongState
 from scheduler.errors import SchedulerError
 from scheduler.lifecycle.actions.drain import requests_on
+from scheduler.lifecycle.failover.bmcs import bmc_holder
 from scheduler.lifecycle.failover.rejoining import note_failure
 from scheduler.lifecycle.failover.silence import PollResult, Silence, after_poll
-from scheduler.metal.machines import bmc_holder
 from scheduler.pools.links import PoolLink
 from scheduler.records import store
 from scheduler.records.bmcs import BmcRecord

@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Final
 
 FILES: Final = Path(__file__).with_name("files")
-_METAL: Final = Path(__file__).parents[1]
+_SCHEDULER: Final = Path(__file__).parents[2]
 
 
 def copy_installer(folder: Path) -> None:
     """`scheduler` and `scheduler.metal` become namespace packages, because their own `__init__` files import more."""
-    target = folder / "scheduler/metal"
-    (target / "installer").mkdir(parents=True)
-    for source in (_METAL / "protocol.py", *_METAL.glob("installer/*.py")):
-        shutil.copyfile(source, target / source.relative_to(_METAL))
+    target = folder / "scheduler"
+    (target / "metal/installer").mkdir(parents=True)
+    for source in (_SCHEDULER / "installer_protocol.py", *_SCHEDULER.glob("metal/installer/*.py")):
+        shutil.copyfile(source, target / source.relative_to(_SCHEDULER))

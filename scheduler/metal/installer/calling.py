@@ -14,10 +14,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from scheduler.metal import protocol
+from scheduler import installer_protocol as protocol
+from scheduler.installer_protocol import Call, Caller, Inventory, Order, Reply, Report
 from scheduler.metal.installer.cluster import Cluster
 from scheduler.metal.installer.work import InstallError, Progress, log, read_text
-from scheduler.metal.protocol import Call, Caller, Inventory, Order, Reply, Report
 
 TOO_OLD: Final = "this installer is too old for the order; run `ringstead machine image`, and boot the machine again"
 

@@ -16,9 +16,9 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from typing import Final
 
-from scheduler.metal import protocol
+from scheduler import installer_protocol as protocol
+from scheduler.installer_protocol import Call, Download, Reply
 from scheduler.metal.installer.work import InstallError, Progress, log
-from scheduler.metal.protocol import Call, Download, Reply
 
 _NO_CHECK_TIME: Final = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python does not name."""

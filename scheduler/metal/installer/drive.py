@@ -15,8 +15,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from scheduler.installer_protocol import Disk
 from scheduler.metal.installer.work import MIB, InstallError
-from scheduler.metal.protocol import Disk
 
 SECTOR_BYTES: Final = 512
 BUFFER_BYTES: Final = 4 * MIB

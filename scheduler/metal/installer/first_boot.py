@@ -16,11 +16,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from scheduler.installer_protocol import Caller, Join, Order
 from scheduler.metal.installer.calling import TOO_OLD, Session
 from scheduler.metal.installer.cluster import Cluster
 from scheduler.metal.installer.node_files import FIRST_BOOT_FILE, FirstBoot
 from scheduler.metal.installer.work import InstallError, Progress, log, run
-from scheduler.metal.protocol import Caller, Join, Order
 
 NODE_FILE: Final = "etc/ringstead/node.toml"
 STATE_FOLDERS: Final = ("var/lib/ringstead", "var/lib/ringstead-compute")

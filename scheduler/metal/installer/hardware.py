@@ -7,9 +7,9 @@ import re
 from pathlib import Path
 from typing import Final
 
+from scheduler.installer_protocol import Disk, Inventory
 from scheduler.metal.installer.drive import SECTOR_BYTES
 from scheduler.metal.installer.work import read_text, run
-from scheduler.metal.protocol import Disk, Inventory
 
 SYS: Final = Path("/sys")
 _NO_DISK: Final = re.compile(r"(sr|fd)\d+|mmcblk\d+(boot\d+|rpmb)")

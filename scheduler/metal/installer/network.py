@@ -12,8 +12,8 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
+from scheduler.installer_protocol import Nic
 from scheduler.metal.installer.work import InstallError, log, read_text, run
-from scheduler.metal.protocol import Nic
 
 _NICS: Final = Path("/sys/class/net")
 _DNS: Final = Path("/run/dns")

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Final
 
+from scheduler.installer_protocol import InstallNode
 from scheduler.metal.installer.contents import Area
 from scheduler.metal.installer.work import InstallError
-from scheduler.metal.protocol import InstallNode
 
 FIRST_BOOT_FILE: Final = "var/lib/ringstead-first-boot.json"
 PRIVATE_FILES: Final = (FIRST_BOOT_FILE, "root/.ssh/authorized_keys")

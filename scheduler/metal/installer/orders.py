@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from scheduler.installer_protocol import DATA_LABEL, UNKNOWN_DEVICE, Approval, Disk, Erase, InstallNode, WriteImage
 from scheduler.metal.installer import contents, drive, erasing, layouts, streaming, uefi
 from scheduler.metal.installer.cluster import Cluster, Reader
 from scheduler.metal.installer.contents import MEDIUM_LABEL, Area
@@ -26,7 +27,6 @@ from scheduler.metal.installer.drive import SECTOR_BYTES, Drive
 from scheduler.metal.installer.node_files import PRIVATE_FILES, FirstBoot, mount_points, node_files
 from scheduler.metal.installer.partitions import HEAD_BYTES, Partition, Table
 from scheduler.metal.installer.work import InstallError, Progress, run, size_text
-from scheduler.metal.protocol import DATA_LABEL, UNKNOWN_DEVICE, Approval, Disk, Erase, InstallNode, WriteImage
 
 SYSTEM_BYTES: Final = 8 << 30
 """The smallest system disk of a node."""

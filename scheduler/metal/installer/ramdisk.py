@@ -13,13 +13,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from scheduler.metal import protocol
+from scheduler import installer_protocol as protocol
+from scheduler.installer_protocol import Caller, Disk, Inventory, Leave, Order, Reply
 from scheduler.metal.installer import hardware, network, orders
 from scheduler.metal.installer.calling import TOO_OLD, Session
 from scheduler.metal.installer.cluster import Cluster
 from scheduler.metal.installer.orders import Machine
 from scheduler.metal.installer.work import InstallError, Progress, log, read_text, run
-from scheduler.metal.protocol import Caller, Disk, Inventory, Leave, Order, Reply
 
 _SETTLE_S: Final = 2.0
 """Disks behind USB and some controllers appear a moment after their driver has loaded."""

@@ -12,14 +12,14 @@ import trio
 from sqlalchemy import Connection
 
 from scheduler.bmc import power
-from scheduler.metal.machines import record_inventory
+from scheduler.installer_protocol import Caller, Leave, Order
+from scheduler.metal.machines import is_uefi, record_inventory
 from scheduler.metal.power import stop_if_allowed
-from scheduler.metal.protocol import Caller, Leave, Order
 from scheduler.metal.recognition import has_its_disks
-from scheduler.metal.site import BootService
 from scheduler.metal.tasks import marks
 from scheduler.metal.tasks.work import BOOT_S_MAX, POLL_S, Silence, Work, action
 from scheduler.records.machines import InstallerRecord, MachineRecord
+from scheduler.tasks.machine_site import BootService
 from scheduler.tasks.task_data.machines import MachineData
 from scheduler.tasks.tools import Outcome
 from scheduler.transactions.operations import WrongStateForThis
@@ -46,7 +46,7 @@ async def start_installer(work: Work) -> Outcome:
         await stop_if_allowed(tools, machine, loses_system=loses_system)
         return Outcome()
     bmc, service = power.connect(login), await work.site.boot_service()
-    device, inventory = "cdrom" if uses_media(machine, service) else "pxe", machine.hardware.inventory
+    device = "cdrom" if uses_media(machine, service) else "pxe"
 
     async def switch_off() -> None:
         await work.commit(work.change(approved_key=""))
@@ -56,7 +56,7 @@ async def start_installer(work: Work) -> Outcome:
     earlier = {each.id: each.call_count for each in (await work.fleet()).claimants.get(machine.id, ())}
     if device == "cdrom":
         await bmc.insert_media(service.iso_url)
-    await bmc.set_boot_device(device, is_persistent=False, is_uefi=inventory and inventory.firmware == "uefi")
+    await bmc.set_boot_device(device, is_persistent=False, is_uefi=is_uefi(machine))
     await power.power_on(login)
     return Outcome(data=MachineData(earlier_calls=earlier), changes=[work.change(power="on")])
 
@@ -120,8 +120,7 @@ async def end_installer(work: Work) -> Outcome:
     if login is None and not boots:
         return Outcome()
     if login is not None and boots:
-        is_uefi = (await work.installer()).status.inventory.firmware == "uefi"
-        await power.connect(login).set_boot_device("disk", is_persistent=True, is_uefi=is_uefi)
+        await power.connect(login).set_boot_device("disk", is_persistent=True, is_uefi=is_uefi(work.machine))
     order, silence = Order(work.order_id("leave"), leave=Leave(power_off=login is not None)), Silence()
     had_left = (await work.installer()).status.report.order_id == order.id  # so it may run its own system by now
     await work.give(order, work.change(approved_key=""))

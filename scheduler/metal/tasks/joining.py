@@ -10,12 +10,12 @@ from dataclasses import replace
 
 import trio
 
+from scheduler.installer_protocol import Caller, Join, Order
 from scheduler.metal.join_plan import join_options
-from scheduler.metal.protocol import Caller, Join, Order
-from scheduler.metal.site import SiteNode
 from scheduler.metal.tasks import marks
 from scheduler.metal.tasks.work import BOOT_S_MAX, POLL_S, Silence, Work, action
 from scheduler.records.machines import NodeSetup
+from scheduler.tasks.machine_site import SiteNode
 from scheduler.tasks.task_data.machines import MachineData
 from scheduler.tasks.tools import Outcome
 from scheduler.transactions.operations import WrongStateForThis

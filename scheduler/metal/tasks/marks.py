@@ -15,7 +15,7 @@ Rejected: a mark on the machine's disk. Only the installer could read it, after 
 
 from __future__ import annotations
 
-from scheduler.metal.site import Site
+from scheduler.tasks.machine_site import Site
 from scheduler.tasks.task_data.machines import MachineData
 from scheduler.transactions.operations import WrongStateForThis
 

@@ -17,17 +17,17 @@ from sqlalchemy import Connection
 
 from scheduler.bmc import power
 from scheduler.bmc.login import BmcError, BmcLogin
+from scheduler.installer_protocol import Order
 from scheduler.metal import installers
 from scheduler.metal.installers import Fleet
 from scheduler.metal.machines import change_machine, login_of
 from scheduler.metal.power import site_of
-from scheduler.metal.protocol import Order
-from scheduler.metal.site import Site, SiteUnavailable
 from scheduler.records import store
 from scheduler.records.machines import InstallerRecord, MachineRecord
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import TaskRecord
 from scheduler.tasks.machine import Event
+from scheduler.tasks.machine_site import Site, SiteUnavailable
 from scheduler.tasks.task_data.machines import MachineData
 from scheduler.tasks.task_kinds import Action
 from scheduler.tasks.tools import Change, Job, Outcome

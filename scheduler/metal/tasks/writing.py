@@ -10,11 +10,11 @@ import trio
 from sqlalchemy import Connection
 
 from scheduler.errors import RequestError
+from scheduler.installer_protocol import Erase, Inventory, Order, WriteImage
 from scheduler.metal.config_drive import ROOM_BYTES, open_drives
 from scheduler.metal.disks import Consent
 from scheduler.metal.join_plan import JoinPlanner
 from scheduler.metal.machines import node_of, record_inventory
-from scheduler.metal.protocol import Erase, Inventory, Order, WriteImage
 from scheduler.metal.tasks import marks
 from scheduler.metal.tasks.work import POLL_S, SILENT_S_MAX, Silence, Work, action
 from scheduler.records import store

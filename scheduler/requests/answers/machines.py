@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from scheduler.metal.protocol import Inventory
+from scheduler.installer_protocol import Inventory
 from scheduler.records.bmcs import BmcRecord
 from scheduler.records.machines import MachineRecord, NodeSetup
 

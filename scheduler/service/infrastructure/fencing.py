@@ -13,11 +13,11 @@ from scheduler.drivers.fencing import fencing_verbs
 from scheduler.drivers.hypervisor import Gone, Unreachable, WrongState
 from scheduler.errors import RequestError
 from scheduler.lifecycle.actions.move import needs_fence, require_fenced, servers_on_ring
+from scheduler.lifecycle.failover.bmcs import bmc_holder, save_bmc
 from scheduler.lifecycle.failover.fencing import bmc_of, fence, forget_bmc, stored_login, submit_restarts
 from scheduler.lifecycle.failover.history import failovers
 from scheduler.lifecycle.failover.rejoining import KEPT_OUT, after_failure, note_failure
 from scheduler.lifecycle.servers.recovery import recovery_of
-from scheduler.metal.machines import bmc_holder, save_bmc
 from scheduler.records import store
 from scheduler.records.bmcs import BmcRecord
 from scheduler.records.host_failures import HostFailuresRecord

@@ -13,10 +13,11 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from scheduler import installer_protocol as protocol
 from scheduler.errors import RequestError
-from scheduler.metal import installers, protocol
+from scheduler.installer_protocol import Call, Caller, Leave, Order, Reply
+from scheduler.metal import installers
 from scheduler.metal.installers import DISMISSAL, Fleet
-from scheduler.metal.protocol import Call, Caller, Leave, Order, Reply
 from scheduler.metal.recognition import owner_of, same_uuid
 from scheduler.records import store
 from scheduler.records.machines import InstallerRecord, MachinePortRecord, MachineRecord, MachineState
@@ -69,7 +70,7 @@ async def answer_call(request: InstallerCall, context: Context) -> str:
 def _answer(connection: Connection, secrets: PoolSecrets, call: Call, now_s: float) -> Reply:
     installer = installers.record_call(connection, call, now_s)
     if installer is None or installer.order_id or call.caller is not Caller.RAMDISK:
-        return Reply(installer and installers.order_for(secrets, installer, call))
+        return Reply(installers.order_for(secrets, installer, call) if installer else None)
     machines = store.all_of(connection, MachineRecord)
     macs = {port.mac: port.machine_id for port in store.all_of(connection, MachinePortRecord)}
     owner = owner_of(installer.status.inventory, machines, macs)

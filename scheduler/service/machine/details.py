@@ -7,9 +7,9 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from scheduler.installer_protocol import Report
 from scheduler.metal.installers import DISMISSAL, Fleet
 from scheduler.metal.machines import find_machine
-from scheduler.metal.protocol import Report
 from scheduler.records import store
 from scheduler.records.bmcs import BmcRecord
 from scheduler.records.machines import InstallerRecord, MachineRecord

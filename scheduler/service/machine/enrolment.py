@@ -11,13 +11,13 @@ from sqlalchemy import Connection
 from ring.messages import short
 from scheduler.bmc.login import BmcAddress, BmcLogin
 from scheduler.errors import ErrorKind, RequestError, ServiceError
+from scheduler.lifecycle.failover import bmcs
 from scheduler.lifecycle.failover.fencing import forget_bmc
 from scheduler.metal import machines
 from scheduler.metal.installers import DISMISSAL, Fleet
 from scheduler.metal.machines import change_machine, find_machine
 from scheduler.metal.power import last_nonce, site_of
 from scheduler.metal.recognition import check_mac
-from scheduler.metal.site import SiteNode
 from scheduler.records import store
 from scheduler.records.bmcs import BmcRecord
 from scheduler.records.machines import (
@@ -34,6 +34,7 @@ from scheduler.requests.machines import AddMachine, DeleteMachine, ManageMachine
 from scheduler.service.machine.details import machine_details
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
+from scheduler.tasks.machine_site import SiteNode
 from scheduler.transactions.operations import TransactionContext, WrongStateForThis, check_name
 
 MACHINES_MAX: Final = 1000
@@ -163,9 +164,9 @@ def _apply(
     if (
         bmc
         and node is None
-        and isinstance(host := machines.other_holder(connection, machine.id, bmc.login.address), HostRecord)
+        and isinstance(host := bmcs.other_holder(connection, machine.id, bmc.login.address), HostRecord)
     ):
-        node = host.name if host in machines.hosts_of(connection, host.name) else None
+        node = host.name if host in bmcs.hosts_of(connection, host.name) else None
     if node or (node == "" and (machine.node or machine.setup.is_invited)):
         _link(transaction, context, machine, node)
     if bmc is not None or change.bmc == "":
@@ -192,7 +193,7 @@ def _set_bmc(transaction: TransactionContext, context: Context, machine: Machine
         change_machine(connection, machine.id, now_s, driver=driver, power="")
         return
     old = store.find(connection, BmcRecord, machine.id)
-    machines.save_bmc(connection, context.secrets, machine.id, bmc.login, old.fence_after_s if old else 0.0)
+    bmcs.save_bmc(connection, context.secrets, machine.id, bmc.login, old.fence_after_s if old else 0.0)
     uuid, power = bmc.uuid[:36] or machine.system_uuid, "off" if bmc.is_off else "on"
     change_machine(connection, machine.id, now_s, driver=driver, power=power, system_uuid=uuid)
     machines.add_macs(connection, machine.id, bmc.macs, now_s, transaction.new_id)
@@ -205,8 +206,8 @@ def _link(transaction: TransactionContext, context: Context, machine: MachineRec
         others := [each for each in store.all_of(connection, MachineRecord, node=node) if each.id != machine.id]
     ):
         raise WrongStateForThis(f"node {node} is machine {others[0].name}")
-    for host in machines.hosts_of(connection, node):
-        machines.move_bmc(connection, context.secrets, host.id, machine.id, host.name)
+    for host in bmcs.hosts_of(connection, node):
+        bmcs.move_bmc(connection, context.secrets, host.id, machine.id, host.name)
     bmc = store.find(connection, BmcRecord, machine.id)
     driver = BmcAddress.parse(bmc.url).protocol if bmc else machine.driver
     state = MachineState.NODE if node else MachineState.DEPLOYED  # it still has a system
@@ -246,8 +247,8 @@ async def delete_machine(request: DeleteMachine, context: Context) -> None:
         ):
             what = f"node {machine.node}" if machine.node else "deployed"
             raise WrongStateForThis(f"machine {machine.name} is {what}; --force forgets it, and leaves it running")
-        for host in machines.hosts_of(connection, machine.node):
-            machines.move_bmc(connection, context.secrets, machine.id, host.id, host.name)
+        for host in bmcs.hosts_of(connection, machine.node):
+            bmcs.move_bmc(connection, context.secrets, machine.id, host.id, host.name)
         for port in store.all_of(connection, MachinePortRecord, machine_id=machine.id):
             store.remove(connection, MachinePortRecord, port.id)
         forget_bmc(connection, context.secrets, machine.id)

@@ -14,7 +14,7 @@ from ring.messages import short
 from scheduler.bmc.login import BmcLogin
 from scheduler.errors import RequestError
 from scheduler.metal.installers import RUNNING_S, Fleet
-from scheduler.metal.machines import change_machine, find_machine, login_of
+from scheduler.metal.machines import change_machine, find_machine, is_uefi, login_of
 from scheduler.metal.power import check_known, stop_if_allowed
 from scheduler.records import store
 from scheduler.records.machines import FAKE_DRIVER, InstallerRecord, MachineRecord
@@ -121,6 +121,6 @@ async def set_boot_device(request: SetBootDevice, context: Context) -> None:
         return
     if login is None:
         raise _bmc_needed(machine)
-    inventory = machine.hardware.inventory
-    is_uefi = inventory and inventory.firmware == "uefi"
-    await power.connect(login).set_boot_device(request.device, is_persistent=request.is_persistent, is_uefi=is_uefi)
+    await power.connect(login).set_boot_device(
+        request.device, is_persistent=request.is_persistent, is_uefi=is_uefi(machine)
+    )

@@ -17,13 +17,13 @@ from scheduler.bmc.login import BmcLogin
 from scheduler.errors import RequestError
 from scheduler.first_boot.guest import Guest, check_hostname, hostname_for
 from scheduler.first_boot.keys import KEYS_MAX, public_keys
+from scheduler.lifecycle.failover.bmcs import hosts_of
 from scheduler.metal import installers
 from scheduler.metal.config_drive import ROOM_BYTES, seal_drives
 from scheduler.metal.disks import Consent
 from scheduler.metal.join_plan import JoinPlanner
-from scheduler.metal.machines import change_machine, find_machine, hosts_of, login_of, node_of, release_address
+from scheduler.metal.machines import change_machine, find_machine, login_of, node_of, release_address
 from scheduler.metal.power import check_known, site_of
-from scheduler.metal.site import BootService, SiteNode, SiteUnavailable
 from scheduler.metal.tasks import marks
 from scheduler.networks.layout import read_port
 from scheduler.records import store
@@ -43,6 +43,7 @@ from scheduler.service.machine.details import machine_details
 from scheduler.service.machine.enrolment import check_unprotected
 from scheduler.service.service import Context, handles
 from scheduler.tasks import tasks
+from scheduler.tasks.machine_site import BootService, SiteNode, SiteUnavailable
 from scheduler.tasks.task_data.machines import Earlier, MachineData
 from scheduler.transactions.operations import Busy, TransactionContext, WrongStateForThis
 

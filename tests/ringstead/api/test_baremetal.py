@@ -15,8 +15,8 @@ from sqlalchemy import select
 
 from ringstead.api.baremetal.patches import changed_by
 from ringstead.api.core.errors import ApiError
+from scheduler.installer_protocol import Inventory
 from scheduler.metal.machines import login_of
-from scheduler.metal.protocol import Inventory
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records import store
 from scheduler.records.machines import Hardware, MachineRecord, MachineState

@@ -12,12 +12,12 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
+from scheduler import installer_protocol as protocol
 from scheduler.bmc.login import BmcError
 from scheduler.errors import RequestError
-from scheduler.metal import protocol
-from scheduler.metal.protocol import Call, Caller, Disk, Download, Inventory, Nic, Order, Reply, Report
-from scheduler.metal.site import BootService, SiteNode, SiteUnavailable
+from scheduler.installer_protocol import Call, Caller, Disk, Download, Inventory, Nic, Order, Reply, Report
 from scheduler.requests.machines import ChooseBoot, InstallerCall
+from scheduler.tasks.machine_site import BootService, SiteNode, SiteUnavailable
 
 GB = 10**9
 BOOT_S, WRITE_S = 12.0, 9.0

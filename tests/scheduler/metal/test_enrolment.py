@@ -8,12 +8,13 @@ from dataclasses import replace
 import pytest
 import trio
 
+from scheduler import installer_protocol as protocol
 from scheduler.bmc.login import BmcAddress, BmcLogin
 from scheduler.errors import ErrorKind, ServiceError
+from scheduler.installer_protocol import Call, Disk, Inventory, Nic
+from scheduler.lifecycle.failover.bmcs import save_bmc
 from scheduler.lifecycle.failover.fencing import stored_login
-from scheduler.metal import installers, protocol
-from scheduler.metal.machines import save_bmc
-from scheduler.metal.protocol import Call, Disk, Inventory, Nic
+from scheduler.metal import installers
 from scheduler.metal.recognition import same_uuid
 from scheduler.records import store
 from scheduler.records.bmcs import BmcRecord

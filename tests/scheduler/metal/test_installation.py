@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from scheduler.errors import ServiceError
-from scheduler.metal.protocol import UNKNOWN_DEVICE
+from scheduler.installer_protocol import UNKNOWN_DEVICE
 from scheduler.records.machines import MachineState
 from scheduler.records.types import Firmware, TaskRecord
 from scheduler.requests import images, machines

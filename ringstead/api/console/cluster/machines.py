@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from ringstead.api.console.databases.instance import as_sentence
+from ringstead.api.console.cluster.survey import as_sentence
 from ringstead.api.console.frame.routes import CLOUD_ADMIN, Menu, Routes
 from ringstead.api.console.frame.view import (
     Badge,
@@ -34,7 +34,7 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import decimal_size_text, size_text
-from scheduler.metal.protocol import Inventory
+from scheduler.installer_protocol import Inventory
 from scheduler.metal.words import contents_text, disk_type, processors_text, product_text
 from scheduler.records.machines import MachineState
 from scheduler.requests.answers.machines import MachineDetails, MachineWork, Newcomer

@@ -135,6 +135,11 @@ def sentence(text: str) -> str:
     return text and (text[0].upper() if text.partition(" ")[0].isalpha() else text[0]) + text[1:] + "."
 
 
+def as_sentence(text: str) -> str:
+    """Faults and problems come with or without a full stop."""
+    return sentence(text.removesuffix("."))
+
+
 def _cache(backend: Backend) -> Cache[Survey]:
     return Cache(time.monotonic, FRESH_S)
 

@@ -8,7 +8,8 @@ from typing import Final
 
 from ringstead.api.console.cloud import things
 from ringstead.api.console.cloud.things import key_of, select, target
-from ringstead.api.console.databases.instance import CRUMBS, as_sentence, engine_text, instance_page, named_instance
+from ringstead.api.console.cluster.survey import as_sentence
+from ringstead.api.console.databases.instance import CRUMBS, engine_text, instance_page, named_instance
 from ringstead.api.console.databases.pages import obstacle
 from ringstead.api.console.databases.timeline import chosen_moment, moment_text, timeline, whole_seconds
 from ringstead.api.console.frame.routes import Routes, cloud

@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 from ringstead.api.console.cloud import things
 from ringstead.api.console.cloud.things import key_of
-from ringstead.api.console.cluster.survey import sentence
+from ringstead.api.console.cluster.survey import as_sentence
 from ringstead.api.console.frame.view import Badge, Block, Button, Code, Link, Notice, Page
 from ringstead.api.console.frame.visit import Visit
 from scheduler.records.databases import DatabaseRecord, DatabaseState
@@ -91,11 +91,6 @@ def _notices(instance: DatabaseDetails) -> Iterator[Notice]:
         )
     if record.report.needs_restart and record.state is DatabaseState.ACTIVE:
         yield Notice("Some settings take effect after a restart", "warn")
-
-
-def as_sentence(text: str) -> str:
-    """Faults and problems come with or without a full stop."""
-    return sentence(text.removesuffix("."))
 
 
 def certificate_file(record: DatabaseRecord) -> str:

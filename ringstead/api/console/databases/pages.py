@@ -13,8 +13,9 @@ from ringstead.api.console.cloud.meters import size_meter
 from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.cloud.things import key_of
 from ringstead.api.console.cluster.load import SHORT_PERIODS, STYLES, database_charts, period_of
+from ringstead.api.console.cluster.survey import as_sentence
 from ringstead.api.console.databases import instance as shared
-from ringstead.api.console.databases.instance import as_sentence, engine_text, instance_page, named_instance
+from ringstead.api.console.databases.instance import engine_text, instance_page, named_instance
 from ringstead.api.console.databases.timeline import moment_text
 from ringstead.api.console.frame.routes import Menu, Routes, cloud
 from ringstead.api.console.frame.view import (

@@ -22,7 +22,7 @@ from ringstead.settings.sizes import size_text
 from scheduler.metal.words import contents_text, disk_type, disk_uses, processors_text, product_text
 
 if TYPE_CHECKING:
-    from scheduler.metal.protocol import Inventory
+    from scheduler.installer_protocol import Inventory
     from scheduler.requests.answers.machines import JoinPlan, MachineDetails
 
 

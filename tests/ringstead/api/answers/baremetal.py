@@ -3,7 +3,7 @@
 import re
 
 from ringstead.api.baremetal.api import API
-from scheduler.metal.protocol import Disk, Inventory, Nic
+from scheduler.installer_protocol import Disk, Inventory, Nic
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records import store
 from scheduler.records.machines import Hardware, MachineRecord

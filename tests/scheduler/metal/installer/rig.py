@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
+from scheduler.installer_protocol import Disk
 from scheduler.metal.installer.orders import Machine
-from scheduler.metal.protocol import Disk
 
 MIB = 1 << 20
 DEVICE = {"device.json": json.dumps({"name": "n2d1"})}

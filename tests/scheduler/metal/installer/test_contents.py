@@ -6,8 +6,8 @@ import os
 
 import pytest
 
+from scheduler.installer_protocol import DATA_LABEL, UNKNOWN_DEVICE, Disk
 from scheduler.metal.installer.contents import MEDIUM_LABEL
-from scheduler.metal.protocol import DATA_LABEL, UNKNOWN_DEVICE, Disk
 from tests.scheduler.metal.installer.rig import (
     DEVICE,
     MIB,

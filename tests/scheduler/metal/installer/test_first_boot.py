@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from scheduler.installer_protocol import Caller, Join, Order
 from scheduler.metal.installer.first_boot import NODE_FILE, UNREACHABLE, Joiner
 from scheduler.metal.installer.node_files import FIRST_BOOT_FILE, FirstBoot
-from scheduler.metal.protocol import Caller, Join, Order
 
 SCRIPT = """#!/bin/sh
 cd "${0%/*}"

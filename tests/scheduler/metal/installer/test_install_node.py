@@ -8,10 +8,10 @@ from dataclasses import replace
 
 import pytest
 
+from scheduler.installer_protocol import Approval, InstallNode
 from scheduler.metal.installer import contents, orders
 from scheduler.metal.installer.node_files import FIRST_BOOT_FILE
 from scheduler.metal.installer.work import InstallError, Progress
-from scheduler.metal.protocol import Approval, InstallNode
 from tests.scheduler.metal.installer.rig import DEVICE, MIB, digest, ext4, mount, needs_mounts, partition, sh, table_of
 
 pytestmark = needs_mounts

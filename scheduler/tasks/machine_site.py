@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from scheduler.errors import SchedulerError
-from scheduler.metal.protocol import Download
+from scheduler.installer_protocol import Download
 from scheduler.records.types import ImageRecord
 
 
