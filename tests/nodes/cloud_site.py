@@ -33,7 +33,7 @@ from tests.support.waiting import until
 
 SERVER, FLOATING = "app", "10.231.200.1"
 """As in the manual."""
-_SMALL = "--workers 1 --allow-folders --set compute.memory_mib=4096 --set compute.hypervisor=emulation"
+SMALL = "--workers 1 --allow-folders --set compute.memory_mib=4096 --set compute.hypervisor=emulation"
 _GUEST_SERVICES = "--set controller.metadata_address=10.0.0.254"
 
 
@@ -135,10 +135,10 @@ class CloudSite:
             add_service_user(node.host, 64900 + node.number)
             node.before_start(node)
             (self.hosts.folder / f"disk{node.number}").mkdir()
-        options = f"--compute --bridge {BRIDGE} {_SMALL} {_GUEST_SERVICES} {shlex.join(QUICK)}"
+        options = f"--compute --bridge {BRIDGE} {SMALL} {_GUEST_SERVICES} {shlex.join(QUICK)}"
         said = one(f"node init --address {one.address} --zone z1 {options} {self.hosts.folder}/disk1")
         for node, line in zip(others, re.findall(r"ringstead (node join .*)", said), strict=True):
-            disk = f"{_SMALL} {self.hosts.folder}/disk{node.number}"
+            disk = f"{SMALL} {self.hosts.folder}/disk{node.number}"
             node(line.replace("ADDRESS", node.address).replace("DISK...", disk))
         one("node apply --yes --wait")
         until(lambda: "ring" in one("volume storage list", None).split(), "the hosts have the ring", poll_s=2)

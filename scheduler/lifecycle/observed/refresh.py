@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 import structlog
 import trio
@@ -47,6 +47,8 @@ from scheduler.records.types import HostRecord, PoolRecord, ServerRecord, Server
 from scheduler.records.volume_limits import TypeLimitsRecord
 from scheduler.records.volume_types import VolumeTypeRecord, offered_types
 from scheduler.sql.database import Database
+
+_Named = TypeVar("_Named", HostRecord, SrRecord)
 
 log = structlog.get_logger("scheduler.refresh")
 
@@ -96,6 +98,7 @@ class Refresher:
             for link in links:
                 link.zones = record_zones(connection, link.record, link.inventory)
                 _follow_nodes(connection, link, hosts, srs)
+                _free_names(connection, link, hosts, srs)
             return hosts, srs
 
         host_records, sr_records, types, limited, aggregates, counts, awake, default = await self.database.transact(
@@ -267,6 +270,27 @@ def _follow_nodes(
         if home and sr.uuid in srs and srs[sr.uuid].node != home:
             store.change(connection, SrRecord, sr.uuid, node=home)
             srs[sr.uuid] = replace(srs[sr.uuid], node=home)
+
+
+def _free_names(connection: Connection, link: PoolLink, hosts: dict[str, HostRecord], srs: dict[str, SrRecord]) -> None:
+    """A reinstalled node is a new host under the old name. The earlier host and its storage become `NAME~ID`."""
+    if link.inventory is None:
+        return
+    live = {host.uuid: host.name for host in link.inventory.hosts if host.zone and host.live}
+    local = {sr.uuid: sr.name for sr in link.inventory.srs if not sr.shared and live.keys() & sr.hosts}
+    _rename(connection, link.record.id, hosts, live)
+    _rename(connection, link.record.id, srs, local)
+
+
+def _rename(connection: Connection, pool_id: str, records: dict[str, _Named], current: Mapping[str, str]) -> None:
+    taken = set(current.values())
+    for key, record in records.items():
+        name = record.name.removesuffix(f"~{key[:8]}")
+        if record.pool_id == pool_id and name in taken:
+            wanted = name if current.get(key) == name else f"{name}~{key[:8]}"
+            if wanted != record.name:
+                store.change(connection, type(record), key, name=wanted)
+                records[key] = replace(record, name=wanted)
 
 
 def _news(links: list[PoolLink], hosts: Mapping[str, object], srs: Mapping[str, object]) -> bool:

@@ -173,3 +173,16 @@ def test_may_stop(states: dict[int, DeviceState], figures: dict[str, object], al
     )
     assert answer.may_stop == allowed
     assert reason in answer.reason
+
+
+def test_a_token_that_keeps_a_node_changes_no_member() -> None:
+    """It works once, at that node's place. Only while it is open does the record have a field that release 0.3 lacks."""
+    before = nodes(3)
+    invited = Record.loads(before.invite(SECRET, 0, 2, keeps=True).dumps())
+    with pytest.raises(RingsteadError, match="keeps its place"):
+        invited.admit(SECRET, 0, place(4), [])
+    with pytest.raises(RingsteadError, match="has left the cluster"):
+        invited.without(2).admit(SECRET, 0, place(2), [])
+    assert invited.admit(SECRET, 0, place(2), []) == before
+    assert [disk.name for disk in invited.admit(SECRET, 0, place(2), DISK).member("n2").disks] == ["sdb-1", "sdb-3"]
+    assert b"keeps" not in before.invite(SECRET, 0, 2).dumps()
