@@ -1,6 +1,6 @@
 """The installer's write of an image, beside `curl | dd` in the same ramdisk from the same TLS server.
 
-    python -m bench.installer [--mib 320] [--rounds 2] [--cpus 1]
+    python -m bench.installer [--mib 192] [--rounds 2] [--cpus 1]
 
 Needs root, curl, QEMU and `build/metal/manifest.json`. Exits with 1 if the target is missed.
 
@@ -25,8 +25,8 @@ from typing import Final, TextIO
 from bench.endings import unwind_on_signals
 from scheduler.images.demo import packages
 from scheduler.images.demo.packages import LIBRARIES, Unpacked, run
+from scheduler.installer_protocol import Approval, Order, WriteImage
 from scheduler.metal.image.ramdisk import add_program, pack
-from scheduler.metal.protocol import Approval, Order, WriteImage
 from tests.support.installer import BUILD, HOST, StandIn, from_kernel, qemu, stand_in, virtio_disk
 
 SHARE_MIN: Final = 0.8
@@ -83,7 +83,7 @@ def _shell(line: TextIO, command: str) -> float:
 
 def measure(folder: Path, mib: int, round_count: int, cpu_count: int) -> bool:
     dense = _image(folder / "dense", mib * MIB, mib)
-    sparse = _image(folder / "sparse.raw", SPARSE_BYTES, 128)
+    sparse = _image(folder / "sparse.raw", SPARSE_BYTES, 64)
     run("qemu-img", "convert", "-f", "raw", "-O", "vpc", "-o", "force_size", sparse, folder / "sparse")
     options = ["-smp", str(cpu_count), "-serial", f"unix:{folder}/shell,server=on,wait=off"]
     for serial in ("ours", "theirs"):
@@ -91,15 +91,15 @@ def measure(folder: Path, mib: int, round_count: int, cpu_count: int) -> bool:
         options += virtio_disk(folder / serial, serial)
     with stand_in(is_expired=False) as server, socket.socket(socket.AF_UNIX) as connection:
         options += from_kernel(f"{server.kernel_options()} rdinit=/bench", _ramdisk_with_curl(folder, server))
-        with qemu(folder, options):
+        with qemu(server, folder, options):
             server.wait(lambda call: call.inventory)
             connection.connect(str(folder / "shell"))
             line = connection.makefile("rw")
-            _shell(line, "blockdev --setrw /dev/vdb")
             order = WriteImage(Approval("ours"), server.offer(dense), "raw", mib * MIB)
             pipe = f"curl -sSf --cacert /ca.pem https://{HOST}:{server.ports[0]}/dense | dd of=/dev/vdb"
             ours, theirs = [], []
             for _ in range(round_count):
+                _shell(line, "blockdev --setrw /dev/vdb")
                 theirs.append(mib / _shell(line, f"{pipe} bs=4M iflag=fullblock oflag=direct conv=fsync"))
                 ours.append(mib / _install(server, order))
                 print(f"installer {ours[-1]:.1f} MiB/s, curl | dd {theirs[-1]:.1f} MiB/s", flush=True)
@@ -111,13 +111,13 @@ def measure(folder: Path, mib: int, round_count: int, cpu_count: int) -> bool:
     share = statistics.median(ours) / statistics.median(theirs)
     print(f"share: {share:.0%}; the target is {SHARE_MIN:.0%}")
     used_mib = (folder / "ours").stat().st_blocks * 512 / MIB
-    print(f"20 GiB with 128 MiB of data: {sparse_s:.0f} s; the disk equals the image, and takes {used_mib:.0f} MiB")
+    print(f"20 GiB with 64 MiB of data: {sparse_s:.0f} s; the disk equals the image, and takes {used_mib:.0f} MiB")
     return share >= SHARE_MIN
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--mib", type=int, default=320, help="size of the image without holes; an even number")
+    parser.add_argument("--mib", type=int, default=192, help="size of the image without holes; an even number")
     parser.add_argument("--rounds", type=int, default=2)
     parser.add_argument("--cpus", type=int, default=1, help="processors of the machine")
     options = parser.parse_args()

@@ -17,10 +17,10 @@ from pathlib import Path
 
 import trustme
 
-from scheduler.metal import protocol
+from scheduler import installer_protocol as protocol
+from scheduler.installer_protocol import Call, Download, Order, Reply
 from scheduler.metal.image.manifest import Manifest
 from scheduler.metal.installer.cluster import Cluster
-from scheduler.metal.protocol import Call, Download, Order, Reply
 
 BUILD = Path(__file__).parents[2] / "build/metal"
 HOST = "10.0.2.2"
@@ -42,6 +42,7 @@ class StandIn:
         self.cut_after: dict[int, int] = {}
         self.files: dict[str, Path] = {}
         self.ports: list[int] = []
+        self.machine: subprocess.Popen[bytes] | None = None
         self.changed = threading.Condition()
 
     def offer(self, file: Path) -> Download:
@@ -55,10 +56,12 @@ class StandIn:
     def kernel_options(self) -> str:
         return f"ringstead.servers={','.join(f'{HOST}:{port}' for port in self.ports)} ringstead.ca={self.ca}"
 
-    def wait(self, is_it: Callable[[Call], object], timeout_s: float = 800) -> Call:
+    def wait(self, is_it: Callable[[Call], object]) -> Call:
         """Until the last call is like this."""
         with self.changed:
-            assert self.changed.wait_for(lambda: self.calls and is_it(self.calls[-1]), timeout_s), self.calls[-1:]
+            while not (self.calls and is_it(self.calls[-1])):
+                assert self.machine is None or self.machine.poll() is None, f"QEMU has ended: {self.calls[-1:]}"
+                self.changed.wait(1)
             return self.calls[-1]
 
     def carry_out(self, order: Order) -> Call:
@@ -71,11 +74,11 @@ def _handler(stand_in: StandIn, index: int) -> type[BaseHTTPRequestHandler]:
         def do_POST(self) -> None:
             call = protocol.decode(Call, json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
             body = json.dumps(protocol.encode(Reply(stand_in.order, "hello from the stand-in"))).encode()
-            self.begin(200, len(body))
-            self.wfile.write(body)
             with stand_in.changed:
                 stand_in.calls.append(call)
                 stand_in.changed.notify_all()
+            self.begin(200, len(body))
+            self.wfile.write(body)
 
         def do_GET(self) -> None:
             if (file := stand_in.files.get(self.path)) is None:
@@ -148,7 +151,9 @@ def virtio_disk(file: Path, serial: str) -> list[str]:
 
 
 @contextmanager
-def qemu(folder: Path, options: Sequence[str], *, is_uefi: bool = False) -> Iterator[subprocess.Popen[bytes]]:
+def qemu(
+    server: StandIn, folder: Path, options: Sequence[str], *, is_uefi: bool = False
+) -> Iterator[subprocess.Popen[bytes]]:
     """A machine with 1 GiB that ends instead of rebooting. Run it where there is only loopback. It writes `console`."""
     command = [
         "qemu-system-x86_64",
@@ -169,6 +174,7 @@ def qemu(folder: Path, options: Sequence[str], *, is_uefi: bool = False) -> Iter
         command += ["-drive", "if=pflash,format=raw,readonly=on,file=/usr/share/OVMF/OVMF_CODE_4M.fd"]
         command += ["-drive", f"if=pflash,format=raw,file={folder}/nvram"]
     with subprocess.Popen([*command, *options], stdin=subprocess.DEVNULL) as process:
+        server.machine = process
         try:
             yield process
         finally:

@@ -83,7 +83,7 @@ def pack(busybox: Path, root: Path) -> bytes:
 
 def add_program(tree: Unpacked, name: str, root: Path) -> None:
     program = tree.program(name)
-    shutil.copy(program, root / "usr/bin" / name).chmod(0o755)
+    shutil.copyfile(program, root / "usr/bin" / name).chmod(0o755)
     _add_libraries(tree, [program], root)
 
 

@@ -6,22 +6,21 @@ or in the kernel, without Python's lock. The disk's head is kept back: a half-wr
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
-import subprocess
 from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from io import BufferedReader
+from subprocess import DEVNULL, PIPE, Popen
 from typing import Final, cast
 
+from scheduler.installer_protocol import Download
 from scheduler.metal.installer.cluster import Cluster, Reader
 from scheduler.metal.installer.drive import SECTOR_BYTES, ZERO_STEP_BYTES, ZEROS, Buffer, Drive
 from scheduler.metal.installer.layouts import Extent
 from scheduler.metal.installer.partitions import HEAD_BYTES
 from scheduler.metal.installer.work import MIB, InstallError, Progress
-from scheduler.metal.protocol import Download
 
 _BUFFER_COUNT: Final = 4
 _GRAIN_BYTES: Final = 256 << 10
@@ -121,12 +120,9 @@ def download(
 
 def download_compressed(cluster: Cluster, file: Download, progress: Progress, writer: Writer) -> None:
     """For a raw image in Zstandard, which Python lacks before 3.14."""
-    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
-    zstd = subprocess.Popen(("zstd", "-dc", "--no-check"), **pipes)
+    zstd = Popen(("zstd", "-dc", "--no-check"), stdin=PIPE, stdout=PIPE, stderr=DEVNULL, pipesize=MIB)
     source, output = zstd.stdin, cast(BufferedReader, zstd.stdout)
     assert source is not None
-    for pipe in (source, output):
-        fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, MIB)
 
     def feed() -> None:
         with suppress(BrokenPipeError), source:  # the exit code tells

@@ -6,12 +6,12 @@ import threading
 
 import pytest
 
+from scheduler.installer_protocol import Approval, Call, Caller, Erase, Inventory, Leave, Order, Report
 from scheduler.metal.installer import hardware
 from scheduler.metal.installer.calling import TOO_OLD, Session
 from scheduler.metal.installer.cluster import Cluster
 from scheduler.metal.installer.ramdisk import Installer
 from scheduler.metal.installer.work import InstallError
-from scheduler.metal.protocol import Approval, Call, Caller, Erase, Inventory, Leave, Order, Report
 from tests.scheduler.metal.installer.rig import partition
 from tests.support.installer import stand_in
 
@@ -27,7 +27,7 @@ def test_only_the_clusters_servers_hear_the_secret(servers):
     with stand_in() as stranger:
         addresses = [f"127.0.0.1:{port}" for port in (*stranger.ports, *servers.ports)]
         assert Cluster(addresses, servers.ca).call(Call("secret")).message
-        with pytest.raises(InstallError, match="does not answer.*certificate"):
+        with pytest.raises(InstallError, match=r"does not answer.*certificate"):
             Cluster(addresses[:1], servers.ca).call(Call("secret"))
     assert not stranger.calls
 

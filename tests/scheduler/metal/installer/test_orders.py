@@ -10,9 +10,9 @@ from dataclasses import replace
 
 import pytest
 
+from scheduler.installer_protocol import UNKNOWN_DEVICE, Approval, Erase, WriteImage
 from scheduler.metal.installer import drive, orders
 from scheduler.metal.installer.work import InstallError, Progress
-from scheduler.metal.protocol import UNKNOWN_DEVICE, Approval, Erase, WriteImage
 from tests.scheduler.metal.installer.rig import (
     DEVICE,
     MIB,
@@ -176,7 +176,7 @@ def test_a_missing_image_gives_the_servers_line(rig, servers):
     rig.disk("A")
     order = order_for(servers, cloud_image(rig.folder / "image"))
     servers.files.clear()
-    with pytest.raises(InstallError, match="^the image can't be downloaded: no such image$"):
+    with pytest.raises(InstallError, match=r"^the image can't be downloaded: no such image$"):
         write(rig, servers, order)
 
 
