@@ -202,6 +202,8 @@ def test_nodes_share_a_range_and_pass_a_share_on_with_its_leases(tmp_path: Path)
         # The shares are .1 to .6, .7 to .12 and .13 to .18. The nodes have .1 to .4, and the router .5.
         leased = ("--range", "10.213.0.1-10.213.0.18", "--gateway", site.client.address)
         one.run("machine", "netboot", "on", "--interface", "eth0", *leased)
+        for words in ("eth0 down", "eth0 name lan0", "lan0 up"):  # as on an installed node
+            subprocess.run(["ip", "-n", three.namespace, "link", "set", *words.split()], check=True)
         for host, token in ((two, tokens[0]), (three, tokens[1]), (four, tokens_in(one.run("node", "token"))[0])):
             host.join(token, "z2", host.disk(), "--no-controller")
             shown = [node["dhcp"] for node in host.json("machine", "netboot", "show")["nodes"]]

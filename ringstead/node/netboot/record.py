@@ -82,6 +82,11 @@ class Netboot:
         replaced = [replace(self.installer, until_s=now_s + KEEP_S)] if self.installer else []
         return replace(self, installer=build, other_builds=(*self.without_build(build.id).other_builds, *replaced))
 
+    def with_dhcp(self, dhcp: Dhcp | None) -> Netboot:
+        """The addresses on another interface are forgotten: nodes find the boot network by them."""
+        is_same = dhcp and self.dhcp and dhcp.interface == self.dhcp.interface
+        return replace(self, dhcp=dhcp, addresses=self.addresses if is_same else {})
+
     def with_node(self, number: int, address: str, has_left: Callable[[int], bool]) -> Netboot:
         """Enter a node's address, and give it a share if one is free. Without an address it gives both up."""
         addresses = {other: each for other, each in self.addresses.items() if other != number and not has_left(other)}

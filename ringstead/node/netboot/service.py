@@ -171,7 +171,8 @@ class BootService:
     async def _enter(self, address: str) -> None:
         enter = partial(Netboot.with_node, number=self._node.member.number, address=address, has_left=self._has_left)
         if enter(self._record) != self._record:
-            self._record = await self._store.change(enter)
+            seen = self._record.dhcp  # the address is one on that interface
+            self._record = await self._store.change(lambda record: enter(record) if record.dhcp == seen else record)
 
     def _share(self, settings: Dhcp | None) -> int | None:
         shares, number = self._record.shares, self._node.member.number

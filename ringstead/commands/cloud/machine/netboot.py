@@ -7,7 +7,7 @@ import os
 import tempfile
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from dataclasses import asdict, replace
+from dataclasses import asdict
 from ipaddress import IPv4Interface
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeVar
@@ -50,7 +50,7 @@ def on(interface: str, addresses: str | None, gateway: str | None, dns: tuple[st
     from ringstead.node.netboot.dhcp import Dhcp
 
     dhcp = Dhcp.parse(interface, addresses, gateway, dns)
-    record, nodes = _survey(lambda record: replace(record, dhcp=dhcp))
+    record, nodes = _survey(lambda record: record.with_dhcp(dhcp))
     _print(record, nodes)
     if record.installer and not any(each["dhcp"] for each in nodes):
         raise RingsteadError("network boot is on, but no node can serve it")
@@ -59,7 +59,7 @@ def on(interface: str, addresses: str | None, gateway: str | None, dns: tuple[st
 @netboot.command()
 def off() -> None:
     """Stop DHCP and TFTP. Virtual media, USB sticks and running installations keep working."""
-    _survey(lambda record: replace(record, dhcp=None))
+    _survey(lambda record: record.with_dhcp(None))
     click.echo("Network boot is off.")
 
 
