@@ -43,9 +43,10 @@ def netboot() -> None:
 @click.option("--gateway", metavar="IP", help="The router for leased addresses.  [none]")
 @click.option("--dns", multiple=True, metavar="IP", help="A DNS server for leased addresses; may be repeated.")
 def on(interface: str, addresses: str | None, gateway: str | None, dns: tuple[str, ...]) -> None:
-    """Answer machines that boot from the network, on every node that has this interface.
+    """Answer machines that boot from the network.
 
-    Give --range only if the network has no DHCP server. Whoever is on that network can pose as a boot server.
+    Every node that has this interface does. Give --range only if the network has no DHCP server. Whoever is on that
+    network can pose as a boot server.
     """
     from ringstead.node.netboot.dhcp import Dhcp
 
@@ -98,9 +99,9 @@ def image(
     address: str | None,
     gateway: str | None,
 ) -> None:
-    """Build the installer and the system of new nodes from Debian's packages, and store them in the cluster.
+    """Build and store the installer, and the system of new nodes.
 
-    Building needs root and the internet. Installing needs no internet.
+    They are made of Debian's packages. Building needs root and the internet. Installing needs no internet.
     """
     if sum(each is not None for each in (output or package, source, usb)) > 1:
         raise UsageError("--from and --usb build nothing; give only one of them, and no --package or --output")
