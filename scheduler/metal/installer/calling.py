@@ -88,5 +88,8 @@ class Session:
             log.info("%s", traceback.format_exc())
             why = f"the installer has failed: {error!r}"
         log.info("%s", f"failed: {why}" if why else "done")
-        progress.report = replace(progress.report, is_ended=True, error=" ".join(why.split()))
+        is_untouched = bool(why) and not progress.has_opened_disk
+        progress.report = replace(
+            progress.report, is_ended=True, error=" ".join(why.split()), is_untouched=is_untouched
+        )
         self._ended.set()

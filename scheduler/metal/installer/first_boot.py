@@ -24,8 +24,8 @@ from scheduler.metal.installer.work import InstallError, Progress, log, run
 
 NODE_FILE: Final = "etc/ringstead/node.toml"
 STATE_FOLDERS: Final = ("var/lib/ringstead", "var/lib/ringstead-compute")
-UNREACHABLE: Final = "does not answer"
-"""In the line of `node join` when the next token is worth a try."""
+TRY_NEXT: Final = ("does not answer", "has no record of the device")
+"""One of these is in the line of `node join` when another node's token is worth a try."""
 
 
 class Joiner:
@@ -82,7 +82,7 @@ class Joiner:
             except InstallError as error:
                 errors.append(str(error).removeprefix("ringstead: ").replace(token, "TOKEN"))
                 log.info("%s", errors[-1])
-                if (self._root / NODE_FILE).exists() or UNREACHABLE not in errors[-1]:
+                if (self._root / NODE_FILE).exists() or not any(words in errors[-1] for words in TRY_NEXT):
                     break
             else:
                 self._become_node()

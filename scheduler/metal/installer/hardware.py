@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -20,17 +21,19 @@ class Drivers:
         self._seen: set[str] = set()
         self._event_count = ""
 
-    def load(self) -> None:
-        """For all new devices. A driver can bring more: a USB controller has a stick, which has a disk."""
+    def load(self) -> bool:
+        """Whether there were new devices. A driver can bring more: a USB controller has a stick, which has a disk."""
+        known_count = len(self._seen)
         while (count := read_text(SYS / "kernel/uevent_seqnum")) != self._event_count:
             self._event_count = count
             if new := {read_text(file) for file in SYS.glob("bus/*/devices/*/modalias")} - self._seen - {""}:
                 self._seen |= new
                 run("modprobe", "--all", "--quiet", "--", *sorted(new), accept=(1,))
+        return len(self._seen) > known_count
 
 
 def list_disks(sys: Path = SYS) -> list[Disk]:
-    """Whole disks with a medium, without their contents."""
+    """Whole disks with a medium, without their contents. One without a serial number of its own has its world wide name."""
     disks = []
     for folder in sorted(sys.glob("block/*"), key=lambda each: (len(each.name), each.name)):
         size_bytes = int(read_text(folder / "size") or 0) * SECTOR_BYTES
@@ -46,23 +49,27 @@ def list_disks(sys: Path = SYS) -> list[Disk]:
                     is_removable=read_text(folder / "removable") == "1",
                 )
             )
+    serials = [disk.serial for disk in disks]
+    for index, disk in enumerate(disks):
+        if not disk.serial or serials.count(disk.serial) > 1:  # as with a RAID controller's volumes, or NVMe namespaces
+            folder = sys / "block" / Path(disk.name).name
+            name = _first_word(read_text(folder / "wwid"), read_text(folder / "device/wwid"))
+            disks[index] = replace(disk, serial=name or disk.serial)
     return disks
 
 
 def _serial(folder: Path) -> str:
-    """Of virtio; of NVMe or MMC; of SCSI or SATA; of a USB enclosure; or else the disk's world wide name."""
+    """Of virtio; of NVMe or MMC; of SCSI or SATA; or of a USB enclosure."""
     try:
         page = (folder / "device/vpd_pg80").read_bytes()[4:].decode(errors="replace")
     except OSError:
         page = ""
     usb = [read_text(each / "serial") for each in (folder / "device").resolve().parents if (each / "idVendor").exists()]
-    texts = (
-        read_text(folder / "serial"),
-        read_text(folder / "device/serial"),
-        page,
-        *usb[:1],
-        read_text(folder / "device/wwid"),
-    )
+    return _first_word(read_text(folder / "serial"), read_text(folder / "device/serial"), page, *usb[:1])
+
+
+def _first_word(*texts: str) -> str:
+    """The first text that is not blank, with `_` for its spaces."""
     cleaned = ("_".join("".join(filter(str.isprintable, text)).split()) for text in texts)
     return next(filter(None, cleaned), "")
 

@@ -82,6 +82,7 @@ class Machine:
         """The disk, checked once more and without its signatures."""
         disk, areas = self.check(approval)
         progress.begin(f"erasing the signatures of the disk {disk.serial}")
+        progress.has_opened_disk = True
         with drive.opened(disk) as opened:
             erasing.erase_signatures(opened, areas)
             yield opened

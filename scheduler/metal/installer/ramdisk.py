@@ -6,12 +6,10 @@ import logging
 import os
 import secrets
 import signal
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
 
 from scheduler import installer_protocol as protocol
 from scheduler.installer_protocol import Caller, Disk, Inventory, Leave, Order, Reply
@@ -20,9 +18,6 @@ from scheduler.metal.installer.calling import TOO_OLD, Session
 from scheduler.metal.installer.cluster import Cluster
 from scheduler.metal.installer.orders import Machine
 from scheduler.metal.installer.work import InstallError, Progress, log, read_text, run
-
-_SETTLE_S: Final = 2.0
-"""Disks behind USB and some controllers appear a moment after their driver has loaded."""
 
 
 class Installer:
@@ -114,9 +109,11 @@ def serve(cluster: Cluster, links: network.Network, secret: str) -> Leave:
     installer = Installer(cluster, Machine(hardware.list_disks, facts.firmware), facts, secret)
     log.addHandler(installer.session.log)
     log.info("Ringstead installer on %s, %s. It writes to no disk without an order.", facts.product, facts.firmware)
-    drivers.load()
-    links.connect()
-    time.sleep(_SETTLE_S)
+    attached = None
+    while drivers.load() or attached != hardware.list_disks():  # USB and some controllers take seconds to find disks
+        links.connect()
+        attached = hardware.list_disks()
+        installer.session.pause()
     while installer.leave is None:
         drivers.load()
         if not installer.session.is_working:

@@ -26,6 +26,7 @@ class Progress:
     def __init__(self, order_id: str = "") -> None:
         self.report = Report(order_id)
         self.withdrawn = threading.Event()
+        self.has_opened_disk = False
 
     def begin(self, step: str, total_bytes: int = 0) -> None:
         self.advance(0)

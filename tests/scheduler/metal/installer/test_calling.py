@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import shutil
 import threading
 
 import pytest
@@ -10,6 +12,7 @@ from scheduler.installer_protocol import Approval, Call, Caller, Erase, Inventor
 from scheduler.metal.installer import hardware
 from scheduler.metal.installer.calling import TOO_OLD, Session
 from scheduler.metal.installer.cluster import Cluster
+from scheduler.metal.installer.drive import Drive
 from scheduler.metal.installer.ramdisk import Installer
 from scheduler.metal.installer.work import InstallError
 from tests.scheduler.metal.installer.rig import partition
@@ -46,7 +49,7 @@ def test_an_order_works_once_and_stops_when_it_is_withdrawn(servers):
         servers.order = Order(name)
         session.call(Caller.RAMDISK, session.report)
     may_end.set()
-    assert finish(session) == Report("1", is_ended=True, error="the order was withdrawn")
+    assert finish(session) == Report("1", is_ended=True, error="the order was withdrawn", is_untouched=True)
     for name in ("2", "1", "2"):
         servers.order = Order(name)
         session.call(Caller.RAMDISK, session.report)
@@ -67,6 +70,18 @@ def test_the_end_of_an_order_comes_with_the_new_inventory(rig, servers):
     assert [disk.contents for call in (servers.calls[0], last) for disk in call.inventory.disks] == [("gpt",), (), ()]
 
 
+def test_a_failed_order_says_whether_it_has_written(rig, servers, monkeypatch):
+    """A refusal leaves the disks untouched, and a failed write does not."""
+    rig.disk("A")
+    monkeypatch.setattr(Drive, "zero", lambda *_: os.close(-1))
+    installer = Installer(servers.cluster(), rig.machine(), Inventory(), "secret")
+    for serial, line, is_untouched in (("B", "no disk", True), ("A", "the disk A can't be written", False)):
+        servers.order = Order(serial, erase=Erase((Approval(serial),)))
+        installer.call()
+        report = finish(installer.session)
+        assert (line in report.error, report.is_untouched) == (True, is_untouched)
+
+
 def test_the_installer_reports_before_it_leaves(rig, servers):
     """An unknown order fails with one line, and Leave takes effect only after a call has reported it."""
     installer = Installer(servers.cluster(), rig.machine(), Inventory(), "secret")
@@ -78,7 +93,7 @@ def test_the_installer_reports_before_it_leaves(rig, servers):
 
 
 def test_disks_are_listed_with_their_serial_numbers(tmp_path):
-    """Each bus has its own place for them. CDs, empty readers, loop devices and NVMe's hidden paths are left out."""
+    """A missing or shared one gives way to the world wide name. CDs, empty readers and hidden paths are left out."""
     files = {
         "vda/serial": b"V1",
         "nvme0n1/device/serial": b"  N 1  \n",
@@ -93,7 +108,11 @@ def test_disks_are_listed_with_their_serial_numbers(tmp_path):
         (folder := tmp_path / "block" / name.partition("/")[0]).joinpath("device").mkdir(parents=True)
         (folder / "size").write_text("8")
         (tmp_path / "block" / name).write_bytes(content)
+    assert hardware.list_disks(tmp_path)[-1].serial == "N_1"
+    shutil.copytree(tmp_path / "block/nvme0n1", tmp_path / "block/nvme0n2")
+    for number in (1, 2):
+        (tmp_path / f"block/nvme0n{number}/wwid").write_text(f"eui.{number}")
     (tmp_path / "block/loop0").mkdir()
     (tmp_path / "block/loop0/size").write_text("8")
     found = {disk.name[5:]: disk.serial for disk in hardware.list_disks(tmp_path)}
-    assert found == {"sda": "S1", "sdb": "naa.5000", "sdc": "", "vda": "V1", "nvme0n1": "N_1"}
+    assert found == {"sda": "S1", "sdb": "naa.5000", "sdc": "", "vda": "V1", "nvme0n1": "eui.1", "nvme0n2": "eui.2"}

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from scheduler.installer_protocol import Caller, Join, Order
-from scheduler.metal.installer.first_boot import NODE_FILE, UNREACHABLE, Joiner
+from scheduler.metal.installer.first_boot import NODE_FILE, TRY_NEXT, Joiner
 from scheduler.metal.installer.node_files import FIRST_BOOT_FILE, FirstBoot
 
 SCRIPT = """#!/bin/sh
@@ -92,6 +92,8 @@ def test_nothing_is_emptied_without_an_order_or_with_a_disk_missing(root, server
     assert all((root / name).exists() for name in LEFT[:-1])
 
 
-def test_an_unreachable_node_is_known_by_the_real_line():
+def test_the_reasons_for_another_token_are_real_lines():
     """`node join` still says what the first boot looks for."""
-    assert f"{{where}} {UNREACHABLE};" in (Path(__file__).parents[4] / "ringstead/node/protocol.py").read_text()
+    folder = Path(__file__).parents[4] / "ringstead/node"
+    for words, name in zip(TRY_NEXT, ("protocol.py", "kept_disks.py"), strict=True):
+        assert f" {words}" in (folder / name).read_text()
