@@ -49,6 +49,7 @@ def test_the_iso_boots_and_finds_disks_on_each_bus(tmp_path, firmware, medium):
     )
 
 
+@pytest.mark.timeout(1800)
 def test_the_installed_system_boots_by_uefi_and_runs_the_join(tmp_path):
     """It calls with the ramdisk's secret from its bridge, and reports what the real command says to a wrong token."""
     disks = [*virtio_disk(sparse(tmp_path / "system", 8), "system"), *virtio_disk(sparse(tmp_path / "data", 1), "data")]
