@@ -1,0 +1,110 @@
+"""Empty machines become a node and a server, by an operator's commands alone.
+
+A boot costs most of a minute, so each test follows one machine through its life, and checks what it can on the way.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.metal.lab import BOOT_S, ENVIRONMENT, LAB_MARKS, Lab, open_lab
+from tests.support import bmcs
+from tests.support.guest import READY
+from tests.support.waiting import until
+
+pytestmark = LAB_MARKS
+
+
+@pytest.fixture(scope="module")
+def lab() -> Iterator[Lab]:
+    """Two nodes, beside a DHCP server that knows nothing of them."""
+    with open_lab(2, foreign_dhcp=True) as made:
+        yield made
+
+
+def digests(*files: Path) -> list[str]:
+    """Of every byte."""
+    return [hashlib.sha256(file.read_bytes()).hexdigest() for file in files]
+
+
+def refusal(lab: Lab, line: str) -> str:
+    """The one line with which a command fails."""
+    done = lab.one.host.run(sys.executable, "-m", "ringstead", *shlex.split(line), check=False, env=ENVIRONMENT)
+    print(line, done.stdout, done.stderr, sep="\n")
+    assert (done.returncode in (1, 2), done.stderr.count("\n")) == (True, 1)
+    return done.stderr
+
+
+def test_a_stranger_loses_nothing_until_it_is_deployed(lab: Lab, tmp_path: Path) -> None:
+    """BIOS and IPMI. An unknown machine boots the installer and keeps every byte. Later only the named disk is written."""
+    machine = lab.machine("web", {"OS-1": "256M", "PHOTOS-1": "64M", "TINY-1": "16M"}, bmc="ipmi")
+    system, photos, tiny = machine.disks.values()
+    (tmp_path / "holiday.jpg").write_text("irreplaceable")
+    subprocess.run(["mkfs.ext4", "-q", "-L", "photos", "-d", tmp_path, photos], check=True)
+    before = digests(system, photos, tiny)
+    lab.one(f"image create demo {lab.cloud_image()} --wait")
+
+    machine.press_button()
+    until(lambda: lab.one.json("machine list")["newcomers"], machine.console, poll_s=5, timeout_s=BOOT_S)
+    (newcomer,) = lab.one.json("machine list")["newcomers"]
+    assert newcomer["key"] in machine.console()
+    assert (newcomer["inventory"]["firmware"], newcomer["inventory"]["boot_mac"]) == ("bios", machine.mac)
+    lab.one(f"machine approve {newcomer['key']} web")
+    assert 'ext4 "photos"' in lab.one("machine show web")
+
+    lab.password_file.write_text("wrong")
+    assert "password" in refusal(lab, f"machine set web {machine.bmc_options}")
+    lab.password_file.write_text(bmcs.PASSWORD)
+    lab.one(f"machine set web {machine.bmc_options}")
+    deploy = f"machine deploy web --image demo --ssh-key {lab.key}.pub --disk"
+    assert "TINY-1" in refusal(lab, f"{deploy} TINY-1")
+    assert "--yes" in refusal(lab, f"{deploy} PHOTOS-1")
+    assert digests(system, photos, tiny) == before
+
+    lab.one(f"{deploy} OS-1")
+    until(lambda: READY.decode() in machine.console(), machine.console, poll_s=1, timeout_s=BOOT_S)
+    assert lab.shell(lab.hosts.address_of(machine.mac), "hostname") == "web\n"
+
+    lab.one("machine undeploy web --yes")
+    assert (machine.is_on, digests(system, photos, tiny)) == (False, before)
+    assert "OS-1" in lab.one("machine log web")
+
+
+def test_an_empty_machine_becomes_a_node_and_is_reinstalled(lab: Lab) -> None:
+    """UEFI and Redfish. It serves objects while another node is off, and has them after a new system from virtual media."""
+    one, two = lab.nodes
+    machine = lab.machine("store", {"SYS-1": "8G", "DATA-1": "10G"}, is_uefi=True, memory_mib=2048)
+    lab.password_file.write_text("wrong")
+    assert "password" in refusal(lab, f"machine add store {machine.bmc_options}")
+    lab.password_file.write_text(bmcs.PASSWORD)
+    assert "DATA-1" in one(f"machine add store {machine.bmc_options}")
+
+    assert "has joined as the node n3" in one(f"machine join store --zone z3 --ssh-key {lab.key}.pub --yes")
+    address = one.json("machine show store")["record"]["setup"]["address"].partition("/")[0]
+    one("node apply --yes --wait")
+    checker = lab.checker(address)
+    one("node may-stop n2 --wait 600")
+    two.power_cut()
+    checker.store_first()
+    checker.verify(checker.endpoints[0])
+    assert "without it" in refusal(lab, "machine power off store")
+    two.power_on()
+
+    identity = "cat /etc/machine-id /var/lib/ringstead/devices/*/device.json"
+    system, device = lab.shell(address, identity).split("\n", 1)
+    ring = (one.state / "cluster.ring").read_bytes()
+    one("node may-stop n3 --wait 600")
+    one("machine set store --boot-from media")
+    assert "is the node n3 again" in one(f"machine join store --ssh-key {lab.key}.pub --yes")
+    new_system, same_device = lab.shell(address, identity).split("\n", 1)
+    assert (new_system != system, same_device, (one.state / "cluster.ring").read_bytes()) == (True, device, ring)
+    until(lambda: one.json("node list")["nodes"][2]["disks"][0]["state"] == "in use", "its disk is in use", poll_s=3)
+    two.power_cut()
+    checker.verify(checker.endpoints[0])
