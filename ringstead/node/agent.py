@@ -87,9 +87,8 @@ async def run_agent(node: Node, stop: Stop, ready: Callable[[], None]) -> None:
         ssl_context=client_context(key_file),
     )
     sources = partial(sources_of, cluster.replicas)
-    store = ObjectStore(cluster)
-    registry = Registry(store)
-    agent = Agent(node, registry, follower, BootKeeper(node, store))
+    registry = Registry(ObjectStore(cluster))
+    agent = Agent(node, registry, follower)
 
     async def agreed_time(_: Mapping[str, Any]) -> Answer:
         return {"agreed_us": cluster.time.agreed_us()}
@@ -127,7 +126,7 @@ async def run_agent(node: Node, stop: Stop, ready: Callable[[], None]) -> None:
 
 
 class Agent:
-    def __init__(self, node: Node, registry: Registry, follower: RingFollower, netboot: BootKeeper) -> None:
+    def __init__(self, node: Node, registry: Registry, follower: RingFollower) -> None:
         self._node = node
         self._registry = registry
         self._hosts_file = node.hosts_file
@@ -137,7 +136,7 @@ class Agent:
         self._controllers = ControllerFollower(registry.controllers, node.settings, node.member.number)
         self.knows_controllers = trio.Event()
         self.address = AddressKeeper(node)
-        self.netboot = netboot
+        self.netboot = BootKeeper(node, registry.store)
         self._drill_turn = trio.Lock()
         self._follower = follower
         self._proof = protocol.member_proof(node.directory.key_file)

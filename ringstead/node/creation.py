@@ -95,11 +95,8 @@ def found(request: Request, replicas: int, part_power: int) -> tuple[Node, list[
     return node, tokens
 
 
-async def join(request: Request, token: Token) -> tuple[Node, Sequence[Path]]:
-    """Make a node of the cluster that issued the token; -> it, and the disks that were empty.
-
-    Raises RingsteadError, OSError.
-    """
+async def join(request: Request, token: Token) -> Node:
+    """Make a node of the cluster that issued the token. Raises RingsteadError, OSError."""
     host = _check_host(_check(request, {}, keeps=True), request.place, keeps=True)
     inherited = await protocol.ask_with_token(token, {"do": "settings"})
     keeps = bool(inherited.pop(protocol.KEEPS, False))
@@ -122,7 +119,7 @@ async def join(request: Request, token: Token) -> tuple[Node, Sequence[Path]]:
     for data in reversed(answer["rings"]):
         install(directory.ring_file, loads(data))
     _finish(node, request, empty, host)
-    return node, empty
+    return node
 
 
 def convert(request: Request, directory: DataDirectory, replicas: int) -> tuple[Node, list[Token]]:

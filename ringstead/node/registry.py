@@ -38,6 +38,7 @@ class Registry:
     """The record of one cluster. All methods raise StoreError."""
 
     def __init__(self, store: ObjectStore) -> None:
+        self.store = store
         self._records = store.records
         self._cluster = store.cluster
         self.controllers = StoredControllers(store)

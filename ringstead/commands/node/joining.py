@@ -33,6 +33,7 @@ from ringstead.errors import RingsteadError, UsageError
 from ringstead.node import creation, launch
 from ringstead.node.compute import HostCheck
 from ringstead.node.disks import Classes, check_disks, describe, detect_class
+from ringstead.node.kept_disks import holds_device
 from ringstead.node.location import node_file
 from ringstead.node.planning import ring_of_equals
 from ringstead.node.record import DISKS_MAX, NO_CLASSES_YET, Member, Place, Record, canonical, without_classes
@@ -157,7 +158,8 @@ def join(token: str, no_start: bool, as_json: bool, **options: Any) -> None:
     if token == "-":
         token = plain_utf8(sys.stdin.buffer.read(_TOKEN_BYTES_MAX)).decode(errors="replace")
     parsed = Token.parse(token)
-    node, empty = run_command(lambda: creation.join(request, parsed))
+    empty = [path for path in request.disks if not holds_device(path)]
+    node = run_command(lambda: creation.join(request, parsed))
     _start(node, hosts, no_start, as_json)
     if not as_json:
         _say_disks(node, empty)
