@@ -105,6 +105,11 @@ def _make_room(connection: Connection, now_s: float) -> None:
         raise WrongStateForThis(f"{INSTALLERS_MAX} installers are running already")
 
 
+def note_ended(connection: Connection, installer: InstallerRecord) -> None:
+    """It no longer counts as running, so that a command which is repeated at once starts another."""
+    store.change(connection, InstallerRecord, installer.id, seen_s=installer.seen_s - RUNNING_S)
+
+
 def give_order(connection: Connection, secrets: PoolSecrets, key: str, order: Order) -> None:
     sealed = secrets.seal_json(f"order of {key}", protocol.encode(order))
     store.change(connection, InstallerRecord, key, order_id=order.id, sealed_order=sealed)

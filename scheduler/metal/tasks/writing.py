@@ -11,6 +11,7 @@ from sqlalchemy import Connection
 
 from scheduler.errors import RequestError
 from scheduler.installer_protocol import Erase, Inventory, Order, WriteImage
+from scheduler.metal import installers
 from scheduler.metal.config_drive import ROOM_BYTES, open_drives
 from scheduler.metal.disks import Consent
 from scheduler.metal.join_plan import JoinPlanner
@@ -134,6 +135,7 @@ async def _check_alive(work: Work, installer: InstallerRecord, silence: Silence)
     if silence.is_in_doubt():
         if await work.is_off():
             what = "it lost power"
+            await work.commit(lambda each: installers.note_ended(each, installer))
         elif any(each.created_s > installer.seen_s for each in (await work.fleet()).claimants.get(work.machine.id, ())):
             what = "it restarted"
     if what:
