@@ -152,7 +152,7 @@ def health_families(health: CloudHealth, controller: str) -> list[Family]:
         "ringstead_cloud_servers_without_room", "Servers that would find no host after the worst loss.", GAUGE
     )
     for state in ("running", "down", "paused", "unknown"):
-        servers.add(health.counts[state], state=state, controller=controller)
+        servers.add(health.counts.get(state, 0), state=state, controller=controller)
     for loss, count in health.without_room.items():
         short.add(count, loss=loss, controller=controller)
     totals = {key: Family(f"ringstead_cloud_{name}", text, GAUGE) for key, (name, text) in _TOTALS.items()}
