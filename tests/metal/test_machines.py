@@ -11,6 +11,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -21,11 +22,16 @@ from tests.support.waiting import until
 
 pytestmark = LAB_MARKS
 
+KEYS = [f"object-{number}" for number in range(100)]
+
 
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Lab]:
-    """Two nodes, beside a DHCP server that knows nothing of them."""
-    with open_lab(2, foreign_dhcp=True) as made:
+    """Three nodes, beside a DHCP server that knows nothing of them.
+
+    With fewer, an emulated node would get a copy of the whole installer, which takes minutes.
+    """
+    with open_lab(3, foreign_dhcp=True) as made:
         yield made
 
 
@@ -77,34 +83,55 @@ def test_a_stranger_loses_nothing_until_it_is_deployed(lab: Lab, tmp_path: Path)
     assert "OS-1" in lab.one("machine log web")
 
 
+def store_objects(s3: Any) -> None:
+    """So many that the small disk of an emulated node gets some."""
+    s3.create_bucket(Bucket="kept")
+    for key in KEYS:
+        s3.put_object(Bucket="kept", Key=key, Body=key.encode())
+
+
+def read_objects(s3: Any) -> None:
+    """Each from a majority of its copies."""
+    for key in KEYS:
+        answer = s3.get_object(Bucket="kept", Key=key)
+        assert answer["Body"].read() == key.encode()
+        assert "x-ringstead-consistency" not in answer["ResponseMetadata"]["HTTPHeaders"]
+
+
+def device_of(lab: Lab, address: str) -> dict[str, Any]:
+    """As `ringstead status` shows it."""
+    return next(device for device in lab.one.json("status")["devices"] if device["node"] == address)
+
+
 def test_an_empty_machine_becomes_a_node_and_is_reinstalled(lab: Lab) -> None:
     """UEFI and Redfish. It serves objects while another node is off, and has them after a new system from virtual media."""
-    one, two = lab.nodes
+    one, two, _ = lab.nodes
     machine = lab.machine("store", {"SYS-1": "8G", "DATA-1": "10G"}, is_uefi=True, memory_mib=2048)
     lab.password_file.write_text("wrong")
     assert "password" in refusal(lab, f"machine add store {machine.bmc_options}")
     lab.password_file.write_text(bmcs.PASSWORD)
     assert "DATA-1" in one(f"machine add store {machine.bmc_options}")
 
-    assert "has joined as the node n3" in one(f"machine join store --zone z3 --ssh-key {lab.key}.pub --yes")
+    assert "has joined as the node n4" in one(f"machine join store --zone z4 --ssh-key {lab.key}.pub --yes")
     address = one.json("machine show store")["record"]["setup"]["address"].partition("/")[0]
+    lab.checker(one.address).call(f"https://{one.address}:8080", store_objects)
     one("node apply --yes --wait")
+    until(lambda: device_of(lab, address)["objects"], "it has objects", poll_s=3)
     checker = lab.checker(address)
-    one("node may-stop n2 --wait 600")
+    one("node may-stop n2 --wait 500")
     two.power_cut()
-    checker.store_first()
-    checker.verify(checker.endpoints[0])
+    checker.call(checker.endpoints[0], read_objects)
     assert "without it" in refusal(lab, "machine power off store")
     two.power_on()
 
-    identity = "cat /etc/machine-id /var/lib/ringstead/devices/*/device.json"
+    identity = "cat /etc/machine-id /var/lib/ringstead/devices/*/device.json"  # with the device's uuid
     system, device = lab.shell(address, identity).split("\n", 1)
     ring = (one.state / "cluster.ring").read_bytes()
-    one("node may-stop n3 --wait 600")
+    one("node may-stop n4 --wait 500")
     one("machine set store --boot-from media")
-    assert "is the node n3 again" in one(f"machine join store --ssh-key {lab.key}.pub --yes")
+    assert "is the node n4 again" in one(f"machine join store --ssh-key {lab.key}.pub --yes")
     new_system, same_device = lab.shell(address, identity).split("\n", 1)
     assert (new_system != system, same_device, (one.state / "cluster.ring").read_bytes()) == (True, device, ring)
-    until(lambda: one.json("node list")["nodes"][2]["disks"][0]["state"] == "in use", "its disk is in use", poll_s=3)
+    until(lambda: device_of(lab, address)["objects"], "it has objects", poll_s=3)
     two.power_cut()
-    checker.verify(checker.endpoints[0])
+    checker.call(checker.endpoints[0], read_objects)

@@ -20,6 +20,7 @@ from pathlib import Path
 import trio
 
 from ringstead.cli import main as ringstead
+from ringstead.processes import fork_server
 from scheduler.tasks.task_kinds import Action, all_kinds
 from scheduler.tasks.tools import Job, Outcome
 from tests.support.task_actions import ACTION_NAMES, ACTIONS
@@ -43,5 +44,6 @@ def _watched(action: Action, folder: Path) -> Action:
 if __name__ == "__main__":
     names = {name for kind in all_kinds() if kind.startswith("machine-") for name in ACTION_NAMES[kind].values()}
     ACTIONS.update({name: _watched(ACTIONS[name], Path(sys.argv[1])) for name in names})
+    fork_server.stamps = lambda _: {}  # or an edit of any source file would start the controller without the traps
     sys.argv = ["ringstead", "node", "run"]
     ringstead()
