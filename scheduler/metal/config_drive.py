@@ -31,7 +31,9 @@ def seal_drives(secrets: PoolSecrets, guest: Guest, network_data: Mapping[str, A
     if len(finished) > DRIVE_BYTES_MAX or len(network) > NETWORK_DATA_BYTES_MAX:
         limits = f"{DRIVE_BYTES_MAX >> 20} MiB, and its network data at most {NETWORK_DATA_BYTES_MAX >> 10} KiB"
         raise RequestError(f"a config drive has at most {limits}")
-    drives = {"cidata": nocloud_files(guest), "config-2": openstack_files(guest)}
+    openstack = openstack_files(guest)
+    latest = {path: data for path, data in openstack.items() if path.startswith("openstack/latest/")}
+    drives = {"cidata": nocloud_files(guest) | latest, "config-2": openstack}  # see `scheduler.first_boot.drive`
     if network_data:  # cloud-init would prefer NoCloud, which has another format for it
         given = {f"openstack/{version}/network_data.json": network for version in OPENSTACK_VERSIONS}
         drives = {"config-2": drives["config-2"] | given}
