@@ -17,10 +17,11 @@ import re
 import shlex
 import subprocess
 import uuid
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -200,9 +201,9 @@ class Lab(CloudSite):
         subprocess.run(["qemu-img", "convert", "-f", "raw", "-O", "qcow2", raw, image], check=True)
         return image
 
-    def checker(self, address: str) -> Checker:
-        """An S3 client on the switch, for the node at this address."""
-        return Checker(self, self.credentials(), [f"https://{address}:8080"])
+    def with_s3(self, address: str, work: Callable[[Any], None]) -> None:
+        """Call it with a new boto3 client on the switch, for the node at this address."""
+        Checker(self, self.credentials(), []).call(f"https://{address}:8080", work)
 
     def shell(self, address: str, script: str) -> str:
         """What a script prints as root on a machine. It waits for its SSH server."""

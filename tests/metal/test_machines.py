@@ -114,13 +114,12 @@ def test_an_empty_machine_becomes_a_node_and_is_reinstalled(lab: Lab) -> None:
 
     assert "has joined as the node n4" in one(f"machine join store --zone z4 --ssh-key {lab.key}.pub --yes")
     address = one.json("machine show store")["record"]["setup"]["address"].partition("/")[0]
-    lab.checker(one.address).call(f"https://{one.address}:8080", store_objects)
+    lab.with_s3(one.address, store_objects)
     one("node apply --yes --wait")
     until(lambda: device_of(lab, address)["objects"], "it has objects", poll_s=3)
-    checker = lab.checker(address)
     one("node may-stop n2 --wait 500")
     two.power_cut()
-    checker.call(checker.endpoints[0], read_objects)
+    lab.with_s3(address, read_objects)
     assert "without it" in refusal(lab, "machine power off store")
     two.power_on()
 
@@ -134,4 +133,4 @@ def test_an_empty_machine_becomes_a_node_and_is_reinstalled(lab: Lab) -> None:
     assert (new_system != system, same_device, (one.state / "cluster.ring").read_bytes()) == (True, device, ring)
     until(lambda: device_of(lab, address)["objects"], "it has objects", poll_s=3)
     two.power_cut()
-    checker.call(checker.endpoints[0], read_objects)
+    lab.with_s3(address, read_objects)
