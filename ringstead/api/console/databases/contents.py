@@ -7,8 +7,8 @@ from dataclasses import replace
 from typing import Final
 
 from ringstead.api.console.cloud.things import key_of, target
+from ringstead.api.console.cluster.survey import as_sentence
 from ringstead.api.console.databases.instance import (
-    as_sentence,
     certificate_file,
     connect_command,
     instance_page,
