@@ -97,14 +97,14 @@ class JoinPlanner:
         disks = (setup.system_disk, *setup.data_disks, *setup.kept_disks)
         if twice := [serial for serial in disks if disks.count(serial) > 1]:
             raise RequestError(f"disk {short(twice[0])} can serve one purpose only: the system, or data")
+        consent = self._consent()
+        system = consent.approve(self.inventory, setup.system_disk, self.service.system_bytes)
         if not (setup.data_disks or setup.reinstalls or setup.is_host):
             raise RequestError("no empty disk is left for data; name one with --data-disk, or give --compute")
         if len(setup.data_disks) > DATA_DISKS_MAX:
             raise RequestError(f"a node has at most {DATA_DISKS_MAX} disks")
         if any([key.line for key in public_keys(line)] != [line] for line in setup.ssh_keys):
             raise RequestError("give each SSH key as one line")
-        consent = self._consent()
-        system = consent.approve(self.inventory, setup.system_disk, self.service.system_bytes)
         return system, tuple(consent.approve(self.inventory, each, DATA_BYTES_MIN) for each in setup.data_disks)
 
     def order(self, setup: NodeSetup) -> InstallNode:
@@ -123,15 +123,7 @@ class JoinPlanner:
     # ------------------------------------------------------------------------------------------------------------ membership
 
     def _replaced(self) -> SiteNode | None:
-        name = self.replaces.strip().lower()
-        node = next((each for each in self.nodes if name in (each.name, each.address)), None)
-        if name and node is None:
-            raise RequestError(f"there is no node {short(name)!r}; there are {', '.join(n.name for n in self.nodes)}")
-        if node and node.is_up:
-            raise WrongStateForThis(
-                f"node {node.name} is running; join the machine, then `ringstead node drain {node.name}`"
-            )
-        return node
+        return dead_node(self.nodes, self.replaces)
 
     def _check_membership(self, setup: NodeSetup) -> None:
         replaced, own, kept, address = self._replaced(), self.own, self.reinstalled, _interface(setup.address).ip
@@ -177,7 +169,10 @@ class JoinPlanner:
             disk for disk in disks if self._is_free(disk) and disk.size_bytes >= needed and disk.serial not in taken
         ]
         if not free:
-            raise RequestError(f"no empty disk has the {gigabytes(needed)} of the system; name one with --system-disk")
+            advice = (
+                "name one with --system-disk" if any(d.size_bytes >= needed for d in disks) else "add a larger disk"
+            )
+            raise RequestError(f"no empty disk has the {gigabytes(needed)} of the system; {advice}")
         return min(free, key=lambda disk: (disk.size_bytes, disk.is_rotational)).serial
 
     def _kept_disks(self, expected: Sequence[str] = ()) -> tuple[str, ...]:
@@ -234,6 +229,19 @@ class JoinPlanner:
             raise RequestError("write each address without spaces, and in its shortest form")
         if setup.bridge and not (setup.is_host and _BRIDGE.fullmatch(setup.bridge)):
             raise RequestError("--bridge is for a host, and takes a name of at most 15 letters and digits")
+
+
+def dead_node(nodes: Sequence[SiteNode], text: str) -> SiteNode | None:
+    """The node of that name or address, which a machine may replace. None for an empty text."""
+    name = text.strip().lower()
+    node = next((each for each in nodes if name in (each.name, each.address)), None)
+    if name and node is None:
+        raise RequestError(f"there is no node {short(name)!r}; there are {', '.join(each.name for each in nodes)}")
+    if node and node.is_up:
+        raise WrongStateForThis(
+            f"node {node.name} is running; join the machine, then `ringstead node drain {node.name}`"
+        )
+    return node
 
 
 def join_options(setup: NodeSetup) -> tuple[str, ...]:

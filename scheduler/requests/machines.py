@@ -119,11 +119,13 @@ class InspectMachine(Request["MachineDetails"], action="machine.inspect"):
 
     restart   start it anew in any case. Without this, a machine that may run a system of its own is refused
     provide   end as `available` instead of `manageable`
+    replaces  the node that it is to replace afterwards. This is only checked, so that a typo costs no boot
     """
 
     name: str
     restart: bool = False
     provide: bool = True
+    replaces: str = ""
 
 
 class DeployMachine(Request["MachineDetails"], action="machine.deploy"):

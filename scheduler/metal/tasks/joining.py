@@ -41,8 +41,12 @@ async def join_cluster(work: Work) -> Outcome:
         if silence.is_in_doubt() and await work.is_off():
             raise WrongStateForThis("it lost power before it had joined; repeat the command")
         await trio.sleep(POLL_S)
-    if (node := _at_address(await work.site.nodes(), setup)) is None:
-        raise WrongStateForThis("its node runs, but is no member of the cluster; repeat the command")
+    while (node := _at_address(await work.site.nodes(), setup)) is None or not node.is_up:
+        if node is None or silence.measure() >= BOOT_S_MAX:
+            raise WrongStateForThis(
+                "its node has started, but the cluster does not reach it; see `ringstead node list`"
+            )
+        await trio.sleep(POLL_S)
     return Outcome(data=MachineData(node=node.name))
 
 

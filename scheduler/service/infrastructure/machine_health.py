@@ -5,7 +5,9 @@ A machine in maintenance is left out: that is how an operator says that the fail
 
 from __future__ import annotations
 
+import shlex
 from dataclasses import replace
+from typing import Final
 
 from sqlalchemy import Connection, select
 
@@ -14,13 +16,15 @@ from scheduler.lifecycle.health.report import CloudHealth, Concern
 from scheduler.records.machines import MachineRecord
 from scheduler.records.tables import TABLES
 
+_REMEDY: Final = "see `ringstead machine log {}`, and try again"
+
 
 def machine_concerns(connection: Connection) -> list[Concern]:
     """Health is asked for every few seconds, so this reads no inventory and no log."""
     column = TABLES[MachineRecord].c
     query = select(column.id, column.name, column.fault, column.in_maintenance).where(column.fault != "")
     return [
-        Concern("machine-failed", key, f"machine {name}: {fault}", f"see `ringstead machine log {name}`, and try again")
+        Concern("machine-failed", key, f"machine {name}: {fault}", _REMEDY.format(shlex.quote(name)))
         for key, name, fault, in_maintenance in connection.execute(query.order_by(column.name))
         if not in_maintenance
     ]

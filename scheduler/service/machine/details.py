@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from dataclasses import replace
 from typing import Final
 
@@ -24,7 +25,8 @@ from scheduler.tasks.tasks import open_task
 
 _BUTTON: Final = "switch the machine on or restart it now, and let it boot from the network or the USB stick"
 _APPROVE: Final = (
-    "its BMC tells no MAC; when `machine list` has the key on its screen, run `ringstead machine approve KEY {}`"
+    "its BMC tells no MAC; give one with `ringstead machine set {0} --mac`, or take the key from the machine's screen "
+    "and run `ringstead machine approve KEY {0}`"
 )
 
 
@@ -53,7 +55,7 @@ def _work(connection: Connection, machine: MachineRecord, task: TaskRecord, *, i
     is_ordered = installer is not None and installer.order_id == installer.status.report.order_id != ""
     report = installer.status.report if installer and is_ordered and task.stage in ("write", "join") else Report()
     if task.stage == "call" and not data.key:
-        prompt = _BUTTON if not data.has_bmc else "" if is_known else _APPROVE.format(machine.name)
+        prompt = _BUTTON if not data.has_bmc else "" if is_known else _APPROVE.format(shlex.quote(machine.name))
     elif task.stage in ("leave", "start", "join") and not data.has_bmc and task.kind != "machine-erase":
         prompt = "if it has booted from a USB stick, remove that now" * (not report.step)
     step = report.step or stage_text(task)

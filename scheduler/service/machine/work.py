@@ -21,7 +21,7 @@ from scheduler.lifecycle.failover.bmcs import hosts_of
 from scheduler.metal import installers
 from scheduler.metal.config_drive import ROOM_BYTES, seal_drives
 from scheduler.metal.disks import Consent
-from scheduler.metal.join_plan import JoinPlanner
+from scheduler.metal.join_plan import JoinPlanner, dead_node
 from scheduler.metal.machines import change_machine, find_machine, login_of, node_of, release_address
 from scheduler.metal.power import check_known, site_of
 from scheduler.metal.tasks import marks
@@ -189,6 +189,7 @@ def _refuse_deployed(machine: MachineRecord) -> None:
 async def inspect_machine(request: InspectMachine, context: Context) -> MachineDetails:
     subject = await _Subject.read(context, request.name)
     machine, key = subject.machine, "" if request.restart else subject.running_key
+    dead_node(subject.nodes, request.replaces)
     if not subject.is_fake:
         await subject.check_start(key, may_restart=request.restart)
     states = (State.INSPECTING, State.AVAILABLE if request.provide else State.MANAGEABLE, State.INSPECT_FAILED)

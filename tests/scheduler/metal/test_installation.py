@@ -173,6 +173,13 @@ async def test_a_bad_plan_is_refused(rig: Rig, autojump_clock, wanted: dict, ref
     assert refusal in str(await rig.attempt(machines.PlanJoin("a", **{"zone": "z4"} | wanted)))
 
 
+async def test_a_mistyped_node_costs_no_boot(rig: Rig, autojump_clock) -> None:
+    """The inspection before a replacement checks it."""
+    await rig.ask(machines.AddMachine("a", (model := rig.model("a")).url, "admin", "secret"))
+    assert "there is no node 'n9'" in str(await rig.attempt(machines.InspectMachine("a", replaces="n9")))
+    assert not model.is_on
+
+
 async def test_a_plan_is_for_the_installer_that_it_names(rig: Rig, autojump_clock) -> None:
     """A machine without a BMC that has restarted has another key, which the operator has not seen."""
     model = await rig.enrol("a", has_bmc=False)

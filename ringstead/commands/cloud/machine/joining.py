@@ -76,7 +76,8 @@ class _Run:
             self.send(name, SetMachine(name, key=key))
         elif needs_inspection(details):
             is_inspecting = details.work is not None and details.record.state.value == "inspecting"
-            if started := details if is_inspecting else self.send(name, InspectMachine(name)):
+            replaces = next((each.replaces for each in self.wanted if each.name == name), "")
+            if started := details if is_inspecting else self.send(name, InspectMachine(name, replaces=replaces)):
                 self._inspections.append(started)
 
     def plan(self) -> list[JoinPlan]:

@@ -69,7 +69,8 @@ def _machine_pairs(details: MachineDetails) -> Iterator[tuple[str, object]]:
     yield "boots from", record.boot_from
     yield "MACs", ", ".join(details.macs)
     yield "installer", details.key and f"running, key {details.key}, {'' if details.is_approved else 'not '}approved"
-    yield from [("node", record.node), ("image", details.image), ("written disks", ", ".join(record.disks))]
+    yield from [("node", record.node), ("address", record.node and record.setup.address)]
+    yield from [("image", details.image), ("written disks", ", ".join(record.disks))]
     yield "protected", "against undeploy and delete" * record.is_protected
     yield "maintenance", "no task starts" * record.in_maintenance
     yield "inspected", when_text(record.inspected_s) if record.inspected_s else "never"
