@@ -68,10 +68,10 @@ def test_all_source_code_is_covered_at_the_usual_size(files: list[str]) -> None:
 
 
 def test_suites_without_a_usual_size_hide_no_usual_test(files: list[str]) -> None:
-    """CI never runs such a suite, so each of its files is marked `full_size_only` as a whole."""
+    """CI never runs such a suite, so each of its files is marked `full_size_only` as a whole. `LAB_MARKS` has that."""
     owners = {file: DEFINITIONS.owner_of(file) for file in filter(is_test_file, files)}
     long_only = [file for file, owner in owners.items() if owner and owner.smallest_size is Size.FULL]
-    mark = re.compile(r"^pytestmark = (.*|\[(\n .*)*)full_size_only", re.MULTILINE)
+    mark = re.compile(r"^pytestmark = (.*|\[(\n .*)*)(full_size_only|LAB_MARKS)", re.MULTILINE)
     assert [file for file in long_only if not mark.search((ROOT / file).read_text())] == []
 
 
