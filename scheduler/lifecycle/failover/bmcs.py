@@ -1,4 +1,4 @@
-"""Who holds a BMC's record. A node's BMC is recorded once: under the id of its machine if it has one, or else of its host."""
+"""Who holds a BMC's record. A node's BMC is recorded once: under its machine's id, or else under its host's."""
 
 from __future__ import annotations
 
