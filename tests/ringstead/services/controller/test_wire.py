@@ -80,7 +80,8 @@ def test_only_requests_with_a_function_or_a_stream_cannot_be_sent() -> None:
     ours = {
         each.__name__ for each in below(Request) if each.__module__.startswith("scheduler.") and hasattr(each, "action")
     }
-    assert ours - CLASSES.keys() == {"UpdateImage", "UploadImage", "DownloadImage", "UploadImport"}
+    with_function = {"UpdateImage", "EditChassis", "EditMachineEntry", "EditMachinePort"}
+    assert ours - CLASSES.keys() == with_function | {"UploadImage", "DownloadImage", "UploadImport"}
 
 
 def test_fields_at_their_default_are_left_out() -> None:

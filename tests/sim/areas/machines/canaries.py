@@ -23,7 +23,7 @@ FOCUS = {"machine": "a", "operations": ("cycle", "deploy", "deploy", "deploy"), 
 CANARIES = (
     Canary(
         "tasks keep no mark",
-        (1,),
+        (5,),
         replaced=partial(patch.object, marks, "claim", _nothing),
         kinds=(RESTORE,),
         focus=FOCUS,
