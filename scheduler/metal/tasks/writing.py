@@ -104,7 +104,7 @@ async def _carry_out(work: Work, make: Callable[[Inventory], Awaitable[Order]]) 
     installer, order_id, tools = await work.installer(), work.order_id("write"), work.job.tools
     earlier = work.data.earlier
     await marks.claim(work.site, work.machine.id, work.data, installer.id)
-    if order_id not in (installer.order_id, installer.status.report.order_id):
+    if installer.order_id != order_id:  # a restored database gives it again, and the installer knows its id
         order, disks = await make(installer.status.inventory), dict.fromkeys((*work.machine.disks, *work.data.disks))
         changes: dict[str, object] = {"disks": tuple(disks), "image_id": work.data.image, "written_by": work.data.nonce}
         if setup := work.data.setup:

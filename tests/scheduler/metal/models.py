@@ -249,6 +249,8 @@ class ModelMachine:
             elif order.join:
                 error = await self._join(order)
             self._report = Report(order.id, is_ended=True, error=error)
+        if scope.cancelled_caught and self._report.order_id == order.id:
+            self._report = Report(order.id, is_ended=True, error="the order was withdrawn")
 
     async def _write(self, serial: str, contents: tuple[str, ...], system: str, **more: bool) -> None:
         self.on_event("write", serial)

@@ -310,3 +310,16 @@ async def test_a_running_node_refuses_a_bmc_that_is_off(rig: Rig, autojump_clock
     )
     await rig.ask(machines.AddMachine("a", url, "admin", "secret"))
     assert "not the BMC of the running n2" in str(await rig.attempt(machines.SetMachine("a", node="n2")))
+
+
+async def test_a_database_that_has_lost_an_order_still_records_its_disk(rig: Rig, autojump_clock) -> None:
+    """It goes back to just before the order, and the installer reports on that order before the task continues."""
+    model, copies = await rig.enrol("a"), {}
+    rig.on_step = lambda: copies.setdefault(rig.world.records(TaskRecord)[-1].stage, rig.world.save())
+    await rig.ask(DEPLOY)
+    await rig.until(lambda: model.orders)
+    rig.site.is_up = False
+    rig.restart(copies["write"])
+    await trio.sleep(15)
+    rig.site.is_up = True
+    assert ((await rig.settled("a")).record.disks, len(model.orders)) == (("a-SSD",), 1)
