@@ -25,10 +25,14 @@ from scheduler.records import store
 from scheduler.records.tables import BACKUPS, SNAPSHOTS, TASK_BACKUP, TASK_CLONE_OF, TASK_SNAPSHOT, TASKS
 from scheduler.records.types import TaskData, TaskRecord, TaskState
 from scheduler.sql import statements
+from scheduler.tasks.holds import NEVER_S
 from scheduler.tasks.task_data.common import Uses
 from scheduler.tasks.task_data.servers import FAILOVER, RestartData
 from scheduler.tasks.task_kinds import all_kinds
 from scheduler.tasks.task_names import subject_names
+
+PAUSE_S_MAX: Final = 86400.0
+"""A task that is due later, and is not held, was dated by a wrong clock. It is taken at once."""
 
 # Every stage of every task runs these, so they are built once.
 _EARLIER: Final = TASKS.alias("earlier")
@@ -36,7 +40,8 @@ _DUE: Final = (
     select(TASKS.c.id)
     .where(
         TASKS.c.state == TaskState.OPEN.value,
-        TASKS.c.not_before_s <= bindparam("now_s"),
+        (TASKS.c.not_before_s <= bindparam("now_s"))
+        | TASKS.c.not_before_s.between(bindparam("too_late_s"), NEVER_S / 2),
         TASKS.c.lease_until_s <= bindparam("lease_now_s"),
         (TASKS.c.kind == FAILOVER)
         | ~exists().where(
@@ -127,7 +132,8 @@ def take(
     """Take up the oldest task that can be worked on now; None if there is none. `lease_now_s`: the time by the
     leases' clock, where that is another one."""
     lease_now_s = now_s if lease_now_s is None else lease_now_s
-    for (number,) in statements.stored_rows(connection, _DUE, {"now_s": now_s, "lease_now_s": lease_now_s}):
+    times = {"now_s": now_s, "too_late_s": now_s + PAUSE_S_MAX, "lease_now_s": lease_now_s}
+    for (number,) in statements.stored_rows(connection, _DUE, times):
         lease = {"lease_owner": owner, "lease_until_s": lease_now_s + lease_s}
         if statements.write(connection, _TAKE, {**lease, "number": number, "lease_now_s": lease_now_s}) == 1:
             return store.find(connection, TaskRecord, number)

@@ -56,3 +56,14 @@ async def test_a_task_of_a_newer_version_waits(newer: dict[str, str], autojump_c
     await (await world.hands()).run_until_idle()
     assert (world.task(unknown.id).state, world.task(known.id).state) == (TaskState.OPEN, TaskState.DONE)
     assert "needs a newer controller" in world.task(unknown.id).error
+
+
+async def test_a_task_that_a_wrong_clock_has_put_off_is_taken(autojump_clock: MockClock) -> None:
+    """A backup from such a time would otherwise wait for years. A usual pause is kept."""
+    world = World()
+    (_, years), (_, minute) = world.create("one"), world.create("two")
+    for task, pause_s in ((years, 1e8), (minute, 60.0)):
+        later = TASKS.update().filter_by(id=task.id).values(not_before_s=world.now_s() + pause_s)
+        world.ask(lambda transaction, later=later: transaction.connection.execute(later))
+    await (await world.hands()).run_until_idle()
+    assert (world.task(years.id).state, world.task(minute.id).state) == (TaskState.DONE, TaskState.OPEN)
