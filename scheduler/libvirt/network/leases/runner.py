@@ -217,7 +217,7 @@ class LeaseRunner:
             while not is_done():  # noqa: ASYNC110
                 await trio.sleep(TICK_S / 5)
         await self._gates.follow()
-        await self._converge()
+        await self._switch.converge()  # always: `_converged` does not show a set-up that is still under way
 
 
 async def _repeat(work: Callable[[], Awaitable[None]]) -> None:
