@@ -180,6 +180,8 @@ class Leases:
         outdated = frozenset[str]().union(*(ids for _, ids in self._outdated.values()))
         peers = {host: each for host, (at_s, each) in self._peers.items() if at_s + HEARD_S > now_s}
         own = Candidate(len(self._last.wanted), self._fitness(now_s), situation.failing | outdated | self._unknown)
+        # A won attempt is over. Otherwise it would ask again for a lease that is given up below.
+        self._trying_until_s = {key: until_s for key, until_s in self._trying_until_s.items() if key not in self.held}
         # A host that has lost its majority still keeps what it can.
         holder = Candidate(0, situation.fitness, situation.failing)
         self.held = {
