@@ -7,7 +7,6 @@ import stat
 import sys
 from pathlib import Path
 
-from ringstead.one_machine.hosts.mounts import QEMU_ID
 from tests.support.hosts import TestHost
 
 LIBVIRT_GROUP = 64900
@@ -42,6 +41,6 @@ def _reveal(folders: set[Path]) -> list[str]:
 
 
 def as_service_user(uid: int) -> tuple[str, str]:
-    """For `TestHost.start_agent`, with the umask of the systemd unit."""
-    drop = f"os.setgroups([{LIBVIRT_GROUP}, {QEMU_ID}]); os.setgid({uid}); os.setuid({uid}); os.umask(0o027)"
+    """For `TestHost.start_agent`, with the groups and the umask that the systemd unit gives it."""
+    drop = f"os.initgroups('ringstead', {uid}); os.setgid({uid}); os.setuid({uid}); os.umask(0o027)"
     return "-c", f"import os, runpy; {drop}; runpy.run_module('ringstead', run_name='__main__')"
