@@ -256,6 +256,21 @@ def test_a_draining_host_hands_over_unless_the_others_cannot_run_the_router() ->
     assert world.holders() == {ROUTER: other.name}
 
 
+def test_a_host_that_drains_just_after_it_has_won_a_router_does_not_ask_again() -> None:
+    """The attempt that won the lease is over, although no tick has seen that yet."""
+    world, _, _ = running(3)
+    world.versions["new"] = 0
+    world.send_plan()
+    while not (winners := [each for each in world.hosts.values() if "new" in each.agent.held]):
+        world.run(0.001)
+    world.fitness[winners[0].name] = Fitness.DRAINING
+    world.sent.clear()
+    world.send_plan(winners[0])
+    world.run(3)
+    assert not [ask for _, ask in world.sent if ask.host == winners[0].name and "new" in ask.wanted]
+    assert world.holders()["new"] != winners[0].name
+
+
 def test_a_draining_host_keeps_a_router_that_the_others_plan_lacks() -> None:
     """It hands the router over when the plan arrives."""
     world, holder, (other,) = running(2)
