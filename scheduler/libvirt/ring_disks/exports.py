@@ -1,6 +1,9 @@
 """A disk as one NBD client has it open: who may read and write it, and on which host that happens.
 
-Invariant: a write reaches a volume only while that volume's own layout allows it. So the tenure, not a listing, decides.
+Invariants:
+- A write reaches a volume only while that volume's own layout allows it. So the tenure, not a listing, decides.
+- A client reads everything that was flushed before it connected. Reads ask only one copy, and a takeover may have left that
+  copy out. So the tenure is confirmed before a client uses a volume.
 """
 
 from __future__ import annotations
@@ -85,10 +88,10 @@ class Export:
     async def begin(self) -> None:
         """Learn its size. Raises HypervisorError."""
         opened = self._node.opened.get(self.opening.group)
-        has_volume = opened is not None and opened.volume is not None and not opened.volume.is_over
-        layout = (
-            opened.volume.layout if opened and opened.volume and has_volume else (await self._group()).record.layout
-        )
+        if (volume := opened.volume if opened else None) is not None and not volume.is_over:
+            with suppress(Superseded):
+                await volume.writer.confirm()
+        layout = (await self._group()).record.layout if volume is None or volume.is_over else volume.layout
         self.size_bytes = permitted(self.opening, layout, self._node.host)[0].disk.size_bytes
 
     def ready(self, *, writes: bool) -> Volume | None:
@@ -141,7 +144,9 @@ class Export:
             opened = node.open(group.id, group.record)
         self._opened, self._layout = opened, None
         opened.user_count += 1
-        self._volume = await node.claim(opened)
+        volume = await node.claim(opened)
+        await opened.writer.confirm()
+        self._volume = volume
         return None
 
     async def read(self, offset: int, length: int) -> Buffer:

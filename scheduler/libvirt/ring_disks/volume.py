@@ -1,6 +1,7 @@
 """A disk and its snapshots in the files of a replica set: reading through layers, writing to the top, and merging.
 
-A volume exists only during its writer's tenure, so what it keeps in memory is never stale.
+A volume exists only during its writer's tenure, so what it keeps in memory is stale only if another host has taken
+the tenure unnoticed. Changes then fail; readers call `Writer.confirm` first.
 
 Invariants:
 - A map's bit is written only after its sector is durable on all current copies, and the write is acknowledged only after

@@ -21,7 +21,7 @@ import trio
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.libvirt.ring_disks.election import Basis, Election
 from scheduler.libvirt.ring_disks.geometry import Geometry
-from scheduler.libvirt.ring_disks.link import Link, LinkFailed, Signal
+from scheduler.libvirt.ring_disks.link import Answer, Link, LinkFailed, Signal
 from scheduler.libvirt.ring_disks.links import TICK_S, Connect, Failures, Links
 from scheduler.libvirt.ring_disks.messages import PAIR, PING, RECORD, STAMPS, Hello, split_key
 from scheduler.libvirt.ring_disks.quorum import has_quorum, next_members
@@ -129,10 +129,28 @@ class Writer:
 
     def ping(self) -> None:
         """Find out now whether all copies are still there."""
-        for link in self._links.alive if self._links is not None else ():
-            link.ask(PING)
+        self._ask(self._links.alive if self._links is not None else [], PING)
+
+    async def confirm(self) -> None:
+        """Return once a majority has shown that no other writer had an epoch when this was called. Raises Superseded."""
+        epoch = self._epoch
+        while True:
+            await self.changed.until(lambda: self.is_serving or self.stream.is_ended)
+            if self._links is None:
+                raise Superseded("the disk's writer on this host has ended")
+            if self._epoch != epoch:  # its election has shown it; a full copy fails before it answers a ping
+                return
+            with suppress(LinkFailed):
+                for answer in self._ask(self._links.voting, PING):
+                    await answer.get()
+                return
+
+    def _ask(self, links: list[Link], kind: int, body: bytes = b"") -> list[Answer]:
+        """Send a request to each copy, and wake the timer that gives up on silent ones."""
+        answers = [link.ask(kind, body=body) for link in links]
         self.stream.is_idle = False
         self.changed.notify()
+        return answers
 
     async def change(self, change: Callable[[Record], Record]) -> Record:
         """Change the record. `change` may raise, and may be called again, also on its own result. Raises Superseded.
@@ -160,9 +178,7 @@ class Writer:
     async def _store(self, links: Links, record: Record) -> None:
         assert has_quorum(self.current, record), "a change of members needs a majority of the new ones"
         self._proposed, is_stored = record, False
-        answers = [link.ask(RECORD, body=pack(record)) for link in links.voting]
-        self.stream.is_idle = False
-        self.changed.notify()
+        answers = self._ask(links.voting, RECORD, pack(record))
         try:
             with suppress(LinkFailed):
                 for answer in answers:

@@ -1,8 +1,10 @@
 """The disk service on real sockets and files. The simulator and the fault run try crashes."""
 
 import filecmp
+import math
 import random
 import shutil
+import socket
 import subprocess
 
 import pytest
@@ -106,6 +108,24 @@ async def test_the_old_holder_cannot_write_after_a_handover(tmp_path):
             with pytest.raises(Refused):
                 await source.write(0, DATA)
             assert await target.read(0, MIB) == OTHER
+
+
+@pytest.mark.parametrize("reads", ["disk", "snapshot"])
+async def test_a_host_that_missed_a_takeover_serves_no_old_data(tmp_path, monkeypatch, reads):
+    """Its writer and its own copy were left out of the election. A client that connects later gets the newest state."""
+    monkeypatch.setattr(upkeep, "EVERY_S", (math.inf, math.inf))  # the upkeep would notice it a moment later
+    async with services(tmp_path) as (a, _, c):
+        await c.create()
+        await c.change(holder="", attached_to="")
+        with socket.socket() as closed:
+            closed.bind(("127.0.0.1", 0))
+            a.service.node.peers["c"].address = f"127.0.0.1:{closed.getsockname()[1]}"
+            await a.change(holder="a", attached_to="web")
+            async with a.open() as guest:
+                await guest.write(0, DATA)
+            await a.snapshot("snapshot")
+            async with c.open(reads, "") as tool:
+                assert await tool.read(0, MIB) == DATA
 
 
 async def test_an_export_serves_only_its_server(tmp_path):

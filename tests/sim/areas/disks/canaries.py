@@ -23,7 +23,7 @@ from scheduler.libvirt.ring_disks.volume import Volume
 from tests.sim.area import Canary
 
 KILL, POWER, BLACKOUT = "a process is killed", "a machine loses power", "all machines lose power"
-CUT, SLOW = "a machine is cut off", "a machine's network is slow"
+CUT, LINK, SLOW = "a machine is cut off", "a link is cut", "a machine's network is slow"
 
 
 def _bug(
@@ -144,14 +144,18 @@ def _waits_long(real, links_):
         real(links_)
 
 
+async def _believes_itself(real, writer_):
+    pass
+
+
 async def _scrubs_nothing(real, *arguments):
     return 0, 0
 
 
 CANARIES = (
-    _bug("one copy's answer acknowledges a write", 4, Stream, "heard", _first_answer_counts, (CUT,), "take_over"),
+    _bug("one copy's answer acknowledges a write", 5, Stream, "heard", _first_answer_counts, (CUT,), "take_over"),
     _bug("a flush syncs nothing", 1, Copy, "flush", _nothing, (BLACKOUT,)),
-    _bug("a promise is not stored", 1, Copy, "promise", _promise_in_memory, (KILL, POWER)),
+    _bug("a promise is not stored", 2, Copy, "promise", _promise_in_memory, (KILL, POWER)),
     _bug("a copy obeys an earlier writer", 1, Session, "_apply_all", _obeys_anybody, (CUT, SLOW), "take_over"),
     _bug("a writer goes on after a takeover", 8, writer.Writer, "_require_tenure", _nothing, (CUT,), "take_over"),
     _bug(
@@ -166,6 +170,9 @@ CANARIES = (
     _bug("the source is a copy of an earlier epoch", 1, quorum, "newest", _prefers_old_epochs, (CUT, BLACKOUT)),
     _bug("an election makes no copies equal", 1, election, "differing", _no_difference, (KILL, POWER)),
     _bug("a copy that is behind serves reads", 2, Stream, "_read", _reads_from_learners, (KILL, CUT)),
+    _bug(
+        "a host that missed a takeover serves reads", 5, writer.Writer, "confirm", _believes_itself, (LINK,), "export"
+    ),
     _bug("a handover compares blocks", 1, Copy, "promise", _forgets_stamps, (SLOW,)),
     _bug("a region changes before it is durably marked", 2, Stamps, "heat", _heats_without_sync, (POWER, BLACKOUT)),
     _bug("a repair overwrites a newer write", 2, Repair, "_put", _overwrites_the_guest, (KILL, "a disk is slow")),

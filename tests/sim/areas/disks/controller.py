@@ -35,6 +35,7 @@ STEPS = {
     "migrate": 2,
     "take_over": 2,
     "restart": 1,
+    "export": 2,
     "replace_copy": 2,
     "scrub": 1,
     "find": 1,
@@ -155,9 +156,9 @@ class Managed:
                 guest.stop()
         return Client(host, Opening(self.group, self.disk.uuid, SERVER), self.content)
 
-    async def start(self) -> None:
+    async def start(self, but: str = "") -> None:
         """Give the disk to a new guest."""
-        host = self._controller.any_host()
+        host = self._controller.any_host(but)
         await self._change(unfinished=False, holder=host.name, attached_to=SERVER)
         while not self.group:
             listed = await self._controller.insist(ring.ListRingDisks())
@@ -179,6 +180,24 @@ class Managed:
         """On any host."""
         await self.stop()
         await self.start()
+
+    async def export(self) -> None:
+        """A tool has the free disk open, a guest elsewhere writes to it, and a second tool beside the first reads that."""
+        host = self._controller.any_host()
+        await self.stop()
+        first = await self._tool_on(host)
+        await self.start(but=host.name)
+        await trio.sleep(self._random.uniform(0.1, 0.6))
+        if await self.guest.flush():
+            (await self._tool_on(host)).stop()
+            self.guest.resumed()
+        first.stop()
+
+    async def _tool_on(self, host: Host) -> Client:
+        tool = Client(host, Opening(self.group, self.disk.uuid), self.content)
+        with trio.move_on_after(8.0):
+            await tool.read_all()
+        return tool
 
     async def take_over(self) -> None:
         """The old guest goes on for a while."""
