@@ -7,6 +7,7 @@ Invariants:
 - A disk is found only by a serial number that no other disk of the machine has.
 - A device, or the system of a node, is overwritten only if the operator has named that disk a second time.
 - A device that the ring needs is never overwritten.
+- A disk that was approved as empty is overwritten only if it still is.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from dataclasses import dataclass
 from ring.messages import short
 from scheduler.errors import RequestError
 from scheduler.installer_protocol import UNKNOWN_DEVICE, Approval, Disk, Inventory
+from scheduler.metal.words import contents_text, is_empty
 from scheduler.records.machines import MachineRecord
 from scheduler.tasks.machine_site import SiteNode
 from scheduler.transactions.operations import WrongStateForThis
@@ -42,6 +44,23 @@ def find_disk(inventory: Inventory, serial: str) -> Disk:
 
 def has_device_of(disk: Disk, node: SiteNode) -> bool:
     return any(name in node.devices for name in disk.device.split(","))
+
+
+def seen_as_empty(machine: MachineRecord, serials: Collection[str]) -> tuple[str, ...]:
+    """By the last inventory. What we have written since, perhaps half, is not expected to be empty."""
+    wanted = {*serials} - {*Consent.of(machine, (), ()).own_disks}
+    disks = (machine.hardware.inventory or Inventory()).disks
+    return tuple(disk.serial for disk in disks if disk.serial in wanted and is_empty(disk))
+
+
+def check_still_empty(inventory: Inventory, serials: Collection[str]) -> None:
+    """Devices and the systems of nodes are left to `Consent`. Raises WrongStateForThis."""
+    for disk in inventory.disks:
+        if disk.serial in serials and not (is_empty(disk) or disk.device or disk.is_system):
+            raise WrongStateForThis(
+                f"disk {disk.serial} was empty at the last inspection, and now holds {short(contents_text(disk), 100)}; "
+                "repeat the command to see that, and to decide again"
+            )
 
 
 @dataclass(frozen=True)

@@ -18,6 +18,7 @@ from scheduler.metal.power import stop_if_allowed
 from scheduler.metal.recognition import has_its_disks
 from scheduler.metal.tasks import marks
 from scheduler.metal.tasks.work import BOOT_S_MAX, POLL_S, Silence, Work, action
+from scheduler.records import store
 from scheduler.records.machines import InstallerRecord, MachineRecord
 from scheduler.tasks.machine_site import BootService
 from scheduler.tasks.task_data.machines import MachineData
@@ -53,7 +54,9 @@ async def start_installer(work: Work) -> Outcome:
         await power.power_off(login)
 
     await stop_if_allowed(tools, machine, switch_off, loses_system=loses_system)
-    earlier = {each.id: each.call_count for each in (await work.fleet()).claimants.get(machine.id, ())}
+    # All of them: a MAC that the operator adds later can make any installer claim to be this machine.
+    known = await tools.database.transact(lambda connection: store.all_of(connection, InstallerRecord))
+    earlier = {each.id: each.call_count for each in known}
     if device == "cdrom":
         await bmc.insert_media(service.iso_url)
     await bmc.set_boot_device(device, is_persistent=False, is_uefi=is_uefi(machine))

@@ -15,19 +15,23 @@ Rejected: a mark on the machine's disk. Only the installer could read it, after 
 
 from __future__ import annotations
 
+from typing import Final
+
 from scheduler.tasks.machine_site import Site
 from scheduler.tasks.task_data.machines import MachineData
 from scheduler.transactions.operations import WrongStateForThis
+
+OUTDATED: Final = (
+    "the controller's database is older than the machine's last work, so nothing more was done; "
+    "look at the machine before you repeat the command"
+)
 
 
 async def claim(site: Site, machine_id: str, data: MachineData, key: str = "") -> None:
     """Move the mark on, unless it is there. Raises WrongStateForThis and SiteUnavailable."""
     old, new = (data.nonce, f"{data.nonce}/{key}") if key else (data.earlier_mark, data.nonce)
     if await site.swap_mark(machine_id, old, new) != new:
-        raise WrongStateForThis(
-            "the controller's database is older than the machine's last work, so nothing more was done; "
-            "look at the machine before you repeat the command"
-        )
+        raise WrongStateForThis(OUTDATED)
 
 
 async def close(site: Site, machine_id: str, data: MachineData) -> None:

@@ -13,7 +13,7 @@ from scheduler.errors import RequestError
 from scheduler.installer_protocol import Erase, Inventory, Order, WriteImage
 from scheduler.metal import installers
 from scheduler.metal.config_drive import ROOM_BYTES, open_drives
-from scheduler.metal.disks import Consent
+from scheduler.metal.disks import Consent, check_still_empty
 from scheduler.metal.join_plan import JoinPlanner
 from scheduler.metal.machines import node_of, record_inventory
 from scheduler.metal.tasks import marks
@@ -105,6 +105,8 @@ async def _carry_out(work: Work, make: Callable[[Inventory], Awaitable[Order]]) 
     earlier = work.data.earlier
     await marks.claim(work.site, work.machine.id, work.data, installer.id)
     if installer.order_id != order_id:  # a restored database gives it again, and the installer knows its id
+        if installer.status.report.order_id != order_id:
+            check_still_empty(installer.status.inventory, work.data.empty_disks)
         order, disks = await make(installer.status.inventory), dict.fromkeys((*work.machine.disks, *work.data.disks))
         changes: dict[str, object] = {"disks": tuple(disks), "image_id": work.data.image, "written_by": work.data.nonce}
         if setup := work.data.setup:

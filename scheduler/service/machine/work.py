@@ -20,7 +20,7 @@ from scheduler.first_boot.keys import KEYS_MAX, public_keys
 from scheduler.lifecycle.failover.bmcs import hosts_of
 from scheduler.metal import installers
 from scheduler.metal.config_drive import ROOM_BYTES, seal_drives
-from scheduler.metal.disks import Consent
+from scheduler.metal.disks import Consent, seen_as_empty
 from scheduler.metal.join_plan import JoinPlanner, dead_node
 from scheduler.metal.machines import change_machine, find_machine, login_of, node_of, release_address
 from scheduler.metal.power import check_known, site_of
@@ -221,7 +221,7 @@ async def deploy_machine(request: DeployMachine, context: Context) -> MachineDet
     drives = seal_drives(context.secrets, guest, request.network_data, request.config_drive)
     await subject.check_start(subject.running_key, may_restart=machine.state is State.DEPLOYED)
     data = replace(data, key=subject.running_key, disks=(request.disk,), erase_devices=request.erase_devices)
-    data = replace(data, image=image.id, drives=drives)
+    data = replace(data, empty_disks=seen_as_empty(machine, data.disks), image=image.id, drives=drives)
     return await subject.submit(
         "machine-deploy",
         State.DEPLOYING,
@@ -331,7 +331,9 @@ async def join_machine(request: JoinMachine, context: Context) -> MachineDetails
     disks = (setup.system_disk, *setup.data_disks)
     data = MachineData(key=request.key, setup=setup, disks=disks, erase_devices=request.erase_devices)
     data = replace(data, ends_as=State.NODE.value, fails_as=State.JOIN_FAILED.value)
-    data = replace(data, node=planner.own.name if planner.own else "")
+    data = replace(
+        data, node=planner.own.name if planner.own else "", empty_disks=seen_as_empty(subject.machine, disks)
+    )
 
     def approve(transaction: TransactionContext) -> None:
         connection, machine_id = transaction.connection, subject.machine.id

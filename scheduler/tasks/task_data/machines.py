@@ -31,7 +31,7 @@ class MachineData(TaskData):
     key: str = ""
     """The installer that it works with, once that is known."""
     earlier_calls: Mapping[str, int] = field(default_factory=dict)
-    """The `call_count` of each installer that claimed to be the machine when its power was off."""
+    """The `call_count` of each installer that was known when the machine's power was off."""
     has_bmc: bool = False
     ends_as: str = ""
     fails_as: str = ""
@@ -39,6 +39,8 @@ class MachineData(TaskData):
     earlier: Earlier = field(default_factory=Earlier)
     erase_devices: tuple[str, ...] = ()
     disks: tuple[str, ...] = ()
+    empty_disks: tuple[str, ...] = ()
+    """Those of `disks` that the operator has seen as empty."""
     is_quick: bool = False
     image: str = ""
     drives: str = ""

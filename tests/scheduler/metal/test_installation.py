@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import base64
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
 from scheduler.errors import ServiceError
 from scheduler.installer_protocol import UNKNOWN_DEVICE
+from scheduler.records import store
 from scheduler.records.machines import MachineState
 from scheduler.records.types import Firmware, TaskRecord
 from scheduler.requests import images, machines
+from scheduler.requests.tasks import DropTask
+from scheduler.tasks import holds
 from tests.scheduler.metal.models import GB
 from tests.scheduler.metal.rig import Rig
 
@@ -257,7 +261,10 @@ async def test_a_disk_that_the_installer_refused_is_not_erased_later(rig: Rig, a
     assert (await rig.do(DEPLOY)).record.disks == ("a-SSD",)
     model.refusal = "no"
     rebuilt = (await rig.do(replace(DEPLOY, rebuild=True))).record
-    assert (rebuilt.state, rebuilt.fault, rebuilt.disks) == (MachineState.DEPLOYED, "no", ("a-SSD",))
+    assert (rebuilt.state, rebuilt.disks) == (MachineState.DEPLOYED, ("a-SSD",))
+    assert rebuilt.fault == "no; its system is unchanged, and `ringstead machine power a cycle` starts it again"
+    await rig.ask(machines.PowerMachine("a", "cycle"))
+    await rig.until(lambda: model.runs == "image")
 
 
 async def test_user_data_needs_an_approved_installer(rig: Rig, autojump_clock) -> None:
@@ -300,6 +307,55 @@ async def test_a_database_that_has_missed_a_join_does_not_stop_the_node(rig: Rig
         assert "database is older than the last work" in str(await rig.attempt(request))
     await rig.ask(machines.SetMachine("a", node=model.node))
     assert (await rig.ask(machines.PowerMachine("a", "off"))).record.power == "off"
+
+
+@pytest.mark.parametrize("is_dropped", [False, True])
+@pytest.mark.parametrize("stage", ["boot", "write", "leave", "start"])
+async def test_a_database_from_the_middle_of_a_join_protects_the_node(
+    rig: Rig, autojump_clock, stage: str, is_dropped: bool
+) -> None:
+    """The task fails on its mark, or is held and dropped."""
+    model, copies = await rig.enrol("a"), {}
+    rig.on_step = lambda: copies.update({rig.world.records(TaskRecord)[-1].stage: rig.world.save()})
+    await rig.join("a", zone="z4")
+    rig.site.apply()
+    rig.on_step = lambda: None
+    rig.restart(copies[stage])
+    if is_dropped:
+        task = holds.held(rig.world.records(TaskRecord)[-1], "it was restored")
+        with rig.world.engine.begin() as connection:
+            store.change(connection, TaskRecord, task.id, data=task.data, not_before_s=task.not_before_s)
+        await rig.ask(DropTask(task.id))
+    assert (await rig.settled("a")).record.state is MachineState.JOIN_FAILED
+    rig.site.change("n1", is_up=False)
+    assert f"is node {model.node}" in str(await rig.attempt(machines.UndeployMachine("a", ("a-SSD",))))
+    assert "may not stop" in str(await rig.attempt(machines.PowerMachine("a", "off")))
+    assert "may not stop" in (await rig.do(machines.InspectMachine("a", restart=True))).record.fault
+    assert model.runs == "node"
+
+
+async def test_a_disk_that_was_filled_since_the_last_inspection_is_not_taken(rig: Rig, autojump_clock) -> None:
+    """A node is not stopped for a plan, so the plan's inventory is old. The next plan leaves the disk alone."""
+    model = await rig.enrol("a")
+    await rig.join("a", zone="z4", data_disks=("a-HDD1",))
+    model.disks["a-HDD2"] = replace(model.disks["a-HDD2"], contents=('ext4 "photos"',))
+    assert 'a-HDD2 was empty at the last inspection, and now holds ext4 "photos"' in (await rig.join("a")).record.fault
+    assert not (await rig.join("a")).record.fault
+    assert contents(model)["a-HDD2"] == ('ext4 "photos"',)
+
+
+async def test_a_mac_that_is_added_late_approves_no_earlier_installer(rig: Rig, autojump_clock) -> None:
+    """The BMC tells no MAC, and the operator gives that of another machine, which waits in the installer."""
+    model, other = rig.model("a"), rig.model("b")
+    model.identity = AsyncMock(return_value=("", ()))
+    other.press()
+    await rig.until(lambda: other.screen)
+    await rig.ask(machines.AddMachine("a", model.url, "admin", "secret"))
+    await rig.ask(machines.InspectMachine("a"))
+    await rig.until(lambda: model.screen)
+    await rig.ask(machines.SetMachine("a", macs=(other.mac,)))
+    shown = await rig.settled("a")
+    assert ("its BMC may not have started it" in shown.record.fault, shown.is_approved) == (True, False)
 
 
 async def test_a_running_node_refuses_a_bmc_that_is_off(rig: Rig, autojump_clock) -> None:
