@@ -115,6 +115,8 @@ class Election:
         wanted = [each for each in self.statuses.values() if each.store in (*first.record.stores, first.store)]
         rested = [each for each in wanted if not links.failures.rests(each.store)]
         if (found := basis(rested, self._founding)) is not None and found.is_forced == first.is_forced:
+            joined = self.statuses[first.store].joined
+            links.spare = [each.store for each in wanted if each not in rested and each.votes and each.joined == joined]
             wanted = rested
         links.all = links.voting = [self._greeted[store] for store in sorted(each.store for each in wanted)]
         links.record, links.needed = first.record, {each.store for each in wanted if each not in rested}
@@ -167,5 +169,5 @@ class Election:
             raise NoQuorum("too few of its copies have promised")
         for answer in [link.ask(JOIN, body=pack(record)) for link in current]:
             await answer.get()
-        links.voting, links.record = current, record
+        links.voting, links.record, links.spare = current, record, []
         return current

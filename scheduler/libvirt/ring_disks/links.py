@@ -89,6 +89,8 @@ class Links:
         self.record: Record | None = None
         self.needed: set[str] = set()
         """Stores that take part although they have failed of late."""
+        self.spare: list[str] = []
+        """During an election: current copies that were left out for that reason. The next one can use them."""
         self._batches: dict[Link, int] = {}
         self._silent: Counter[Link] = Counter()
         self._lagging: Counter[Link] = Counter()
@@ -135,7 +137,7 @@ class Links:
         """Every `TICK_S` while any link waits: fail those that have been silent for too long."""
         quiet = [link for link in self.alive if link.waiting and self._batches.get(link) == link.batch_count]
         others = [link.store for link in self.voting if not link.failure and link not in quiet]
-        are_enough = self.record is not None and has_quorum(others, self.record)
+        are_enough = self.record is not None and has_quorum([*others, *self.spare], self.record)
         self._batches = {link: link.batch_count for link in self.alive if link.waiting}
         self._silent = Counter({link: self._silent[link] + 1 for link in quiet})
         self._lagging = Counter({link: self._lagging[link] + are_enough for link in quiet})
