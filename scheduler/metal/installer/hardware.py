@@ -49,13 +49,18 @@ def list_disks(sys: Path = SYS) -> list[Disk]:
                     is_removable=read_text(folder / "removable") == "1",
                 )
             )
-    serials = [disk.serial for disk in disks]
-    for index, disk in enumerate(disks):
-        if not disk.serial or serials.count(disk.serial) > 1:  # as with a RAID controller's volumes, or NVMe namespaces
-            folder = sys / "block" / Path(disk.name).name
-            name = _first_word(read_text(folder / "wwid"), read_text(folder / "device/wwid"))
-            disks[index] = replace(disk, serial=name or disk.serial)
-    return disks
+    names = {disk.name: _world_wide_name(sys / "block" / Path(disk.name).name) for disk in disks}
+
+    def needs_name(disk: Disk) -> bool:
+        """A RAID controller's volumes share a serial number. All give it up or none, so that it never passes to one."""
+        sharing = [names[each.name] for each in disks if each.serial == disk.serial]
+        return not disk.serial or (len(sharing) > 1 and all(sharing))
+
+    return [replace(disk, serial=names[disk.name]) if needs_name(disk) else disk for disk in disks]
+
+
+def _world_wide_name(folder: Path) -> str:
+    return _first_word(read_text(folder / "wwid"), read_text(folder / "device/wwid"))
 
 
 def _serial(folder: Path) -> str:

@@ -116,3 +116,5 @@ def test_disks_are_listed_with_their_serial_numbers(tmp_path):
     (tmp_path / "block/loop0/size").write_text("8")
     found = {disk.name[5:]: disk.serial for disk in hardware.list_disks(tmp_path)}
     assert found == {"sda": "S1", "sdb": "naa.5000", "sdc": "", "vda": "V1", "nvme0n1": "eui.1", "nvme0n2": "eui.2"}
+    (tmp_path / "block/nvme0n2/wwid").unlink()
+    assert [disk.serial for disk in hardware.list_disks(tmp_path)[-2:]] == ["N_1", "N_1"]  # so neither is written
