@@ -32,6 +32,12 @@ def bmc_holder(connection: Connection, host: HostRecord) -> str:
     return machines[0].id if machines and _is_node(connection, host) else host.id
 
 
+def note_power_off(connection: Connection, host: HostRecord) -> None:
+    """In the record of its machine, if it has one."""
+    if (holder_id := bmc_holder(connection, host)) != host.id:
+        store.change(connection, MachineRecord, holder_id, power="off")
+
+
 def other_holder(connection: Connection, holder_id: str, address: BmcAddress) -> HostRecord | MachineRecord | None:
     """Who else has this BMC."""
     for other in store.all_of(connection, BmcRecord):

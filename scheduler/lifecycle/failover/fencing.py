@@ -24,10 +24,10 @@ from sqlalchemy import Connection
 
 from scheduler.bmc.login import BmcAddress, BmcLogin
 from scheduler.drivers.fencing import FencingVerbs, Signs, fencing_verbs
-from scheduler.drivers.hypervisor import HostFacts, HypervisorError, WrongState
+from scheduler.drivers.hypervisor import HostFacts, HypervisorError, Unreachable, WrongState
 from scheduler.errors import SchedulerError
 from scheduler.lifecycle.actions.drain import requests_on
-from scheduler.lifecycle.failover.bmcs import bmc_holder
+from scheduler.lifecycle.failover.bmcs import bmc_holder, note_power_off
 from scheduler.lifecycle.failover.rejoining import note_failure
 from scheduler.lifecycle.failover.silence import PollResult, Silence, after_poll
 from scheduler.pools.links import PoolLink
@@ -67,13 +67,17 @@ def forget_bmc(connection: Connection, secrets: PoolSecrets, host_id: str) -> No
 async def fence(tools: Tools, host: HostRecord, login: BmcLogin | None) -> None:
     """Cut the power of a silent host, and declare it dead. Without `login` the operator has said that it is off.
 
-    Raises WrongState while the host answers, and BmcError.
+    Raises WrongState while the host answers, Unreachable while its pool does not, and BmcError.
     """
     from scheduler.bmc.power import power_off  # commands import this module, and need no HTTP client
 
     hypervisor = tools.pools.hypervisor(host.pool_id)
     verbs = fencing_verbs(hypervisor)
-    await tools.pools.poll(host.pool_id, fresh=True)
+    try:
+        await tools.pools.poll(host.pool_id, fresh=True)
+    except Unreachable as error:
+        cause = "its whole pool is silent, so its servers can restart nowhere; bring one host back first"
+        raise Unreachable(f"host {host.name} is not fenced: {cause} ({error})") from error
     facts = tools.pools.host(host.id)
     if facts.live:
         raise WrongState(f"host {host.name} answers; `ringstead host evacuate {host.name}` moves its servers away")
@@ -82,6 +86,7 @@ async def fence(tools: Tools, host: HostRecord, login: BmcLogin | None) -> None:
     if login is not None:
         await power_off(login)
         log.warning("a host's power is off", host=host.name, bmc=str(login.address))
+        await tools.database.transact(lambda connection: note_power_off(connection, host))
     if verbs is not None:
         await hypervisor.declare_dead(host.id)
         await tools.pools.poll(host.pool_id, fresh=True)

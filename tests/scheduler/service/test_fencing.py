@@ -17,9 +17,11 @@ from scheduler.drivers.fencing import Signs
 from scheduler.drivers.hypervisor import PowerAction, PowerState, Refused, VmFacts
 from scheduler.errors import ServiceError
 from scheduler.lifecycle.controller import Controller
+from scheduler.lifecycle.failover import bmcs
 from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, SourceKind
+from scheduler.records.machines import MachineRecord, MachineState
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import ServerState, TaskRecord, TaskState
 from scheduler.requests import hosts, servers
@@ -186,6 +188,36 @@ def test_fencing_restarts_shared_servers_and_offers_a_backup(monkeypatch: pytest
         [task] = [task for task in site.world.records(TaskRecord) if task.id == drain.task_id]
         assert task.state is TaskState.FAILED
         assert stranded.recovery.command in task.error
+
+    site.run(monkeypatch, work)
+
+
+def test_no_host_of_a_silent_pool_is_fenced(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The refusal names that as its cause."""
+    site = Site()
+
+    async def work() -> None:
+        await site.prepare(0)
+        site.world.pools["p1"].reachable = False
+        with pytest.raises(ServiceError, match="p1h1 is not fenced: its whole pool is silent"):
+            await site.ask(FenceHost(H1))
+        assert not site.cuts
+
+    site.run(monkeypatch, work)
+
+
+def test_a_fenced_machine_is_shown_as_off(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The host is a node, and its BMC is that of its machine."""
+    site = Site()
+    monkeypatch.setattr(bmcs, "is_own_nodes", lambda url: True)
+    machine = MachineRecord("m", "m", MachineState.NODE, "ipmi", 0.0, power="on", node=H1)
+    site.world.ask(lambda transaction: store.add(transaction.connection, machine))
+
+    async def work() -> None:
+        await site.prepare(0)
+        await site.silence(H1)
+        await site.ask(FenceHost(H1))
+        assert (site.cuts, site.world.records(MachineRecord)[0].power) == ([H1], "off")
 
     site.run(monkeypatch, work)
 

@@ -212,7 +212,7 @@ def _parts(inventory: Inventory | None) -> Iterator[Block]:
             "NIC": lambda nic: nic.name,
             "MAC": lambda nic: Code(nic.mac),
             "Link": lambda nic: Badge("up", "good") if nic.has_link else Badge("down"),
-            "Address": lambda nic: nic.address,
+            "Address in the installer": lambda nic: nic.address,
         },
         title="NICs",
         empty="It has no NICs.",

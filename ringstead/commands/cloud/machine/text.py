@@ -53,7 +53,7 @@ def print_machine(details: MachineDetails) -> None:
     rows = [
         [*map(safe_text, (nic.name, nic.mac, "up" if nic.has_link else "down", nic.address))] for nic in inventory.nics
     ]
-    table(["NIC", "MAC", "LINK", "ADDRESS"], rows)
+    table(["NIC", "MAC", "LINK", "ADDRESS IN THE INSTALLER"], rows)
     click.echo()
     print_disks(inventory)
 
