@@ -28,6 +28,8 @@ from scheduler.libvirt.ring_disks.volume import Volume
 RETRY_S: Final = 0.5
 TOOL_S_MAX: Final = 50.0
 """How long a tool's read waits for a holder that does not answer."""
+_CONFIRM_S_MAX: Final = 5.0
+"""How long a handshake waits for the writer. It is enough to go on without a silent copy."""
 
 
 def export_name(opening: Opening, key: bytes) -> str:
@@ -87,11 +89,12 @@ class Export:
 
     async def begin(self) -> None:
         """Learn its size. Raises HypervisorError."""
-        opened = self._node.opened.get(self.opening.group)
+        opened, layout = self._node.opened.get(self.opening.group), None
         if (volume := opened.volume if opened else None) is not None and not volume.is_over:
-            with suppress(Superseded):
+            with suppress(Superseded), trio.move_on_after(_CONFIRM_S_MAX):
                 await volume.writer.confirm()
-        layout = (await self._group()).record.layout if volume is None or volume.is_over else volume.layout
+                layout = None if volume.is_over else volume.layout
+        layout = layout or (await self._group()).record.layout
         self.size_bytes = permitted(self.opening, layout, self._node.host)[0].disk.size_bytes
 
     def ready(self, *, writes: bool) -> Volume | None:

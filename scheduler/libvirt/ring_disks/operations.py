@@ -383,7 +383,8 @@ async def changes(node: Node, call: ring.RingChanges) -> list[int]:
             return await node.peer(home).call(call)
         raise Unreachable(f"host {node.peer(home).name}, which has the disk, does not answer")
     async with node.using(node.open(group.id, group.record)) as opened:
-        entry = (await opened.writer.change(lambda record: record)).layout.get(call.newer)
+        await opened.writer.confirm()
+        entry = opened.writer.record.layout.get(call.newer)
     mark = None if entry.tracking is None or not entry.disk.snapshot_of else entry.tracking.mark(call.older)
     if mark is None:
         raise Refused("its changes since the last backup are not known, as after a revert or a move to other storage")
