@@ -67,6 +67,7 @@ async def start_installer(work: Work) -> Outcome:
 @action
 async def find_installer(work: Work) -> Outcome:
     """Wait for its first call, and record its inventory."""
+    await marks.claim(work.site, work.machine.id, work.data)
     silence, tools = Silence(), work.job.tools
     found, is_approved = (await work.installer(), False) if work.data.key else await _new_installer(work)
     while found is None:

@@ -38,7 +38,7 @@ async def close_mark(job: Job) -> Outcome:
 def record_result(connection: Connection, task: TaskRecord) -> None:
     """Withdraw the order, keep the log, and give the machine its new state."""
     data, is_done = MachineData.of(task.data), task.state is TaskState.DONE
-    may_have_finished = task.data.was_held or marks.OUTDATED in task.error  # before the database went back
+    is_restored = task.data.held is not None or task.data.was_held or marks.OUTDATED in task.error
     changes: dict[str, object] = {"state": MachineState(data.ends_as if is_done else data.fails_as)}
     changes["fault"] = "" if is_done else "it was aborted" if task.error == "cancelled" else task.error
     if installer := store.find(connection, InstallerRecord, data.key, lock=True):
@@ -47,9 +47,9 @@ def record_result(connection: Connection, task: TaskRecord) -> None:
     machine, is_in_use = store.find(connection, MachineRecord, task.subject), data.earlier.state in _IN_USE
     if not is_done and is_in_use and machine and machine.written_by != data.nonce:
         changes["state"] = data.earlier.state
-        if data.key and not may_have_finished:
+        if data.key and not is_restored:
             changes["fault"] = f"{changes['fault']}; {_UNCHANGED.format(shlex.quote(machine.name))}"
-    if not is_done and may_have_finished and data.setup:  # so the node at its address counts as this machine
+    if not is_done and is_restored and data.setup:  # it may have finished before the database went back
         changes["setup"] = replace(data.setup, is_invited=True)
     if is_done and task.kind == "machine-erase":
         changes |= {"disks": (), "image_id": "", "node": "", "setup": NodeSetup()}

@@ -27,7 +27,7 @@ from scheduler.metal.power import check_known, site_of
 from scheduler.metal.tasks import marks
 from scheduler.networks.layout import read_port
 from scheduler.records import store
-from scheduler.records.machines import FAKE_DRIVER, MachineRecord, MachineState
+from scheduler.records.machines import FAKE_DRIVER, MachineRecord, MachineState, NodeSetup
 from scheduler.records.networks import PortRecord
 from scheduler.records.types import ServerRecord, SrRecord, TaskRecord, TaskState, VolumeRecord
 from scheduler.requests.answers.machines import JoinPlan, MachineDetails
@@ -279,7 +279,9 @@ def _release(transaction: TransactionContext, machine: MachineRecord, state: Sta
     connection, now_s = transaction.connection, transaction.now_s
     if _idle(transaction, machine.id).updated_s != machine.updated_s:
         raise Busy(f"machine {machine.name} has just changed; repeat the command")
-    change_machine(connection, machine.id, now_s, state=state, fault="", disks=(), image_id="")
+    change_machine(
+        connection, machine.id, now_s, state=state, fault="", disks=(), image_id="", node="", setup=NodeSetup()
+    )
     return machine_details(connection, machine.id, now_s)
 
 

@@ -309,29 +309,47 @@ async def test_a_database_that_has_missed_a_join_does_not_stop_the_node(rig: Rig
     assert (await rig.ask(machines.PowerMachine("a", "off"))).record.power == "off"
 
 
-@pytest.mark.parametrize("is_dropped", [False, True])
-@pytest.mark.parametrize("stage", ["boot", "write", "leave", "start"])
+def hold_last_task(rig: Rig) -> int:
+    task = holds.held(rig.world.records(TaskRecord)[-1], "it was restored")
+    with rig.world.engine.begin() as connection:
+        store.change(connection, TaskRecord, task.id, data=task.data, not_before_s=task.not_before_s)
+    return task.id
+
+
+@pytest.mark.parametrize("end", ["mark", "drop", "abort"])
+@pytest.mark.parametrize("stage", ["boot", "call", "write", "leave", "start"])
 async def test_a_database_from_the_middle_of_a_join_protects_the_node(
-    rig: Rig, autojump_clock, stage: str, is_dropped: bool
+    rig: Rig, autojump_clock, stage: str, end: str
 ) -> None:
-    """The task fails on its mark, or is held and dropped."""
+    """The task fails on its mark, or is held and then ended by the operator."""
     model, copies = await rig.enrol("a"), {}
+    await rig.ask(machines.PowerMachine("a", "off"))
     rig.on_step = lambda: copies.update({rig.world.records(TaskRecord)[-1].stage: rig.world.save()})
     await rig.join("a", zone="z4")
     rig.site.apply()
     rig.on_step = lambda: None
     rig.restart(copies[stage])
-    if is_dropped:
-        task = holds.held(rig.world.records(TaskRecord)[-1], "it was restored")
-        with rig.world.engine.begin() as connection:
-            store.change(connection, TaskRecord, task.id, data=task.data, not_before_s=task.not_before_s)
-        await rig.ask(DropTask(task.id))
+    if end != "mark":
+        task_id = hold_last_task(rig)
+        await rig.ask(DropTask(task_id) if end == "drop" else machines.AbortMachine("a"))
     assert (await rig.settled("a")).record.state is MachineState.JOIN_FAILED
     rig.site.change("n1", is_up=False)
     assert f"is node {model.node}" in str(await rig.attempt(machines.UndeployMachine("a", ("a-SSD",))))
     assert "may not stop" in str(await rig.attempt(machines.PowerMachine("a", "off")))
     assert "may not stop" in (await rig.do(machines.InspectMachine("a", restart=True))).record.fault
     assert model.runs == "node"
+
+
+async def test_a_machine_that_is_released_claims_no_later_node(rig: Rig, autojump_clock) -> None:
+    """Its join was dropped before it began, and another node gets that address by hand."""
+    await rig.enrol("a")
+    plan = await rig.ask(machines.PlanJoin("a", "z4", address="192.0.2.50"))
+    await rig.ask(machines.JoinMachine("a", plan.setup, plan.key))
+    rig.restart()
+    await rig.ask(DropTask(hold_last_task(rig)))
+    await rig.do(machines.UndeployMachine("a"))
+    rig.site.change("n3", address="192.0.2.50")
+    assert (await rig.do(DEPLOY)).record.state is MachineState.DEPLOYED
 
 
 async def test_a_disk_that_was_filled_since_the_last_inspection_is_not_taken(rig: Rig, autojump_clock) -> None:
