@@ -68,6 +68,7 @@ async function run(item) {
   if (running || !doneCount) return;
   toast(`Uploaded ${doneCount.toLocaleString()} ${doneCount === 1 ? "file" : "files"}`);
   doneCount = 0;
+  draw(); // If the finished rows went later, the new objects would move away under a click.
   refresh();
 }
 
