@@ -135,6 +135,9 @@ async def _check_calm(controller: Controller, disks: list[Managed], heal_s: floa
                 await disk.take_over()
         await _until(heal_s, lambda: "".join(_unsettled(hosts, each) or _difference(hosts, each) for each in disks))
 
+    # A host that takes the holder for silent would scrub by itself, and give that up when the holder's writer goes on.
+    others = [peer for host in hosts.hosts.values() for peer in host.service.node.peers.values()]
+    await _until(heal_s, lambda: "a host counts as silent" * any(peer.is_silent for peer in others))
     await settle()
     disk = random.choice(disks)
     copies = [hosts.hosts[name].directory.copies[disk.group] for name in hosts.current(disk.group)[1]]

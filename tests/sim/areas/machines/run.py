@@ -3,7 +3,7 @@
 Then the faults end. Each task must end, and each machine must become a node by the usual commands.
 
 Invariants:
-- A disk is written only for a request that names it, while that request is open. No request writes it twice.
+- A disk is written only for a request that names it, by an order that came while it was open. No request writes it twice.
 - A device that the ring needs is never written, and neither is the disk with somebody's files.
 - A machine that runs a system loses power only for an open request.
 """
@@ -45,6 +45,8 @@ class Story:
     def __init__(self, world: World, rig: Rig, kinds: tuple[str, ...]) -> None:
         self.world, self.rig, self.kinds, self.random = world, rig, kinds, world.stream("story")
         self.permits: dict[str, Permit] = {}
+        self._ordered: dict[str, set[str]] = {}
+        """By machine: what its last order may write. An installer that is cut off does not hear of an abort."""
         self.copies: list[bytes] = []
         """Of the database, from moments of earlier work."""
         self._due: list[tuple[int, str]] = []
@@ -179,12 +181,14 @@ class Story:
     def _check(self, name: str, model: ModelMachine, kind: str, subject: str) -> None:
         permit, members, wrong = self.permits[name], self.rig.site.members.values(), ""
         self.world.note(f"     {name}: {kind} {subject.rpartition('/')[2]}")
-        if kind == "write":
-            if not (permit.is_open and subject in permit.disks) or subject.endswith("FILES"):
+        if kind == "order":
+            self._ordered[name] = permit.disks if permit.is_open else set()
+        elif kind == "write":
+            if subject not in self._ordered[name] or subject.endswith("FILES"):
                 wrong = f"{subject} is written without a request"
             if any(node.is_in_ring and model.disks[subject].device in node.devices for node in members):
                 wrong = f"{subject} is written, and the ring needs its device"
-            permit.disks.discard(subject)
+            self._ordered[name].discard(subject)
         elif kind == "cut" and subject in ("image", "node") and not permit.is_open:
             wrong = f"{name} loses power without a request"
         if wrong:
