@@ -155,7 +155,7 @@ def test_nothing_else_leads_outside(ovf, vmdk, raw):
     vmdk.write_bytes(parent.read_bytes().replace(b"SPARSE", b"FLAT  "))
     always_refused("needs other files")
     vmdk.unlink()
-    vmdk.symlink_to(parent)
+    vmdk.symlink_to(parent.name)
     always_refused("is a link")
     refused(tarfile.TarInfo("../web.ovf").tobuf(), "path to the outside")
     ovf.write_text(f'<!DOCTYPE a [<!ENTITY b SYSTEM "{raw}">]><Envelope>&b;</Envelope>')
