@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Any, Final
 
 from sqlalchemy import Connection
 
@@ -89,9 +89,11 @@ def record_call(connection: Connection, call: Call, now_s: float) -> InstallerRe
         log = f"{before.log.partition(_FIRST_BOOT)[0][-protocol.LOG_CHARACTERS_MAX :]}{_FIRST_BOOT}{log}"
     if 0 <= now_s - before.seen_s < RECORD_S and status == before.status:
         return before
-    count = before.call_count + 1
-    store.change(connection, InstallerRecord, key, status=status, seen_s=now_s, call_count=count, log=log)
-    return replace(before, status=status, seen_s=now_s, call_count=count, log=log)
+    # If a wrong clock left its start in the future, it would count as newer than every later installer.
+    changes: dict[str, Any] = {"created_s": min(before.created_s, now_s), "seen_s": now_s}
+    changes |= {"status": status, "call_count": before.call_count + 1, "log": log}
+    store.change(connection, InstallerRecord, key, **changes)
+    return replace(before, **changes)
 
 
 def _make_room(connection: Connection, now_s: float) -> None:

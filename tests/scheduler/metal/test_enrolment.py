@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 import trio
 
+from ringstead.control_data import held_tasks
 from scheduler import installer_protocol as protocol
 from scheduler.bmc.login import BmcAddress, BmcLogin
 from scheduler.errors import ErrorKind, ServiceError
@@ -72,6 +73,16 @@ async def test_a_running_machine_is_restarted_only_on_request(rig: Rig, autojump
         with pytest.raises(ServiceError, match="is on, and may be in use"):
             await rig.ask(request)
     assert (await rig.do(machines.InspectMachine("a", restart=True))).record.state is MachineState.AVAILABLE
+
+
+async def test_an_installer_that_began_under_a_wrong_clock_hides_no_later_one(rig: Rig, autojump_clock) -> None:
+    """The controller's clock was years ahead at its first call."""
+    rig.restart(skew_s=1e8)
+    model = await rig.enrol("a")
+    rig.restart(held_tasks.with_leases_ended(rig.world.save()))
+    await trio.sleep(installers.RECORD_S)
+    shown = await rig.do(machines.InspectMachine("a", restart=True))
+    assert (shown.key, shown.is_approved) == (model.key, True)
 
 
 async def test_a_machine_that_never_calls_fails_with_one_line(rig: Rig, autojump_clock) -> None:
