@@ -36,7 +36,7 @@ class Checker:
         self._machine = machine
         self._credentials = credentials
         self._session = boto3.Session(credentials["AWS_ACCESS_KEY_ID"], credentials["AWS_SECRET_ACCESS_KEY"])
-        self._clients: dict[str, Any] = {}
+        self._clients: dict[tuple[str, int], Any] = {}
         self._lock = threading.Lock()
         self.acknowledged: dict[str, bytes] = {}
         self._unanswered: dict[str, set[bytes]] = defaultdict(set)
@@ -101,14 +101,17 @@ class Checker:
         return self._machine.run(run) if self._machine else work()
 
     def _client(self, endpoint: str) -> Any:
+        """The thread's own: urllib3 changes a client's TLS context for each connection, which can crash another thread.
+
+        See https://github.com/python/cpython/issues/141012 and https://github.com/boto/botocore/issues/3164.
+        """
+        key = endpoint, threading.get_ident()
         with self._lock:
-            if endpoint not in self._clients:
+            if key not in self._clients:
                 config = Config(region_name="us-east-1", retries={"total_max_attempts": 1}, proxies={})
                 verify = self._credentials.get("AWS_CA_BUNDLE")
-                self._clients[endpoint] = self._session.client(
-                    "s3", endpoint_url=endpoint, verify=verify, config=config
-                )
-            return self._clients[endpoint]
+                self._clients[key] = self._session.client("s3", endpoint_url=endpoint, verify=verify, config=config)
+            return self._clients[key]
 
     def _work(self, number: int, stop: threading.Event) -> None:
         draw = random.Random(number)
