@@ -43,8 +43,9 @@ class PytestRun:
 
     def start(self, command: Sequence[str], environment: Mapping[str, str], *, holds_output: bool = False) -> None:
         """With `holds_output`, what it prints appears at its end, so that other work can print meanwhile."""
-        self._events.touch()
-        self._events.chmod(0o666)  # pytest may run as another user
+        for file in (self._events, self._events.with_name("crashes")):
+            file.touch()
+            file.chmod(0o666)  # pytest may run as another user
         with self._output.open("wb") as held:
             output = held if holds_output else None
             self._process = subprocess.Popen(command, env=environment, stdout=output, stderr=output)

@@ -154,6 +154,14 @@ def test_only_a_whole_pass_is_recorded(run: Run, body: str, arguments: str, code
     assert (ended, said in output, recorded()) == (code, True, []), output
 
 
+def test_the_failure_of_a_crashed_worker_shows_its_signal_and_traceback(run: Run) -> None:
+    """Often only the end of the output is kept."""
+    write_tests("b", "os.path.exists('crashed') or (open('crashed', 'w'), os.abort())")
+    code, output = run("all -- --numprocesses=2")
+    failure = output.partition("= FAILURES =")[2]
+    assert (code, "with exit code -6" in failure, "in test_slow" in failure) == (1, True, True), output
+
+
 def test_a_pass_is_recorded_while_later_suites_run(run: Run) -> None:
     """A run that is killed therefore loses only the suites that it had not finished."""
     waiting = "from tests.support.waiting import until; until(pathlib.Path('.ci/passes.toml').exists, 'a pass')"
