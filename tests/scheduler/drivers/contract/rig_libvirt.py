@@ -142,6 +142,8 @@ class LibvirtRig(Rig):
             if not disk.owner:
                 await pool.adopt_disk(disk.uuid, disk.disk_id)
             await pool.delete_disk(disk.disk_id)
+        # A host that was dead still has its former servers, until the driver tidies up.
+        await self.until(lambda: not [*self.hosts.folder.glob("h?/vms/*/vm.json")])
         shutil.rmtree(self.theirs, ignore_errors=True)
         (self.hosts[0].folder / "disks" / "theirs.qcow2").unlink(missing_ok=True)
         assert not [*self.hosts.folder.glob("h?/disks/layers/*"), *self.hosts.shared.glob("layers/*")]
