@@ -29,7 +29,7 @@ RETRY_S: Final = 0.5
 TOOL_S_MAX: Final = 50.0
 """How long a tool's read waits for a holder that does not answer."""
 _CONFIRM_S_MAX: Final = 5.0
-"""How long a handshake waits for the writer. It is enough to go on without a silent copy."""
+"""How long a handshake waits for the writer. The writer needs less than this to give up on a silent copy."""
 
 
 def export_name(opening: Opening, key: bytes) -> str:

@@ -68,7 +68,7 @@ async function run(item) {
   if (running || !doneCount) return;
   toast(`Uploaded ${doneCount.toLocaleString()} ${doneCount === 1 ? "file" : "files"}`);
   doneCount = 0;
-  draw(); // If the finished rows went later, the new objects would move away under a click.
+  draw(); // Remove the finished rows first, or the list of objects shifts while the user clicks on it.
   refresh();
 }
 
