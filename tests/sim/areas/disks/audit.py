@@ -8,7 +8,7 @@ from itertools import combinations
 from scheduler.libvirt.ring_disks.copy import Copy, file_name
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from scheduler.libvirt.ring_disks.messages import region_key
-from scheduler.libvirt.ring_disks.quorum import has_quorum
+from scheduler.libvirt.ring_disks.quorum import has_quorum, newest
 from scheduler.libvirt.ring_disks.record import Record, Status
 from tests.sim.areas.disks.model import ROT
 from tests.sim.areas.disks.storage import ZEROS, CopyFolder
@@ -25,10 +25,13 @@ class Audit:
         """By replica set and epoch: the stores."""
         self._promised: defaultdict[tuple[str, int], dict[str, Status]] = defaultdict(dict)
         """The same, each with its status at the promise."""
+        self.newest: dict[str, Status | None] = {}
+        """By replica set, of all that any copy has ever shown."""
 
     def see(self, identity: str, status: Status) -> None:
         """A copy has answered requests."""
         last, self._last[identity] = self._last.get(identity, status), status
+        self.newest[status.group] = newest(filter(None, (self.newest.get(status.group), status)))
         joined = self._joined[status.group, status.joined]
         if status.record is not None and status.joined and not joined:
             _check_votes(self._promised[status.group, status.joined], status.record)
@@ -52,11 +55,17 @@ def _check_votes(promised: dict[str, Status], record: Record) -> None:
         raise Violation(f"an epoch begins with the votes of {voters}, among the members {record.members}")
 
 
-def check_stamps(copies: list[tuple[Copy, CopyFolder]]) -> None:
-    """Where two copies of a set have equal stamps, they have equal data. Raises Violation."""
+def check_stamps(copies: list[tuple[Copy, CopyFolder]], best: Status | None) -> None:
+    """Where two copies of a set have equal stamps, they have equal data. Raises Violation.
+
+    Files that the `best` record has dropped do not count: a repair may have been in one when its source deleted it.
+    """
+    needed = [best.record.layout.files] if best and best.record else []
     for (first, ours), (second, theirs) in combinations(copies, 2):
         records = [each.status.record for each in (first, second) if each.status.record is not None]
-        for file in sorted(frozenset.intersection(*(each.layout.files for each in records))) if records else ():
+        for file in (
+            sorted(frozenset.intersection(*needed, *(each.layout.files for each in records))) if records else ()
+        ):
             name = file_name(file)
             one, other = (each.files[name].cached if name in each.files else {} for each in (ours, theirs))
             for sector in sorted({sector for sector, _ in one.items() ^ other.items()}):

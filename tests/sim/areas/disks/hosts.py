@@ -77,8 +77,8 @@ class Ring:
                 for store in host.service.node.stores.values():
                     for group, copy in store._copies.items():
                         by_group[group].append((copy, host.directory.copies[group]))
-            for copies in by_group.values():
-                check_stamps(copies)
+            for group, copies in by_group.items():
+                check_stamps(copies, self.audit.newest.get(group))
 
     async def connect(self, source: str, target: str) -> tuple[End, End, Service]:
         """Both ends, and the service at the second. Raises OSError."""
