@@ -31,7 +31,8 @@ from scheduler.records.types import ImageState, Transfer
 from scheduler.requests.images import DeleteImage, ImportImage, ListImages, QueueImage, ShowImage
 from scheduler.requests.machines import DeployMachine
 
-IMAGE_PROJECT: Final = "baremetal"
+IMAGE_PROJECT: Final = "bare metal"
+"""No project can have a name with a space, so this one has no members."""
 _IMPORTING: Final = trio.Lock()
 _UNSUPPORTED: Final = ("kernel", "ramdisk", "boot_iso", "ephemeral_gb", "swap_mb", "preserve_ephemeral", "traits")
 

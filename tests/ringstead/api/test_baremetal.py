@@ -13,6 +13,7 @@ import httpx
 import pytest
 from sqlalchemy import select
 
+from proxy.identity.users import is_name
 from ringstead.api.baremetal.patches import changed_by
 from ringstead.api.core.errors import ApiError
 from scheduler.installer_protocol import Inventory
@@ -244,7 +245,8 @@ async def test_a_url_is_imported_once_and_only_with_its_checksum(ironic):
         allow(ironic.api, server.url)
         assert "hexadecimal" in await deploy(url, f"{server.url}/SHA256SUMS", 400)
         first = await deploy(url, checksum)
-        assert (first["status"], first["owner"]) == ("active", "baremetal")
+        assert (first["status"], first["owner"]) == ("active", "bare metal")
+        assert not is_name(first["owner"])
         assert (await deploy(url, checksum.upper()), len(server.asked)) == (first, 1)
         wrong = await deploy(url, "0" * 32)
         assert wrong["status"] == "queued"
