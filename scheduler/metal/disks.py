@@ -72,6 +72,7 @@ class Consent:
     own_disks       the disks that we have written. Their users may have added LVM or encryption, which hides what is inside
     leaving         the node that this machine replaces
     own_node        the node that this machine is. Its devices hold nothing until a ring has them
+    data_disks      the disks that we have formatted for that node
     """
 
     nodes: Sequence[SiteNode]
@@ -80,6 +81,7 @@ class Consent:
     own_disks: Collection[str] = ()
     leaving: str = ""
     own_node: str = ""
+    data_disks: Collection[str] = ()
 
     def approve(self, inventory: Inventory, serial: str, bytes_min: int = 0) -> Approval:
         """Raises RequestError and WrongStateForThis."""
@@ -99,15 +101,23 @@ class Consent:
         """A node's data disks are not among `own_disks`: one that cannot be read probably has its device."""
         setup = machine.setup
         own_disks = {*machine.disks} - {*setup.data_disks, *setup.kept_disks}
-        return cls(nodes, erase_devices, setup.system_disk, own_disks)
+        return cls(nodes, erase_devices, setup.system_disk, own_disks, data_disks=setup.data_disks)
 
     def is_unused(self, disk: Disk) -> bool:
-        """Whether its device was made by an unfinished join of this machine."""
-        return any(n.name == self.own_node and not n.is_in_ring and disk.device in n.devices for n in self.nodes)
+        """Whether its device was made by an unfinished join of this machine. Another cluster's can have the same name."""
+        unused = (node for node in self.nodes if node.name == self.own_node and not node.is_in_ring)
+        return disk.serial in self.data_disks and any(disk.device in node.devices for node in unused)
+
+    def check_others_up(self, serial: str) -> None:
+        """Before a disk loses a device. Raises WrongStateForThis."""
+        if down := [node.name for node in self._staying() if not node.is_up and node.name != self.own_node]:
+            raise WrongStateForThis(f"disk {serial} may have the last copy of some data while {down[0]} is down")
+
+    def _staying(self) -> list[SiteNode]:
+        return [node for node in self.nodes if node.is_in_ring and node.name != self.leaving]
 
     def _check_device(self, disk: Disk) -> None:
-        in_ring = [node for node in self.nodes if node.is_in_ring and node.name != self.leaving]
-        for node in in_ring:
+        for node in self._staying():
             if has_device_of(disk, node):
                 raise WrongStateForThis(
                     f"disk {disk.serial} holds the device {disk.device} of node {node.name}, which the ring needs; "
@@ -117,8 +127,7 @@ class Consent:
         self._require_named(
             disk, f"holds the Ringstead device {disk.device}" if is_known else "may hold a Ringstead device"
         )
-        if down := [node.name for node in in_ring if not node.is_up and node.name != self.own_node]:
-            raise WrongStateForThis(f"disk {disk.serial} may have the last copy of some data while {down[0]} is down")
+        self.check_others_up(disk.serial)
 
     def _require_named(self, disk: Disk, what: str) -> None:
         if disk.serial not in self.erase_devices:

@@ -113,8 +113,8 @@ class JoinPlanner:
             raise WrongStateForThis("the cluster has no installer; build it with `ringstead machine image`")
         system, data = self.check(setup)
         kept = self._kept_disks()
-        if node := self.reinstalled:
-            self._check_devices(node, system, kept)
+        if (node := self.own) and node.is_in_ring:
+            self._check_devices(node, system)
         network = setup.mac, setup.address, setup.gateway, setup.dns, setup.bridge
         return InstallNode(
             system, self.service.system, hostname_for(self.machine.name), *network, data, kept, setup.ssh_keys
@@ -182,18 +182,21 @@ class JoinPlanner:
         disks = (disk for disk in self.inventory.disks if disk.serial)
         return tuple(d.serial for d in disks if has_device_of(d, node) or (d.serial in expected and not d.device))
 
-    def _check_devices(self, node: SiteNode, system: Approval, kept: Sequence[str]) -> None:
-        found = {name for disk in self.inventory.disks if disk.serial in kept for name in disk.device.split(",")}
-        if node.devices and not found:
+    def _check_devices(self, node: SiteNode, system: Approval) -> None:
+        found = {name for disk in self.inventory.disks if disk.serial for name in disk.device.split(",")}
+        if not (self.replaces or found.intersection(node.devices)):
             raise WrongStateForThis(
                 f"it has no device of node {node.name}; if they are lost, use --replace {node.name}"
             )
         missing = [name for name in node.devices if name not in found]
-        if missing and system.is_system and system.serial not in self.erase_devices:
+        if not (missing and system.is_system):
+            return
+        if system.serial not in self.erase_devices:
             raise WrongStateForThis(
                 f"the device {missing[0]} of node {node.name} was not found, and may be a folder on its system disk; "
                 f"to do without it, add --erase-device {system.serial}"
             )
+        self._consent().check_others_up(system.serial)
 
     # --------------------------------------------------------------------------------------------------------------- network
 

@@ -64,8 +64,12 @@ class Site(Protocol):
     async def why_not_stop(self, node: str, *, loses_system: bool) -> str:
         """Why a node must not lose power now, as `node may-stop --power-off` says; empty if it may.
 
-        With `loses_system`, also what would be lost with its system disk.
+        With `loses_system`, also what would be lost with its system disk. A node that is down may always lose power.
         """
+        ...
+
+    async def why_last_copies(self, node: str) -> str:
+        """Why a host that is down may have the last copy of a disk on the ring; empty if it has not."""
         ...
 
     async def invite(self, *, replaces: str = "", reinstalls: str = "") -> tuple[str, ...]:

@@ -239,6 +239,7 @@ def check_site_without_n2(site: Site) -> None:
         nodes = [(node.name, node.zone, node.is_in_ring, node.is_up) for node in await asked.nodes()]
         assert nodes[:3] == [("n1", "z1", True, True), ("n2", "z2", False, False), ("n3", "z2", False, True)]
         assert await asked.why_not_stop("n2", loses_system=True) == ""
+        assert await asked.why_last_copies("n2") == ""
         assert "without it" in await asked.why_not_stop("n1", loses_system=False)
         tokens = [Token.parse(text) for text in await asked.invite(reinstalls="n2")]
         assert [token.address for token in tokens] == [site.hosts[number].address for number in (0, 2, 3)]

@@ -31,10 +31,13 @@ from ringstead.node.record import Member, Record
 from ringstead.node.registry import Registry
 from ringstead.node.tokens import SECRET_BYTES, Token
 from ringstead.one_machine.layout import DataDirectory
+from ringstead.processes.ring_disks import health_of
 from ringstead.processes.sockets import tcp_address
 from ringstead.settings.config import ServiceConfig
 from scheduler.errors import RequestError
 from scheduler.installer_protocol import Download
+from scheduler.pools.safety.disks import Safety
+from scheduler.pools.safety.ring import RingHealth
 from scheduler.records.types import ImageRecord
 from scheduler.tasks.machine_site import BootService, SiteNode, SiteUnavailable
 
@@ -113,7 +116,7 @@ class ClusterSite:
         with _explained():
             member = (await self._record()).member(node)
             if not await self._is_up(member):
-                return await self._has_last_copies(member) if loses_system else ""
+                return ""
             if loses_system and (reason := await self._lost_with_system(member)):
                 return reason
             for pause_s in (0.0, CONFIRM_S):
@@ -123,14 +126,10 @@ class ClusterSite:
                     return permission.reason
         return ""
 
-    async def _has_last_copies(self, member: Member) -> str:
-        """A host keeps its copies of disks on the ring on its system disk."""
-        hosts = [each for each in await self.nodes() if each.is_host]
-        down = [each.name for each in hosts if not each.is_up]
-        if member.name in down and down[1:]:
-            other = next(name for name in down if name != member.name)
-            return f"host {other} is down too, so this one may have the last copy of a server's disk"
-        return ""
+    async def why_last_copies(self, node: str) -> str:
+        others = [each.name for each in await self.nodes() if each.is_host and not each.is_up and each.name != node]
+        with _explained():
+            return ring_doubt(health_of((await ask_machines(self._settings, self._store)).ring_news), others)
 
     async def _lost_with_system(self, member: Member) -> str:
         if member.number in (await self._registry.read_hosts()).ports:
@@ -206,6 +205,14 @@ class ClusterSite:
                 for member in members:
                     nursery.start_soon(ask, member)
         return {member: states[member] for member in members if member in states}
+
+
+def ring_doubt(health: RingHealth | None, down_hosts: Sequence[str]) -> str:
+    """Empty if each disk on the ring has a current majority. A ring whose hosts are all down looks like none."""
+    if health is None:
+        return f"host {down_hosts[0]} is down too" if down_hosts else ""
+    texts = (each.text for each in health.troubles if each.state in (Safety.STALLED, Safety.UNKNOWN))
+    return next(texts, "" if health.known else "the state of the ring disks is unknown")
 
 
 def _mark(machine_id: str) -> ObjectName:

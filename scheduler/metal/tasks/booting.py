@@ -43,6 +43,8 @@ async def start_installer(work: Work) -> Outcome:
     machine, login, tools = work.machine, work.login, work.job.tools
     loses_system = work.data.setup is not None
     await marks.claim(work.site, machine.id, work.data)
+    if work.data.has_bmc and login is None and not work.data.key:  # the next installer would count as approved
+        raise WrongStateForThis("its BMC was removed before it had started the installer; repeat the command")
     if work.data.key or login is None:
         await stop_if_allowed(tools, machine, loses_system=loses_system)
         return Outcome()

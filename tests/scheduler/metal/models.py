@@ -41,6 +41,7 @@ class ModelSite:
     invitations: dict[str, tuple[str, str]] = field(default_factory=dict)
     numbers: itertools.count = field(default_factory=lambda: itertools.count(4))
     is_up: bool = True
+    ring_doubt: str = ""
 
     async def _answer(self) -> None:
         await trio.sleep(0.01)
@@ -59,6 +60,10 @@ class ModelSite:
         down = [each.name for each in self.members.values() if each.is_in_ring and not each.is_up]
         await self._answer()
         return f"{down[0]} is down" if down and self.members[node].is_up and self.members[node].is_in_ring else ""
+
+    async def why_last_copies(self, node):
+        await self._answer()
+        return self.ring_doubt
 
     async def invite(self, *, replaces="", reinstalls=""):
         await self._answer()

@@ -11,8 +11,10 @@ import trio
 
 from scheduler.errors import ServiceError
 from scheduler.installer_protocol import UNKNOWN_DEVICE
+from scheduler.lifecycle.failover.fencing import forget_bmc
 from scheduler.records import store
 from scheduler.records.machines import MachineState
+from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import Firmware, TaskRecord
 from scheduler.requests import images, machines
 from scheduler.requests.tasks import DropTask
@@ -295,6 +297,70 @@ async def test_a_reinstallation_asks_about_a_device_that_it_cannot_find(rig: Rig
     assert (refused.state, "add --erase-device a-SSD" in refused.fault) == (MachineState.NODE, True)
     assert not (await rig.join("a", erase_devices=("a-SSD",))).record.fault
     assert model.orders[-3].install_node.kept == ("a-HDD1",)
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+async def test_a_device_that_may_be_a_folder_is_kept_while_another_node_is_down(
+    rig: Rig, autojump_clock, is_replaced: bool
+) -> None:
+    """Also if the machine replaces its own node."""
+    model = await a_node(rig)
+    model.unplug()
+    model.disks["a-HDD2"] = replace(model.disks["a-HDD2"], device="", contents=())
+    await rig.do(machines.InspectMachine("a"))
+    wanted = {"replaces": model.node, "data_disks": ("a-HDD2",)} if is_replaced else {}
+    assert "may be a folder on its system disk" in (await rig.join("a", **wanted)).record.fault
+    rig.site.change("n3", is_up=False)
+    refused = (await rig.join("a", erase_devices=("a-SSD",), **wanted)).record
+    assert "a-SSD may have the last copy of some data while n3 is down" in refused.fault
+    assert model.disks["a-SSD"].is_system
+    rig.site.change("n3", is_up=True)
+    assert not (await rig.join("a", erase_devices=("a-SSD",), **wanted)).record.fault
+
+
+@pytest.mark.parametrize("remedy", ["name it", "new disk", "repair"])
+async def test_a_host_keeps_its_system_disk_while_a_ring_disk_lacks_a_majority(
+    rig: Rig, autojump_clock, remedy: str
+) -> None:
+    """The majority is lost after the host was switched off."""
+    model = await rig.enrol("a")
+    await rig.join("a", zone="z4", is_host=True)
+    rig.site.apply()
+    model.on_event = lambda kind, _: setattr(rig.site, "ring_doubt", "1 ring disk has no majority")
+    order_count, refused = len(model.orders), (await rig.join("a")).record
+    assert "last copy of a server's disk: 1 ring disk has no majority; to do without it" in refused.fault
+    assert (refused.state, len(model.orders)) == (MachineState.NODE, order_count)
+    if remedy == "new disk":
+        model.disks["a-SSD"] = replace(model.disks["a-SSD"], contents=(), is_system=False)
+        await trio.sleep(10)
+    if remedy == "repair":
+        rig.site.ring_doubt = ""
+    assert not (await rig.join("a", erase_devices=("a-SSD",) * (remedy == "name it"))).record.fault
+
+
+async def test_a_repeated_join_leaves_another_clusters_device_of_the_same_name(rig: Rig, autojump_clock) -> None:
+    """Only the device that the first join has made is formatted again."""
+    model = await rig.enrol("a")
+    await rig.join("a", zone="z4", data_disks=("a-HDD1",))
+    foreign = model.disks["a-HDD2"] = replace(model.disks["a-HDD1"], name="/dev/other", serial="a-HDD2")
+    await rig.do(machines.InspectMachine("a", restart=True))
+    assert "add --erase-device a-HDD2" in str(await rig.attempt(machines.PlanJoin("a", data_disks=("a-HDD2",))))
+    again = (await rig.join("a")).record
+    assert (again.fault, again.setup.data_disks, model.disks["a-HDD2"]) == ("", ("a-HDD1",), foreign)
+
+
+async def test_a_bmc_that_is_removed_before_the_restart_approves_no_installer(rig: Rig, autojump_clock) -> None:
+    """`host set --no-bmc` does not wait for the machine's task."""
+    model = await rig.enrol("a")
+    plan = await rig.ask(machines.PlanJoin("a", "z4"))
+    await rig.ask(machines.PowerMachine("a", "off"))
+    shown = await rig.ask(machines.JoinMachine("a", plan.setup, ""))
+    model.bmc_is_up = False
+    await trio.sleep(1)
+    with rig.world.engine.begin() as connection:
+        forget_bmc(connection, PoolSecrets(bytes(32)), shown.record.id)
+    model.press()
+    assert ("its BMC was removed" in (await rig.settled("a")).record.fault, model.orders) == (True, [])
 
 
 async def test_a_database_that_has_missed_a_join_does_not_stop_the_node(rig: Rig, autojump_clock) -> None:
