@@ -111,7 +111,10 @@ class Consent:
     def check_others_up(self, serial: str) -> None:
         """Before a disk loses a device. Raises WrongStateForThis."""
         if down := [node.name for node in self._staying() if not node.is_up and node.name != self.own_node]:
-            raise WrongStateForThis(f"disk {serial} may have the last copy of some data while {down[0]} is down")
+            advice = "bring that back, or use another disk"
+            raise WrongStateForThis(
+                f"disk {serial} may have the last copy of some data while {down[0]} is down; {advice}"
+            )
 
     def _staying(self) -> list[SiteNode]:
         return [node for node in self.nodes if node.is_in_ring and node.name != self.leaving]

@@ -16,7 +16,7 @@ from ring.topology import ZONE_MAX
 from scheduler.errors import RequestError
 from scheduler.first_boot.guest import hostname_for
 from scheduler.first_boot.keys import public_keys
-from scheduler.installer_protocol import Approval, Disk, InstallNode, Inventory, Nic
+from scheduler.installer_protocol import UNKNOWN_DEVICE, Approval, Disk, InstallNode, Inventory, Nic
 from scheduler.metal.disks import Consent, gigabytes, has_device_of
 from scheduler.metal.machines import node_of
 from scheduler.metal.recognition import check_mac
@@ -114,11 +114,16 @@ class JoinPlanner:
         system, data = self.check(setup)
         kept = self._kept_disks()
         if (node := self.own) and node.is_in_ring:
-            self._check_devices(node, system)
+            self._check_devices(node, self.old_systems(setup))
         network = setup.mac, setup.address, setup.gateway, setup.dns, setup.bridge
         return InstallNode(
             system, self.service.system, hostname_for(self.machine.name), *network, data, kept, setup.ssh_keys
         )
+
+    def old_systems(self, setup: NodeSetup) -> tuple[str, ...]:
+        """The disks that it would write, for any purpose, and that have or may hide a node's system."""
+        written = (disk for disk in self.inventory.disks if disk.serial in (setup.system_disk, *setup.data_disks))
+        return tuple(disk.serial for disk in written if disk.is_system or disk.device == UNKNOWN_DEVICE)
 
     # ------------------------------------------------------------------------------------------------------------ membership
 
@@ -182,21 +187,20 @@ class JoinPlanner:
         disks = (disk for disk in self.inventory.disks if disk.serial)
         return tuple(d.serial for d in disks if has_device_of(d, node) or (d.serial in expected and not d.device))
 
-    def _check_devices(self, node: SiteNode, system: Approval) -> None:
+    def _check_devices(self, node: SiteNode, old_systems: Sequence[str]) -> None:
         found = {name for disk in self.inventory.disks if disk.serial for name in disk.device.split(",")}
         if not (self.replaces or found.intersection(node.devices)):
             raise WrongStateForThis(
                 f"it has no device of node {node.name}; if they are lost, use --replace {node.name}"
             )
         missing = [name for name in node.devices if name not in found]
-        if not (missing and system.is_system):
-            return
-        if system.serial not in self.erase_devices:
-            raise WrongStateForThis(
-                f"the device {missing[0]} of node {node.name} was not found, and may be a folder on its system disk; "
-                f"to do without it, add --erase-device {system.serial}"
-            )
-        self._consent().check_others_up(system.serial)
+        for serial in old_systems if missing else ():
+            if serial not in self.erase_devices:
+                raise WrongStateForThis(
+                    f"the device {missing[0]} of node {node.name} was not found, and may be a folder on its system disk; "
+                    f"to do without it, add --erase-device {serial}"
+                )
+            self._consent().check_others_up(serial)
 
     # --------------------------------------------------------------------------------------------------------------- network
 

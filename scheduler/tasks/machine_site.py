@@ -69,7 +69,7 @@ class Site(Protocol):
         ...
 
     async def why_last_copies(self, node: str) -> str:
-        """Why a host that is down may have the last copy of a disk on the ring; empty if it has not."""
+        """Why the system disk of a host that is down may have the last copy of a disk on the ring; empty if it has not."""
         ...
 
     async def invite(self, *, replaces: str = "", reinstalls: str = "") -> tuple[str, ...]:

@@ -10,15 +10,14 @@ import trio
 from sqlalchemy import Connection
 
 from scheduler.errors import RequestError
-from scheduler.installer_protocol import Disk, Erase, Inventory, Order, WriteImage
+from scheduler.installer_protocol import Erase, Inventory, Order, WriteImage
 from scheduler.metal import installers
 from scheduler.metal.config_drive import ROOM_BYTES, open_drives
-from scheduler.metal.disks import Consent, check_still_empty, find_disk
+from scheduler.metal.disks import Consent, check_still_empty
 from scheduler.metal.join_plan import JoinPlanner
 from scheduler.metal.machines import node_of, record_inventory
 from scheduler.metal.tasks import marks
 from scheduler.metal.tasks.work import POLL_S, SILENT_S_MAX, Silence, Work, action
-from scheduler.metal.words import is_empty
 from scheduler.records import store
 from scheduler.records.machines import InstallerRecord, NodeSetup
 from scheduler.records.types import Firmware, ImageRecord, ImageState, Transfer
@@ -95,23 +94,15 @@ async def install_node(work: Work) -> Outcome:
             raise WrongStateForThis(
                 f"node {own.name} is running, so this installer is on another machine; check its BMC"
             )
-        install = planner.order(setup)
-        if own and own.is_host:
-            await _check_ring_copies(work, own.name, find_disk(inventory, setup.system_disk))
+        install, systems = planner.order(setup), planner.old_systems(setup)
+        if own and own.is_host and systems and (reason := await work.site.why_last_copies(own.name)):
+            raise WrongStateForThis(
+                f"disk {systems[0]} may have the last copy of a server's disk: {reason}; "
+                "follow `ringstead status`, or use another disk"
+            )
         return Order(work.order_id("write"), install_node=install)
 
     return await _carry_out(work, order)
-
-
-async def _check_ring_copies(work: Work, host: str, system: Disk) -> None:
-    """A host keeps its copies of disks on the ring on its system disk. Raises WrongStateForThis."""
-    if is_empty(system) or system.serial in work.data.erase_devices:
-        return
-    if reason := await work.site.why_last_copies(host):
-        raise WrongStateForThis(
-            f"disk {system.serial} may have the last copy of a server's disk: {reason}; "
-            f"to do without it, add --erase-device {system.serial}"
-        )
 
 
 async def _carry_out(work: Work, make: Callable[[Inventory], Awaitable[Order]]) -> Outcome:

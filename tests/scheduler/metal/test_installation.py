@@ -299,43 +299,59 @@ async def test_a_reinstallation_asks_about_a_device_that_it_cannot_find(rig: Rig
     assert model.orders[-3].install_node.kept == ("a-HDD1",)
 
 
-@pytest.mark.parametrize("is_replaced", [False, True])
-async def test_a_device_that_may_be_a_folder_is_kept_while_another_node_is_down(
-    rig: Rig, autojump_clock, is_replaced: bool
-) -> None:
-    """Also if the machine replaces its own node."""
-    model = await a_node(rig)
+async def a_node_without_a_device(rig: Rig, case: str, **wanted) -> dict:
+    """It is down, and one of its data disks is blank. Returns the join that would write its old system disk."""
+    model = await rig.enrol("a")
+    await rig.join("a", zone="z4", **wanted)
+    rig.site.apply()
     model.unplug()
     model.disks["a-HDD2"] = replace(model.disks["a-HDD2"], device="", contents=())
+    if case == "unreadable":
+        model.disks["a-SSD"] = replace(model.disks["a-SSD"], device=UNKNOWN_DEVICE, is_system=False)
     await rig.do(machines.InspectMachine("a"))
-    wanted = {"replaces": model.node, "data_disks": ("a-HDD2",)} if is_replaced else {}
+    data_disk = {"replaced": "a-HDD2", "swapped": "a-SSD"}.get(case)
+    return {"replaces": model.node, "data_disks": (data_disk,)} if data_disk else {}
+
+
+@pytest.mark.parametrize("case", ["reinstalled", "unreadable", "replaced", "swapped"])
+async def test_a_device_that_may_be_a_folder_is_kept_while_another_node_is_down(
+    rig: Rig, autojump_clock, case: str
+) -> None:
+    """Also if the machine replaces its own node, and if the old system disk is to get data."""
+    wanted = await a_node_without_a_device(rig, case)
     assert "may be a folder on its system disk" in (await rig.join("a", **wanted)).record.fault
     rig.site.change("n3", is_up=False)
     refused = (await rig.join("a", erase_devices=("a-SSD",), **wanted)).record
     assert "a-SSD may have the last copy of some data while n3 is down" in refused.fault
-    assert model.disks["a-SSD"].is_system
     rig.site.change("n3", is_up=True)
     assert not (await rig.join("a", erase_devices=("a-SSD",), **wanted)).record.fault
 
 
-@pytest.mark.parametrize("remedy", ["name it", "new disk", "repair"])
+@pytest.mark.parametrize("case", ["reinstalled", "unreadable", "replaced", "swapped"])
 async def test_a_host_keeps_its_system_disk_while_a_ring_disk_lacks_a_majority(
-    rig: Rig, autojump_clock, remedy: str
+    rig: Rig, autojump_clock, case: str
 ) -> None:
-    """The majority is lost after the host was switched off."""
-    model = await rig.enrol("a")
-    await rig.join("a", zone="z4", is_host=True)
-    rig.site.apply()
-    model.on_event = lambda kind, _: setattr(rig.site, "ring_doubt", "1 ring disk has no majority")
-    order_count, refused = len(model.orders), (await rig.join("a")).record
-    assert "last copy of a server's disk: 1 ring disk has no majority; to do without it" in refused.fault
-    assert (refused.state, len(model.orders)) == (MachineState.NODE, order_count)
-    if remedy == "new disk":
-        model.disks["a-SSD"] = replace(model.disks["a-SSD"], contents=(), is_system=False)
-        await trio.sleep(10)
-    if remedy == "repair":
-        rig.site.ring_doubt = ""
-    assert not (await rig.join("a", erase_devices=("a-SSD",) * (remedy == "name it"))).record.fault
+    """Naming that disk for the sake of a missing device does not give up the servers' disks."""
+    wanted = await a_node_without_a_device(rig, case, is_host=True) | {"erase_devices": ("a-SSD",)}
+    rig.site.ring_doubt, before = "1 ring disk has no majority", dict(rig.models["a"].disks)
+    refused = (await rig.join("a", **wanted)).record
+    assert "a-SSD may have the last copy of a server's disk: 1 ring disk has no majority" in refused.fault
+    assert (refused.state, rig.models["a"].disks) == (MachineState.NODE, before)
+    rig.site.ring_doubt = ""
+    assert not (await rig.join("a", **wanted)).record.fault
+
+
+async def test_another_system_disk_waits_for_no_node(rig: Rig, autojump_clock) -> None:
+    """The old one stays as it is."""
+    await a_node_without_a_device(rig, "reinstalled", is_host=True)
+    rig.site.ring_doubt = "1 ring disk has no majority"
+    rig.site.change("n3", is_up=False)
+    disks = rig.models["a"].disks
+    disks["new"] = replace(disks["a-HDD2"], serial="new")
+    await trio.sleep(10)
+    await rig.do(machines.InspectMachine("a"))
+    assert not (await rig.join("a", system_disk="new")).record.fault
+    assert disks["a-SSD"].is_system
 
 
 async def test_a_repeated_join_leaves_another_clusters_device_of_the_same_name(rig: Rig, autojump_clock) -> None:

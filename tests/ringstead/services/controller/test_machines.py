@@ -1,4 +1,4 @@
-"""A host's system disk is given up without a question only while the other hosts have the disks on the ring."""
+"""A host's system disk is erased only while the other hosts have the disks on the ring."""
 
 from __future__ import annotations
 
