@@ -3,26 +3,18 @@
 from __future__ import annotations
 
 import argparse
-import json
-import os
 import re
 import shutil
-import subprocess
 import sys
 import tempfile
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
-from itertools import groupby
 from pathlib import Path
-from queue import Empty, SimpleQueue
 
 from tests.interop import cloud
 from tests.interop.outcomes import HYPERVISORS, LISTS, expected, explained
+from tests.interop.running import Outcomes, Suite, enter_own_network
 from tests.support.cluster import GuestCluster, TestCluster
 from tests.support.guest import built
-
-OWN_NETWORK = ("unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
-Outcomes = dict[str, tuple[str, str]]
 
 
 def main() -> int:
@@ -30,14 +22,11 @@ def main() -> int:
     parser.add_argument("hypervisor", choices=HYPERVISORS)
     parser.add_argument("--only", default="", metavar="REGEX", help="only the listed tests whose names match")
     parser.add_argument("--jobs", type=int, default=3, help="classes that run at the same time [3]")
-    parser.add_argument("--in-own-network", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if not built("tempest/installed").exists():
         parser.error("Tempest is missing: run `make build/tempest/installed`")
-    if options.hypervisor == "libvirt" and not options.in_own_network:
-        if os.geteuid():
-            parser.error("libvirt hosts with networks need root")
-        os.execvp("unshare", [*OWN_NETWORK, sys.executable, "-m", __package__, *sys.argv[1:], "--in-own-network"])
+    if options.hypervisor == "libvirt":
+        enter_own_network(__package__)
     tests = sorted({test for names in LISTS.values() for test in names if re.search(options.only, test)})
     if not tests:
         parser.error(f"no listed test matches {options.only}")
@@ -64,41 +53,15 @@ def _run(hypervisor: str, tests: list[str], jobs: int, folder: Path) -> Outcomes
         cluster: TestCluster = GuestCluster(folder / "data", api=True)
     else:
         cluster = TestCluster(folder / "data", "--devices-per-zone", "1", "--workers", "1", xen=True, api=True)
-    classes: SimpleQueue[list[str]] = SimpleQueue()
-    for _, names in groupby(tests, lambda test: test.rpartition(".")[0]):
-        classes.put(list(names))
-    outcomes: Outcomes = {}
     try:
         cluster.start()
         cloud.prepare(cluster, folder)
         if isinstance(cluster, GuestCluster):
             cloud.join_switch(cluster)
-        with ThreadPoolExecutor(jobs) as pool:
-            for worker in [pool.submit(_work, classes, outcomes, len(tests), folder) for _ in range(jobs)]:
-                worker.result()
+        tempest = Suite(built("tempest/bin/python"), "tempest.api", folder, {"TEMPEST_CONFIG_DIR": str(folder)})
+        return tempest.run(tests, jobs)
     finally:
         cluster.kill_all()
-        (folder / "outcomes.json").write_text(json.dumps(outcomes, indent=1))
-    return outcomes
-
-
-def _work(classes: SimpleQueue[list[str]], outcomes: Outcomes, test_count: int, folder: Path) -> None:
-    """Feed one process of Tempest until no class is left."""
-    command = [built("tempest/bin/python"), "-W", "ignore", "-I", Path(__file__).with_name("worker.py")]
-    own = {"PATH": os.environ["PATH"], "HOME": str(folder), "TEMPEST_CONFIG_DIR": str(folder)}
-    with (
-        (folder / "workers.log").open("a") as log,
-        subprocess.Popen(command, env=own, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True) as run,
-    ):
-        while True:
-            try:
-                names = classes.get_nowait()
-            except Empty:
-                return
-            print(json.dumps(names), file=run.stdin, flush=True)
-            outcomes |= (found := json.loads(run.stdout.readline()))
-            counts = ", ".join(f"{count} {kind}" for kind, count in Counter(each[0] for each in found.values()).items())
-            print(f"[{len(outcomes)}/{test_count}] {names[0].rpartition('.')[0]}: {counts}", flush=True)
 
 
 if __name__ == "__main__":
