@@ -24,14 +24,14 @@ def prepare(cluster: TestCluster, folder: Path) -> None:
     login = cluster.credentials
     _switch_passwords_on(cluster)
     with httpx.Client(base_url=cluster.api_url, timeout=300, trust_env=False) as client:
-        client.headers["X-Auth-Token"] = token(client, login)
+        client.headers["X-Auth-Token"] = _token(client, login)
         disk = ("qcow2", demo_image().read_bytes()) if real else ("raw", b"no guest".ljust(1 << 20, b"\0"))
-        images = [add_image(client, name, *disk) for name in ("first", "second")]
+        images = [_image(client, name, *disk) for name in ("first", "second")]
         flavors = [
-            create(client, "/compute/v2.1/flavors", "flavor", name=f"t{ram}", ram=ram, vcpus=1, disk=1)
+            _create(client, "/compute/v2.1/flavors", "flavor", name=f"t{ram}", ram=ram, vcpus=1, disk=1)
             for ram in (192, 256)
         ]
-        outside = add_outside(client, real)
+        outside = _outside(client, real)
         extensions = [each["alias"] for each in client.get("/network/v2.0/extensions").json()["extensions"]]
     settings = configparser.RawConfigParser()
     settings.read(SETTINGS)
@@ -77,7 +77,7 @@ def _switch_passwords_on(cluster: TestCluster) -> None:
     cluster.start()
 
 
-def token(client: httpx.Client, login: dict[str, str]) -> str:
+def _token(client: httpx.Client, login: dict[str, str]) -> str:
     domain = {"domain": {"id": "default"}}
     user = {"name": login["OS_USERNAME"], "password": login["OS_PASSWORD"], **domain}
     scope = {"project": {"name": login["OS_PROJECT_NAME"], **domain}}
@@ -85,13 +85,13 @@ def token(client: httpx.Client, login: dict[str, str]) -> str:
     return client.post("/identity/v3/auth/tokens", json={"auth": auth}).raise_for_status().headers["X-Subject-Token"]
 
 
-def create(client: httpx.Client, path: str, noun: str, **fields: Any) -> str:
+def _create(client: httpx.Client, path: str, noun: str, **fields: Any) -> str:
     answer = client.post(path, json={noun: fields})
     assert answer.is_success, answer.text
     return answer.json()[noun]["id"]
 
 
-def add_image(client: httpx.Client, name: str, disk_format: str, content: bytes) -> str:
+def _image(client: httpx.Client, name: str, disk_format: str, content: bytes) -> str:
     fields = {"name": name, "disk_format": disk_format, "container_format": "bare", "visibility": "public"}
     key = client.post("/image/v2/images", json=fields).raise_for_status().json()["id"]
     binary = {"Content-Type": "application/octet-stream"}
@@ -99,7 +99,7 @@ def add_image(client: httpx.Client, name: str, disk_format: str, content: bytes)
     return key
 
 
-def add_outside(client: httpx.Client, real: bool) -> str:
+def _outside(client: httpx.Client, real: bool) -> str:
     if real:
         provider = {"network_type": "flat", "physical_network": switch.BRIDGE}
         subnet = {"cidr": "10.231.0.0/16", "allocation_pools": [{"start": "10.231.128.1", "end": "10.231.255.254"}]}
@@ -107,6 +107,6 @@ def add_outside(client: httpx.Client, real: bool) -> str:
         provider = {"network_type": "vlan", "physical_network": "eth0", "segmentation_id": 10}
         subnet = {"cidr": "198.18.0.0/22"}
     fields = {"router:external": True} | {f"provider:{key}": value for key, value in provider.items()}
-    key = create(client, "/network/v2.0/networks", "network", name="outside", **fields)
-    create(client, "/network/v2.0/subnets", "subnet", network_id=key, ip_version=4, enable_dhcp=False, **subnet)
+    key = _create(client, "/network/v2.0/networks", "network", name="outside", **fields)
+    _create(client, "/network/v2.0/subnets", "subnet", network_id=key, ip_version=4, enable_dhcp=False, **subnet)
     return key

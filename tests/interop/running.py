@@ -13,6 +13,7 @@ from itertools import groupby
 from pathlib import Path
 from queue import Empty, SimpleQueue
 
+OWN_NETWORK = ("unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
 Outcomes = dict[str, tuple[str, str]]
 """(passed, failed or skipped; why) by the name of the test."""
 
@@ -22,8 +23,7 @@ def enter_own_network(module: str) -> None:
     if not os.environ.pop("RINGSTEAD_OWN_NETWORK", ""):
         if os.geteuid():
             sys.exit("libvirt hosts with networks need root")
-        unshare = ("unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
-        command = [*unshare, sys.executable, "-m", module, *sys.argv[1:]]
+        command = [*OWN_NETWORK, sys.executable, "-m", module, *sys.argv[1:]]
         os.execvpe("unshare", command, os.environ | {"RINGSTEAD_OWN_NETWORK": "1"})
 
 
