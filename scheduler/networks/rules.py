@@ -44,6 +44,7 @@ class NewRule:
     ports        the first and the last; None is all
     ip_version   0: that of the CIDR or the protocol, or else 4
     host_bits    the CIDR may have host bits, which are ignored
+    from_port_zero, tags   as in `RuleRecord`
     """
 
     direction: Direction = Direction.INGRESS
@@ -56,6 +57,8 @@ class NewRule:
     icmp_type: int = ANY
     icmp_code: int = ANY
     host_bits: bool = False
+    from_port_zero: bool = False
+    tags: tuple[str, ...] = ()
 
 
 def default_rules(default_group_id: str = "") -> list[NewRule]:
@@ -89,6 +92,7 @@ def new_rule(rule_id: str, group_id: str, wanted: NewRule, remote_group_id: str 
         icmp_code=wanted.icmp_code,
         given_protocol=given,
         given_cidr=wanted.remote_cidr and str(ip_interface(wanted.remote_cidr.strip())),
+        from_port_zero=wanted.from_port_zero,
     )
 
 

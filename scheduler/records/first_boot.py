@@ -5,6 +5,7 @@ User data often holds secrets, so it is not in the server's record, which every 
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from old_imports import renamed_in
@@ -23,6 +24,7 @@ class KeyPairRecord:
     certificate: str = ""
     """In PEM form, for a key pair of the type x509; `public_key` is its key."""
     creator: str = ""
+    metadata: Mapping[str, str] = field(default_factory=dict, hash=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -186,6 +186,8 @@ class SecurityGroupRecord(Stamped):
     description: str = ""
     tags: tuple[str, ...] = ()
     display_name: str | None = None
+    network_id: str = ""
+    """The VPC that an EC2 client made it for. It works on all networks, and outlives this one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,6 +215,9 @@ class RuleRecord(Stamped):
     given_protocol: str | None = None
     given_cidr: str | None = None
     """As the request had them, for clients that compare what they read with what they sent. None in release 0.2."""
+    from_port_zero: bool = False
+    """The request's range began at port 0, which no connection has; `port_min` is 1."""
+    tags: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -450,6 +450,8 @@ class VolumeRecord:
     reserved: bool = False
     """Kept for the server `reserved_for`, or without one for whoever ends the reservation."""
     reserved_for: str = ""
+    device_alias: str = ""
+    """What an EC2 client calls the attachment, such as /dev/sdf. The guest has it at `device`."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import field
 from typing import TYPE_CHECKING
 
 from scheduler.requests.base import InProject, Request
 
 if TYPE_CHECKING:
+    from scheduler.lifecycle.servers.labels import Labels
     from scheduler.records.first_boot import KeyPairRecord
     from scheduler.requests.answers.servers import ConsoleToken
 
@@ -36,6 +38,13 @@ class CreateKeyPair(InProject["KeyPairRecord"], action="keypair.create"):
     x509: bool = False
     """`public_key` is a certificate; see `scheduler.first_boot.certificates`."""
     id: str = field(default="", kw_only=True)
+    metadata: Mapping[str, str] = field(default_factory=dict, kw_only=True)
+
+
+class SetKeyPair(InProject["KeyPairRecord"], action="keypair.set"):
+    """Change its metadata."""
+
+    labels: Labels
 
 
 class ListKeyPairs(Request["tuple[KeyPairRecord, ...]"], action="keypair.list"):

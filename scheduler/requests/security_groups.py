@@ -26,6 +26,8 @@ class CreateSecurityGroup(InProject["SecurityGroupRecord"], action="security-gro
     stateful: bool | None = None
     any_name: bool = False
     id: str = field(default="", kw_only=True)
+    network: str = field(default="", kw_only=True)
+    """See `SecurityGroupRecord.network_id`."""
 
 
 class UpdateSecurityGroup(InProject["SecurityGroupRecord"], action="security-group.update"):
@@ -73,6 +75,15 @@ class AddRules(InProject["tuple[RuleRecord, ...]"], action="security-group.allow
     wanted: tuple[security_groups.NewRule, ...]
     ids: tuple[str, ...] = field(default=(), kw_only=True)
     removed: tuple[str, ...] = field(default=(), kw_only=True)
+    in_place: bool = field(default=False, kw_only=True)
+    """Each new rule takes the id of the removed rule at its position."""
+
+
+class AnnotateRule(InProject["RuleRecord"], action="security-group.annotate-rule"):
+    """Change the description or tags of a rule."""
+
+    rule: str
+    notes: Notes = deferred(lambda: Notes())
 
 
 class RemoveRule(InProject["RuleDetails"], action="security-group.revoke"):

@@ -69,6 +69,8 @@ class SetVolume(InProject["VolumeDetails"], action="volume.set"):
     read_only: bool | None = None
     image_metadata: Labels | None = None
     metadata_before: Mapping[str, str] | None = None
+    delete_with_server: bool | None = field(default=None, kw_only=True)
+    """For its present attachment."""
 
 
 class SetVolumeSnapshot(InProject["SnapshotRecord"], action="volume.snapshot-set"):
@@ -93,6 +95,8 @@ class AttachVolume(InProject["VolumeWork"], action="volume.attach"):
     """Move it first if the server's host does not reach it."""
     tag: str = field(default="", kw_only=True)
     """See `scheduler.first_boot.devices`."""
+    device_alias: str = field(default="", kw_only=True)
+    """See `VolumeRecord`."""
 
 
 class DetachVolume(InProject["VolumeWork"], action="volume.detach"):

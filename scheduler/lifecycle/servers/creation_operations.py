@@ -18,8 +18,9 @@ from scheduler.errors import RequestError
 from scheduler.first_boot.devices import tag_devices
 from scheduler.first_boot.servers import forget_first_boot, record_first_boot
 from scheduler.lifecycle.images.image_catalog import check_minimums, firmware_named, inherited_metadata
-from scheduler.lifecycle.servers.labels import check_description, labelled
+from scheduler.lifecycle.servers.labels import Labels, changed_metadata, check_description, labelled
 from scheduler.lifecycle.servers.new_server import BlockDevice, NewServer
+from scheduler.lifecycle.volumes.device_aliases import set_device_alias
 from scheduler.networks import ports
 from scheduler.placement.request import DISKS_MAX
 from scheduler.records import store
@@ -188,7 +189,9 @@ def create_server(transaction: TransactionContext, wanted: NewServer) -> tuple[S
                 f"volume {volume.name} is read-only, and a server writes to the volume that it boots from"
             )
         store.change(transaction.connection, VolumeRecord, volume.id, server_id=server.id, state=VolumeState.IN_USE)
+        set_device_alias(transaction.connection, server, volume.id, "")
     for key, device in devices.items():
+        set_device_alias(transaction.connection, server, key, device.device_alias)
         store.change(
             transaction.connection, VolumeRecord, key, server_id=server.id, delete_with_server=device.delete_with_server
         )
@@ -240,9 +243,10 @@ def new_volume(transaction: TransactionContext, name: str, project: str, device:
     if 0 < device.size_bytes < needed:
         raise RequestError(f"the source of a volume has {needed} bytes, which do not fit in {device.size_bytes}")
     kind = store.named(connection, VolumeTypeRecord, device.type) if device.type else None
+    names = names_for(connection, VolumeRecord, volume_id, device.display_name or name, project=project)
     return VolumeRecord(
         volume_id,
-        names_for(connection, VolumeRecord, volume_id, name, project=project)["name"],
+        names["name"],
         project,
         VolumeState.CREATING,
         check_disk_bytes(device.size_bytes or needed),
@@ -253,6 +257,8 @@ def new_volume(transaction: TransactionContext, name: str, project: str, device:
         source_snapshot_id=snapshot.id if snapshot else "",
         image_metadata=inherited_metadata(connection, parent) if parent else {},
         bootable=device.boot or image is not None,
+        display_name=device.display_name and names["display_name"],
+        metadata=changed_metadata({}, Labels(metadata=device.metadata)),
         creator=transaction.user,
     )
 

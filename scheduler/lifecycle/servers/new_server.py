@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 
@@ -31,6 +31,12 @@ class BlockDevice:
     """See `scheduler.first_boot.devices`."""
     id: str = field(default="", kw_only=True)
     """The id of a new volume. Only a database instance chooses one."""
+    device_alias: str = field(default="", kw_only=True)
+    """See `VolumeRecord`."""
+    display_name: str | None = field(default=None, kw_only=True)
+    """The name of a new volume. None: it is named after the server."""
+    metadata: Mapping[str, str] = field(default_factory=dict, kw_only=True, hash=False)
+    """The metadata of a new volume."""
 
 
 def is_root_device(name: str) -> bool:

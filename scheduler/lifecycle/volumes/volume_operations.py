@@ -25,6 +25,7 @@ from scheduler.lifecycle.images.image_catalog import (
 from scheduler.lifecycle.servers import default_flavors
 from scheduler.lifecycle.servers.labels import Labels, changed_metadata, check_description
 from scheduler.lifecycle.servers.server_operations import migrate_server
+from scheduler.lifecycle.volumes.device_aliases import set_device_alias
 from scheduler.placement.request import MEMORY_MIB_MAX, VCPUS_MAX
 from scheduler.placement.resources import Sr
 from scheduler.pools.placement_requests import type_on
@@ -268,6 +269,7 @@ def attach_volume(
     delete_with_server: bool = False,
     srs: Sequence[Sr] = (),
     tag: str = "",
+    device_alias: str = "",
 ) -> tuple[VolumeRecord, TaskRecord]:
     """Into a server that runs or is stopped. From one of `srs` that the host does not reach, it moves first."""
     server = idle_server(transaction, server_name, project, [ServerState.ACTIVE, ServerState.STOPPED])
@@ -293,6 +295,7 @@ def attach_volume(
             transaction.connection, TaskRecord, move.id, data=replace(VolumeMoveData.of(move.data), to_attach=True)
         )
     tag_devices(transaction.connection, server, {volume.id: tag})
+    set_device_alias(transaction.connection, server, volume.id, device_alias)
     read_only = read_only or bool(volume.read_only)
     data = AttachData(server=server.id, read_only=read_only, delete_with_server=delete_with_server)
     return volume, transaction.submit("attach", volume.id, volume.project, **data)

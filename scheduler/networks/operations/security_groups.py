@@ -19,7 +19,7 @@ from scheduler.errors import RequestError
 from scheduler.networks import xcp_limits
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.layout import read_own_layout
-from scheduler.networks.operations.notes import check_text, touch
+from scheduler.networks.operations.notes import check_tags, check_text, touch
 from scheduler.networks.ports import DEFAULT_GROUP, check_group_count, checked_groups, lock
 from scheduler.networks.rules import NewRule as NewRule
 from scheduler.networks.rules import default_rules, meaning, new_rule
@@ -136,6 +136,7 @@ def _add_rules(
             each.remote_group and references.mentioned(connection, type(group), each.remote_group, group.project).id
         )
         rule = replace(new_rule(id_ or transaction.new_id(), group.id, each, remote), any_network=any_network)
+        rule = replace(rule, tags=check_tags(each.tags))
         if meaning(rule) in present:
             raise store.NameTaken(f"security group {group.name} has this rule already")
         if len(present) >= RULES_MAX:

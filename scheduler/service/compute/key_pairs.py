@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.first_boot import certificates, keys
+from scheduler.lifecycle.servers.labels import Labels, changed_metadata
 from scheduler.records import store
 from scheduler.records.first_boot import KeyPairRecord
-from scheduler.requests.guests import CreateKeyPair, DeleteKeyPair, ListKeyPairs, ShowKeyPair
+from scheduler.requests.guests import CreateKeyPair, DeleteKeyPair, ListKeyPairs, SetKeyPair, ShowKeyPair
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
 from scheduler.transactions.new_records import add_record
@@ -34,6 +37,7 @@ async def create_key_pair(request: CreateKeyPair, context: Context) -> KeyPairRe
             transaction.now_s,
             certificate=request.public_key if request.x509 else "",
             creator=context.caller.user,
+            metadata=changed_metadata({}, Labels(metadata=request.metadata)),
         )
         return add_record(transaction, pair)
 
@@ -48,6 +52,17 @@ async def list_key_pairs(request: ListKeyPairs, context: Context) -> tuple[KeyPa
 @handles(ShowKeyPair)
 async def show_key_pair(request: ShowKeyPair, context: Context) -> KeyPairRecord:
     return await context.read(lambda c: references.owned(c, KeyPairRecord, request.name, request.project))
+
+
+@handles(SetKeyPair)
+async def set_key_pair(request: SetKeyPair, context: Context) -> KeyPairRecord:
+    def work(transaction: TransactionContext) -> KeyPairRecord:
+        pair = references.owned(transaction.connection, KeyPairRecord, request.name, request.project, lock=True)
+        metadata = changed_metadata(pair.metadata, request.labels)
+        store.change(transaction.connection, KeyPairRecord, pair.id, metadata=metadata)
+        return replace(pair, metadata=metadata)
+
+    return await context.request(work)
 
 
 @handles(DeleteKeyPair)

@@ -11,7 +11,7 @@ from sqlalchemy import Connection
 from scheduler import references
 from scheduler.networks import ports, xcp_limits
 from scheduler.networks.operations import keeper, security_groups
-from scheduler.networks.operations.notes import annotate, touch
+from scheduler.networks.operations.notes import annotate, changed, touch
 from scheduler.records import store
 from scheduler.records.networks import RuleRecord, SecurityGroupRecord
 from scheduler.records.types import ServerRecord
@@ -19,6 +19,7 @@ from scheduler.requests.answers.networks import RuleDetails, SecurityGroupDetail
 from scheduler.requests.security_groups import (
     AddRule,
     AddRules,
+    AnnotateRule,
     ChangeServerGroups,
     CreateSecurityGroup,
     DeleteSecurityGroup,
@@ -84,6 +85,9 @@ def record_security_group(request: CreateSecurityGroup, transaction: Transaction
     else:
         group = security_groups.create_group(transaction, transaction.new_id(), request.project, id_=request.id)
         group = security_groups.rename(transaction.connection, group, request.name)
+    if request.network:
+        network = references.find_network(transaction.connection, request.network, request.project)
+        group = changed(transaction.connection, group, network_id=network.id)
     return annotate(transaction.connection, group, request.notes)
 
 
@@ -169,11 +173,24 @@ async def add_rules(request: AddRules, context: Context) -> tuple[RuleRecord, ..
     def change(transaction: TransactionContext) -> list[RuleRecord]:
         group = references.owned(transaction.connection, SecurityGroupRecord, request.name, request.project)
         removed = [references.find_rule(transaction.connection, each, group.id) for each in request.removed]
+        ids = [each.id for each in removed] if request.in_place else request.ids
         return removed + security_groups.add_rules(
-            transaction, group.id, group.project, request.wanted, ids=request.ids, removed=request.removed
+            transaction, group.id, group.project, request.wanted, ids=ids, removed=request.removed
         )
 
     return tuple(each.record for each in await _change_rules(context, change))[len(request.removed) :]
+
+
+@handles(AnnotateRule)
+async def annotate_rule(request: AnnotateRule, context: Context) -> RuleRecord:
+    def work(transaction: TransactionContext) -> RuleRecord:
+        connection = transaction.connection
+        ports.lock(connection)
+        group = references.owned(connection, SecurityGroupRecord, request.name, request.project)
+        touch(transaction, group)
+        return annotate(connection, references.find_rule(connection, request.rule, group.id), request.notes)
+
+    return await context.request(work)
 
 
 @handles(RemoveRule)

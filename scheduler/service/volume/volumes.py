@@ -193,6 +193,10 @@ async def set_volume(request: SetVolume, context: Context) -> VolumeDetails:
         if request.read_only is not None:
             volume_operations.idle_volume(transaction, volume.id, request.project, VolumeState.AVAILABLE)
             changes["read_only"] = request.read_only
+        if request.delete_with_server is not None:
+            volume_operations.idle_volume(transaction, volume.id, request.project, VolumeState.IN_USE)
+            transaction.not_locked(store.get(transaction.connection, ServerRecord, volume.server_id))
+            changes["delete_with_server"] = request.delete_with_server
         if request.image_metadata is not None:
             changes["image_metadata"] = _changed_image_metadata(volume, request.image_metadata)
         changes["bootable"] = volume.bootable if request.bootable is None else request.bootable
@@ -253,6 +257,7 @@ async def attach_volume(request: AttachVolume, context: Context) -> VolumeWork:
             delete_with_server=request.delete_with_server,
             srs=srs,
             tag=request.tag,
+            device_alias=request.device_alias,
         ),
     )
 
