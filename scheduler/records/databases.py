@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 
 from scheduler.records.json_fields import JsonFields
+from scheduler.records.types import ServerRecord
 
 
 class DatabaseState(Enum):
@@ -148,6 +149,13 @@ class DatabaseRecord:
     report: DatabaseReport = field(default_factory=DatabaseReport)
     changed_s: float = 0.0
     """When a request last changed it."""
+    flavor_id: str = field(default="", kw_only=True)
+    """That of `flavor`, once a resize has asked for it. It tells a flavor from a deleted one of the same name."""
+
+    def wants_other_flavor(self, server: ServerRecord) -> bool:
+        """Whether its server has to be resized."""
+        return server.flavor != self.flavor or self.flavor_id not in ("", server.flavor_id or self.flavor_id)
+
     generation: int = 0
     """Each request that changes it adds one."""
     applied_generation: int = 0

@@ -124,6 +124,8 @@ class FlavorRecord:
     private: bool = False
     projects: tuple[str, ...] = ()
     """Those that may use a private flavor."""
+    extra_specs: Mapping[str, str] = field(default_factory=dict, hash=False, kw_only=True)
+    """Those that are only stored. Traits and tags are the ones that take effect."""
 
     def is_offered_to(self, project: str) -> bool:
         """Whether the project can see it, and create or resize servers with it."""
@@ -301,6 +303,16 @@ class ServerOptions(JsonFields):
     """The name of the image in its second CD drive."""
     spread_group: str = field(default="", metadata=OMIT_DEFAULT)
     """Without a server group: the id of a soft anti-affinity group that has no record, and ends with its last member."""
+    flavor_id: str = field(default="", metadata=OMIT_DEFAULT)
+    """Ask `ServerRecord.flavor_id`."""
+    flavor_name: str = field(default="", metadata=OMIT_DEFAULT)
+    """The name that `flavor_id` belongs to. An earlier release resizes a server without changing either."""
+    extra_specs: Mapping[str, str] = field(default_factory=dict, metadata=OMIT_DEFAULT)
+    """Its flavor's, when it got that flavor."""
+
+    def noting(self, flavor: FlavorRecord) -> ServerOptions:
+        """With what a server remembers of its flavor, which may be changed or deleted later."""
+        return replace(self, flavor_id=flavor.id, flavor_name=flavor.name, extra_specs=dict(flavor.extra_specs))
 
 
 @dataclass(frozen=True, slots=True)
@@ -377,6 +389,16 @@ class ServerRecord:
         # The database passes JSON, and so do callers of released versions.
         if type(self.options) is not ServerOptions:
             object.__setattr__(self, "options", ServerOptions.of(self.options))
+
+    @property
+    def flavor_id(self) -> str:
+        """That of the flavor that it was created or resized with. Empty if an earlier release did that."""
+        return self.options.flavor_id if self.options.flavor_name == self.flavor else ""
+
+    def has_flavor(self, flavor: FlavorRecord) -> bool:
+        """A flavor can be deleted and created again under its name, even under its id, with other sizes."""
+        same = (self.flavor, self.memory_mib, self.vcpus) == (flavor.name, flavor.memory_mib, flavor.vcpus)
+        return same and self.flavor_id in ("", flavor.id)
 
     @property
     def may_leave_zone(self) -> bool:

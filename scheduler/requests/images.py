@@ -212,12 +212,14 @@ class SetFlavor(Request["FlavorRecord"], action="flavor.set"):
 
     traits               True: hosts must have it; False: they must not; None: no longer either
     aggregate_metadata   hosts must be in an aggregate with this value; None: no longer
+    extra_specs          notes that have no effect; None removes one
     """
 
     name: str
     description: str | None = None
     traits: Mapping[str, bool | None] = field(default_factory=dict)
     aggregate_metadata: Mapping[str, str | None] = field(default_factory=dict)
+    extra_specs: Mapping[str, str | None] = field(default_factory=dict, kw_only=True)
 
 
 class SetFlavorAccess(Request["FlavorRecord"], action="flavor.access"):

@@ -1,8 +1,8 @@
-"""Flavors, and who may use them. Their extra specs are what placement enforces: traits, and metadata of aggregates."""
+"""Flavors, and who may use them. Extra specs are traits, metadata of aggregates, or notes."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 from ringstead.api.compute.versions import PREFIX, at_least, links, offered, since
@@ -12,11 +12,13 @@ from ringstead.api.core.cloud import (
     gibibytes,
 )
 from ringstead.api.core.errors import ApiError
+from ringstead.api.core.fields import Fields
 from ringstead.api.core.lists import listing, ordered
 from ringstead.api.core.project_grants import grant_to_project
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.records.types import (
     FlavorRecord,
+    ServerOptions,
 )
 from scheduler.requests.images import CreateFlavor, DeleteFlavor, ListFlavors, SetFlavor, SetFlavorAccess
 
@@ -29,14 +31,12 @@ _SORT_KEYS: Final = {"flavorid": "id", "memory_mb": "ram", "root_gb": "disk"}
 routes = Routes(f"{PREFIX}/flavors")
 
 
-def extra_specs(required: Iterable[str], forbidden: Iterable[str], tags: Iterable[str]) -> dict[str, str]:
-    """What a host must have, in Nova's words."""
-    specs = {_TRAIT + name: "required" for name in required} | {_TRAIT + name: "forbidden" for name in forbidden}
-    return specs | {_AGGREGATE + key: value for key, _, value in (tag.partition("=") for tag in tags)}
-
-
-def _specs(flavor: FlavorRecord) -> dict[str, str]:
-    return extra_specs(flavor.required_traits, flavor.forbidden_traits, flavor.required_tags)
+def extra_specs(of: FlavorRecord | ServerOptions) -> dict[str, str]:
+    """The notes, and what a host must have in Nova's words."""
+    specs = dict(of.extra_specs)
+    specs.update((_TRAIT + name, "required") for name in of.required_traits)
+    specs.update((_TRAIT + name, "forbidden") for name in of.forbidden_traits)
+    return specs | {_AGGREGATE + key: value for key, _, value in (tag.partition("=") for tag in of.required_tags)}
 
 
 def _view(call: Call, flavor: FlavorRecord) -> Json:
@@ -53,7 +53,7 @@ def _view(call: Call, flavor: FlavorRecord) -> Json:
         "OS-FLV-DISABLED:disabled": False,
         "links": links(call, f"flavors/{flavor.id}"),
         **since(call, 55, description=flavor.description or None),
-        **since(call, 61, extra_specs=_specs(flavor)),
+        **since(call, 61, extra_specs=extra_specs(flavor)),
     }
 
 
@@ -142,34 +142,38 @@ async def _change_access(call: Call) -> Json:
     return _access(await grant_to_project(call, project, SetFlavorAccess(flavor.id, project, offered=True), withdraw))
 
 
+def _as_texts(specs: Fields) -> dict[str, str]:
+    """Nova stores a number as its text."""
+    return {key: str(value) if type(value) in (int, float) else specs.text(key) for key, value in specs.values.items()}
+
+
 async def _change_specs(call: Call, specs: Mapping[str, str | None]) -> None:
-    traits, metadata = {}, {}
+    traits, metadata, notes = {}, {}, {}
     for key, value in specs.items():
         if key.startswith(_TRAIT) and value in ("required", "forbidden", None):
             traits[key.removeprefix(_TRAIT)] = None if value is None else value == "required"
         elif key.startswith(_AGGREGATE) and "=" not in key:
             metadata[key.removeprefix(_AGGREGATE)] = value
         else:
-            known = f"{_TRAIT}NAME=required or forbidden, and {_AGGREGATE}KEY=VALUE"
-            raise ApiError(400, f"the extra spec {key}={value} is not supported; there are {known}")
-    await call.ask(SetFlavor((await _find(call)).id, traits=traits, aggregate_metadata=metadata))
+            notes[key] = value
+    await call.ask(SetFlavor((await _find(call)).id, traits=traits, aggregate_metadata=metadata, extra_specs=notes))
 
 
 @routes.get("/{flavor}/os-extra_specs", Rule.READER)
 async def _list_specs(call: Call) -> Json:
-    return {"extra_specs": _specs(await _find(call))}
+    return {"extra_specs": extra_specs(await _find(call))}
 
 
 @routes.post("/{flavor}/os-extra_specs", Rule.ADMIN)
 async def _set_specs(call: Call) -> Json:
-    specs = (await call.body()).only("extra_specs").text_map("extra_specs")
+    specs = _as_texts((await call.body()).only("extra_specs").part("extra_specs"))
     await _change_specs(call, specs)
     return {"extra_specs": specs}
 
 
 @routes.get("/{flavor}/os-extra_specs/{key}", Rule.READER)
 async def _show_spec(call: Call) -> Json:
-    key, specs = call.path("key"), _specs(await _find(call))
+    key, specs = call.path("key"), extra_specs(await _find(call))
     if key not in specs:
         raise ApiError(404, f"the flavor has no extra spec {key!r}")
     return {key: specs[key]}
@@ -178,7 +182,9 @@ async def _show_spec(call: Call) -> Json:
 @routes.put("/{flavor}/os-extra_specs/{key}", Rule.ADMIN)
 async def _set_spec(call: Call) -> Json:
     key = call.path("key")
-    spec = {key: (await call.body()).only(key).text(key)}
+    spec = _as_texts((await call.body()).only(key))
+    if not spec:
+        raise ApiError(400, f"the body must have the value of {key!r}")
     await _change_specs(call, spec)
     return spec
 

@@ -266,7 +266,6 @@ def _for_admins(call: Call, server: ServerSummary) -> Json:
 
 
 def _flavor(record: ServerRecord) -> Json:
-    wanted = (record.options.required_traits, record.options.forbidden_traits, record.options.required_tags)
     return {
         "original_name": record.flavor,
         "vcpus": record.vcpus,
@@ -274,7 +273,7 @@ def _flavor(record: ServerRecord) -> Json:
         "disk": 0 if record.boots_from_volume else gibibytes(record.disk_bytes),
         "ephemeral": 0,
         "swap": 0,
-        "extra_specs": extra_specs(*wanted) if any(wanted) else {},
+        "extra_specs": extra_specs(record.options),
     }
 
 

@@ -59,7 +59,8 @@ async def claim_size(job: Job) -> Outcome:
     server, wanted = await _before_and_after(job)
     change_verbs(job.tools.pools.hypervisor(server.pool_id))
     host = job.tools.pools.host(server.host_id)
-    if wanted.flavor != server.flavor and (wanted.vcpus > host.vcpu_count or not await has_traits(job, host, wanted)):
+    is_other = (wanted.flavor, wanted.flavor_id, wanted.vcpus) != (server.flavor, server.flavor_id, server.vcpus)
+    if is_other and (wanted.vcpus > host.vcpu_count or not await has_traits(job, host, wanted)):
         return await _elsewhere(job, wanted, f"host {host.name} lacks processors or traits for flavor {wanted.flavor}")
     try:
         await _claim(job, replace(_size(server, wanted), domains=job.tools.chooser.reserve_around(host.uuid)))

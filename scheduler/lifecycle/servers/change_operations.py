@@ -167,7 +167,7 @@ def size_of_flavor(transaction: TransactionContext, server: ServerRecord, name: 
         memory_mib=flavor.memory_mib,
         vcpus=flavor.vcpus,
         disk_bytes=server.disk_bytes if server.boots_from_volume else max(server.disk_bytes, flavor.disk_bytes),
-        options=options,
+        options=options.noting(flavor),
     )
 
 

@@ -112,7 +112,7 @@ def new_server(transaction: TransactionContext, wanted: NewServer, boot: VolumeR
         group_id=group.id if group is not None else "",
         member_index=index,
         network="" if ports.wanted_nics(connection, wanted.project, wanted.network, wanted.cards) else wanted.network,
-        options=options,
+        options=options.noting(flavor),
         firmware=wanted.firmware
         or (origin.firmware if origin else firmware_named(boot.image_metadata if boot else {})),
         iso=image.name if image and image.is_iso else "",

@@ -112,7 +112,7 @@ def new_server(transaction: TransactionContext, wanted: NewImport, machine: Mach
         flavor.name,
         transaction.now_s,
         zone=check_zone(transaction, wanted.zone),
-        options=options,
+        options=options.noting(flavor),
         firmware=Firmware(machine.firmware),
         creator=transaction.user,
     )

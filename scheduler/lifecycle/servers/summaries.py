@@ -47,7 +47,7 @@ class ServerSummary:
     """A server. Compared by identity.
 
     zone        where it is, or was asked to be. It stays while the server is away, or Terraform would replace the server
-    flavor_id   empty if its flavor was deleted, or it never had one
+    flavor_id   empty if it never had a flavor, or an earlier release has deleted it
     volumes     by id: whether it is deleted with the server
     work        the kind of its open task, or the name of that task's `PowerAction`
     hostname    what its guest was told; empty if it was told none
@@ -208,7 +208,6 @@ def _summary(record: ServerRecord, rows: SummaryRows, seen: _Seen) -> ServerSumm
     shared, reported = rows.shared, seen.addresses.get(record.id, ())
     (host,) = shared.host_names[record.host_id] or ("",)
     (host_zone,) = shared.host_zones[record.host_id] or ("",)
-    (flavor_id,) = shared.flavor_ids[record.flavor] or ("",)
     pool_zone = shared.pool_zones[record.pool_id]
     _, key_pairs, hostname = first_boots[0] if first_boots else ("", None, "")
     groups = [name for nic in nics for key in orjson.loads(nic[-1]) for name in shared.group_names[key] or ()]
@@ -221,7 +220,7 @@ def _summary(record: ServerRecord, rows: SummaryRows, seen: _Seen) -> ServerSumm
         record,
         zone=record.zone if record.left_zone else host_zone or (zone_name(pool_zone) if pool_zone else record.zone),
         host="" if record.is_offloaded else host,
-        flavor_id=flavor_id,
+        flavor_id=record.flavor_id or _flavor_id_by_name(record, rows),
         key_pairs=tuple(orjson.loads(key_pairs or "[]")),
         config_drive=key_pairs is not None or bool(allocated) or len(names) > 1,
         addresses=(*allocated, *others),
@@ -232,6 +231,12 @@ def _summary(record: ServerRecord, rows: SummaryRows, seen: _Seen) -> ServerSumm
         traits=traits if record.options.hardware.bus == "virtio" else replace(traits, disk_prefix="sd"),
         hostname=hostname,
     )
+
+
+def _flavor_id_by_name(record: ServerRecord, rows: SummaryRows) -> str:
+    """For a server of an earlier release. A flavor of other sizes is a newer one."""
+    found = rows.shared.flavor_ids[record.flavor]
+    return found[0] if found and tuple(found[1:]) == (record.memory_mib, record.vcpus) else ""
 
 
 def _allocated(nics: Sequence[Row]) -> tuple[ServerAddress, ...]:

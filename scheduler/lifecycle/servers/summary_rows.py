@@ -54,7 +54,7 @@ def _lookup(key: Any, *columns: Any) -> statements.Lookup:
 _HOST_NAMES: Final = _lookup(HOSTS.c.id, HOSTS.c.name)
 _HOST_ZONES: Final = _lookup(REPORTED_ZONES.c.id, REPORTED_ZONES.c.zones)
 _POOL_ZONES: Final = _lookup(POOLS.c.id, POOLS.c.region, POOLS.c.zone)
-_FLAVOR_IDS: Final = _lookup(FLAVORS.c.name, FLAVORS.c.id)
+_FLAVOR_IDS: Final = _lookup(FLAVORS.c.name, FLAVORS.c.id, FLAVORS.c.memory_mib, FLAVORS.c.vcpus)
 _GROUP_NAMES: Final = _lookup(_GROUPS.c.id, _GROUPS.c.name)
 
 
@@ -127,7 +127,7 @@ def read_summary_rows(
         by_key(_HOST_NAMES, host_ids),
         by_key(_HOST_ZONES, host_ids),
         by_key(_POOL_ZONES, {server.pool_id for server in servers}),
-        by_key(_FLAVOR_IDS, {server.flavor for server in servers}),
+        by_key(_FLAVOR_IDS, {server.flavor for server in servers if not server.flavor_id}),
         by_key(_GROUP_NAMES, group_ids),
     )
     return SummaryRows(own, by_server, shared)

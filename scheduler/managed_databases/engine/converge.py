@@ -123,7 +123,7 @@ def _settings(connection: Connection, step: Step) -> dict[str, str]:
     record, server = step.record, step.instance.server
     assert server is not None
     memory_mib, vcpus = server.memory_mib, server.vcpus
-    if server.flavor != record.flavor:
+    if record.wants_other_flavor(server):
         with suppress(store.NoSuchRecord):  # the resize reports that
             flavor = references.find_flavor(connection, record.flavor, record.project)
             memory_mib, vcpus = flavor.memory_mib, flavor.vcpus

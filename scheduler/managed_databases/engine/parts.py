@@ -120,7 +120,7 @@ async def change_server(step: Step) -> None:
     tasks = [each for each in await step.tasks(server.id) if each.kind in ("resize", "rebuild")]
     step.await_open([each for each in tasks if each.data.request != record.operation_id], "ending an earlier change")
     await grow_volume(step)
-    if server.flavor != record.flavor:
+    if record.wants_other_flavor(server):
         resize = ResizeServer(server.id, record.project, record.flavor, server.disk_bytes, or_hard=True)
         await step.run_task(server.id, "resize", resize, "changing its flavor")
     if server.image_id != record.image_id:
@@ -154,5 +154,5 @@ def as_it_is(step: Step) -> dict[str, Any]:
     """The wanted values that undo a change that has failed."""
     server, volume = step.instance.server, step.instance.volume
     fields: dict[str, Any] = {} if step.instance.floating else {"public_network_id": ""}
-    fields |= {"flavor": server.flavor, "image_id": server.image_id} if server else {}
+    fields |= {"flavor": server.flavor, "flavor_id": "", "image_id": server.image_id} if server else {}
     return fields | ({"size_bytes": volume.size_bytes} if volume else {})

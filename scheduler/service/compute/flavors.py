@@ -1,13 +1,20 @@
-"""Changes of flavors. Sizes never change, and existing servers keep what their flavor required when they got it."""
+"""Changes of flavors. Sizes never change, and existing servers keep what their flavor required when they got it.
+
+An extra spec that Nova would act on is enforced or refused. If it were stored, the flavor would promise pinned CPUs or
+limits that no server gets. All others are notes.
+"""
 
 from __future__ import annotations
 
+import re
+from collections.abc import Mapping
 from typing import Final
 
 from sqlalchemy import Connection
 
+from ring.messages import short
 from scheduler.errors import ErrorKind, RequestError, ServiceError
-from scheduler.lifecycle.servers.labels import KEYS_MAX, check_description
+from scheduler.lifecycle.servers.labels import KEYS_MAX, Labels, changed_metadata, check_description
 from scheduler.records import store
 from scheduler.records.types import FlavorRecord
 from scheduler.requests.images import SetFlavor, SetFlavorAccess
@@ -15,6 +22,11 @@ from scheduler.service.service import Context, handles
 from scheduler.transactions.operations import TransactionContext, check_name
 
 PROJECTS_MAX: Final = 1000
+_KEY: Final = re.compile(r"[A-Za-z0-9_:. -]{1,255}")
+_ENFORCED_BY_NOVA: Final = re.compile(
+    r"(hw|hw_rng|hw_video|os|quota|accel|pci_passthrough|capabilities|vmware|powervm|aggregate_instance_extra_specs"
+    r"|(resources|trait)([0-9_][\w-]*)?):.*|group_policy|hide_hypervisor_id"
+)
 
 
 @handles(SetFlavor)
@@ -35,10 +47,24 @@ async def set_flavor(request: SetFlavor, context: Context) -> FlavorRecord:
             required_traits=sorted(name for name, wanted in traits.items() if wanted),
             forbidden_traits=sorted(name for name, wanted in traits.items() if wanted is False),
             required_tags=sorted(tags),
+            extra_specs=_changed_specs(flavor.extra_specs, request.extra_specs),
         )
         return store.named(transaction.connection, FlavorRecord, flavor.id)
 
     return await context.controller.request(change)
+
+
+def _changed_specs(present: Mapping[str, str], changes: Mapping[str, str | None]) -> dict[str, str]:
+    added = {key: value for key, value in changes.items() if value is not None}
+    for key, value in added.items():
+        if not _KEY.fullmatch(key):
+            raise RequestError(f"extra spec {short(key)!r} must have 1 to 255 letters, digits, spaces and any of _:.-")
+        if _ENFORCED_BY_NOVA.fullmatch(key):
+            raise RequestError(
+                f"the extra spec {short(f'{key}={value}')!r} is not supported, and would have no effect; only "
+                "trait:NAME=required or forbidden, and aggregate_instance_extra_specs:KEY=VALUE are enforced"
+            )
+    return changed_metadata(present, Labels(metadata=added, remove_keys=tuple(changes)))
 
 
 @handles(SetFlavorAccess)

@@ -127,7 +127,7 @@ async def resize_database(request: ResizeDatabase, context: Context) -> Database
                 read_instance(connection, record).settings,
             )
             checks.checked_settings(ENGINES[record.engine], {}, settings, flavor.memory_mib)
-            found["flavor"] = flavor.name
+            found |= {"flavor": flavor.name, "flavor_id": flavor.id}
         if request.size_bytes:
             found["size_bytes"] = checks.checked_size(request.size_bytes)
             if found["size_bytes"] < record.size_bytes:
@@ -141,7 +141,7 @@ async def resize_database(request: ResizeDatabase, context: Context) -> Database
         lambda c: built_instance(c, request.name, request.project, deleting_too=_only_grows(request))
     )
     wanted, needs = await context.read(lambda connection: changes(connection, record)), []
-    if wanted.get("flavor", record.flavor) != record.flavor:
+    if request.flavor:
         root = await context.read(lambda connection: store.get(connection, ServerRecord, record.server_id).disk_bytes)
         needs.append(Need(wanted["flavor"], server=record.server_id, disk_bytes=root))
     if wanted.get("size_bytes", 0) > record.size_bytes:

@@ -40,6 +40,7 @@ def describer(context: Context, connection: Connection) -> Callable[[DatabaseRec
         instance, offered = read_instance(connection, record), newest.get((record.engine, record.version))
         disks = safety.of_server(instance.server) if instance.server else ()
         weakest = min(disks, key=lambda disk: {False: 0, None: 1, True: 2}[disk.survives_host], default=None)
+        own_id = instance.server.flavor_id if instance.server and not record.wants_other_flavor(instance.server) else ""
         return DatabaseDetails(
             record,
             instance.repository,
@@ -49,7 +50,7 @@ def describer(context: Context, connection: Connection) -> Callable[[DatabaseRec
             address=instance.address,
             public_address=instance.floating.name if instance.floating else "",
             port=ENGINES[record.engine].port,
-            flavor_id=flavor_ids.get(record.flavor, ""),
+            flavor_id=own_id or flavor_ids.get(record.flavor, ""),
             zone=server_details(connection, instance.server).zone if instance.server else record.zone,
             survives_host=weakest.survives_host if weakest else None,
             copies=weakest.text if weakest else "",

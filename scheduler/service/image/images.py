@@ -15,7 +15,7 @@ from scheduler.lifecycle.servers import snapshot_operations
 from scheduler.lifecycle.volumes import volume_operations
 from scheduler.records import store
 from scheduler.records.templates import data_images
-from scheduler.records.types import FlavorRecord, ImageRecord, Sharing, Visibility
+from scheduler.records.types import FlavorRecord, ImageRecord, ServerRecord, Sharing, Visibility
 from scheduler.references import find_image, is_offered
 from scheduler.requests.answers.images import ImageDetails, ImageWork
 from scheduler.requests.images import (
@@ -72,6 +72,12 @@ async def list_flavors(request: ListFlavors, context: Context) -> tuple[FlavorRe
 async def delete_flavor(request: DeleteFlavor, context: Context) -> FlavorRecord:
     def work(transaction: TransactionContext) -> FlavorRecord:
         flavor = store.named(transaction.connection, FlavorRecord, request.name)
+        for listed in store.all_of(transaction.connection, ServerRecord, flavor=flavor.name):
+            server = (
+                None if listed.flavor_id else store.find(transaction.connection, ServerRecord, listed.id, lock=True)
+            )
+            if server and server.has_flavor(flavor):  # an earlier release has recorded only the name
+                store.change(transaction.connection, ServerRecord, server.id, options=server.options.noting(flavor))
         store.remove(transaction.connection, FlavorRecord, flavor.id)
         return flavor
 

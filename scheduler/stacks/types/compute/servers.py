@@ -123,7 +123,7 @@ class Server(ResourceType):
             await step.ask(SetServer(step.id, step.project, labels=labels))
         if "name" in changed and shown_name(server) != (name := given["name"] or step.default_name):
             await run(step, RenameServer(step.id, step.project, name, any_name=True))
-        if "flavor" in changed and (flavor := await find(step, "nova.flavor", given["flavor"])).name != server.flavor:
+        if "flavor" in changed and not server.has_flavor(flavor := await find(step, "nova.flavor", given["flavor"])):
             await run(step, ResizeServer(step.id, step.project, flavor.id, or_hard=True))
         if "networks" in changed:
             await server_nics.converge(step)
