@@ -19,12 +19,15 @@ from typing import Final
 import trio
 
 from scheduler.errors import RequestError
+from scheduler.images import formats, vhd
 from scheduler.images.library import ImageLibrary
 from scheduler.images.receive import PIECE_BYTES, RESERVE_BYTES
 from scheduler.images.scratch import scratch_folder
 
 DIRECT_FORMATS: Final = ("raw", "vhd")
 FORMATS: Final = (*DIRECT_FORMATS, "qcow2", "vmdk", "vhdx")
+_VHD_START_BYTES: Final = 8 << 20
+"""Holds the table of the largest disk, and the beginning of its first block."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +37,33 @@ class Saved:
     size_bytes: int
     md5: str
     sha512: str
+
+
+async def inspected(
+    pieces: AsyncIterator[bytes], image_format: str, disk_bytes: int
+) -> tuple[bytes, AsyncIterator[bytes]]:
+    """The beginning of an exported disk, and all pieces again. A raw disk is checked as an upload is. RequestError."""
+    start = bytearray()
+    while len(start) < (formats.HEAD_BYTES if image_format == "raw" else _VHD_START_BYTES):
+        if (piece := await anext(pieces, None)) is None:
+            break
+        start += piece
+
+    async def again() -> AsyncIterator[bytes]:
+        for at in range(0, len(start), PIECE_BYTES):
+            yield bytes(start[at : at + PIECE_BYTES])
+        async for piece in pieces:
+            yield piece
+
+    if image_format != "raw":
+        return vhd.head_inside(bytes(start)), again()
+    head = bytes(start[: formats.HEAD_BYTES])
+    try:
+        formats.check_declared_raw(head, disk_bytes)
+    except formats.BadImage as error:
+        reason = str(error).partition(";")[0]
+        raise RequestError(f"the volume's content can't be a raw image: {reason}; ask for vhd or qcow2") from None
+    return head, again()
 
 
 async def save(library: ImageLibrary, name: str, pieces: AsyncIterator[bytes], bytes_max: int) -> Saved:

@@ -16,6 +16,7 @@ from typing import Final
 
 from ring.text import UTF16_MARKS
 from scheduler.errors import RequestError
+from scheduler.server_import.stream import compression_of
 
 HEAD_BYTES: Final = 128 << 10
 SECTOR_BYTES: Final = 512
@@ -28,10 +29,6 @@ _SIGNATURES: Final = {
     b"KDMV": "vmdk",
     b"# Disk DescriptorFile": "vmdk",
     b"ova.xml\0": "xva",
-    b"\x1f\x8b\x08": "gzip",
-    b"\xfd7zXZ\0": "xz",
-    b"BZh": "bzip2",
-    b"\x28\xb5\x2f\xfd": "zstd",
 }
 _NO_DISKS: Final = (
     (257, b"ustar", "a tar archive or OVA; unpack it and import the disk inside"),
@@ -40,6 +37,7 @@ _NO_DISKS: Final = (
     (0, b"Rar!\x1a\x07", "a RAR archive; unpack it and import the disk inside"),
     (0, b"\x04\x22\x4d\x18", "compressed with lz4; decompress it first"),
     (64, b"\x7f\x10\xda\xbe", "a VirtualBox disk; convert it with `qemu-img convert -O qcow2`"),
+    (0, b"\x89LZO\0", "compressed with lzop; decompress it first"),
     (0, b"QED\0", "a QED disk; convert it with `qemu-img convert -O qcow2`"),
     (0, b"COWD", "a VMware snapshot, which needs its parent; export the whole disk"),
     (0, b"VMA\0", "a Proxmox backup; extract its disks with `vma extract`"),
@@ -56,6 +54,8 @@ _NO_DISKS: Final = (
 _VOLUMES: Final = ((510, b"\x55\xaa"), (0, b"XFSB"), (0, b"LUKS\xba\xbe"), (512, b"LABELONE"), (65600, b"_BHRfS_M"))
 _CONTROL: Final = re.compile(rb"[\x00-\x08\x0e-\x1a]")
 _ISO_DESCRIPTOR_AT: Final = 32768
+_EL_TORITO: Final = b"\0CD001\x01EL TORITO"
+"""The boot record of a CD."""
 _EFI_SYSTEM_PARTITION: Final = uuid.UUID("c12a7328-f81f-11d2-ba4b-00a0c93ec93b").bytes_le
 
 
@@ -68,11 +68,18 @@ def truncated(has_bytes: int, needs_bytes: int) -> BadImage:
     return BadImage(f"it is truncated: it has {has_bytes:,} of at least {needs_bytes:,} bytes; copy it again")
 
 
+def mismatch(found: str, declared: str) -> BadImage:
+    """The error for a file of another format than its owner said."""
+    return BadImage(f"it is {found} by its content, but was declared as {declared}; set the disk format to {found}")
+
+
 def format_of(head: bytes, last_sector: bytes) -> str:
     """A disk format, `iso`, `xva`, a compression, or `raw` for everything else."""
     for signature, name in _SIGNATURES.items():
         if head.startswith(signature):
             return name
+    if compression := compression_of(head):
+        return compression
     if last_sector.startswith(VHD_COOKIE):
         return "vhd"
     return "iso" if head.startswith((b"CD001", b"BEA01"), _ISO_DESCRIPTOR_AT + 1) else "raw"
@@ -91,6 +98,16 @@ def check_raw(head: bytes, size_bytes: int) -> bool:
     return needed > 0 or any(head.startswith(signature, offset) for offset, signature in _VOLUMES)
 
 
+def check_declared_raw(head: bytes, size_bytes: int) -> None:
+    """BadImage unless these bytes can be a disk as they are, as those of a hybrid ISO, a data CD or a fixed VHD can."""
+    found = format_of(head, b"")
+    is_cd_only = head.startswith(_EL_TORITO, _ISO_DESCRIPTOR_AT + 2048) and not head.startswith(b"\x55\xaa", 510)
+    if found not in ("raw", "iso") or is_cd_only:
+        raise mismatch(found, "raw")
+    check_iso(head, size_bytes)
+    check_raw(head, size_bytes)
+
+
 def check_iso(head: bytes, size_bytes: int) -> None:
     """BadImage if it is shorter than its primary volume descriptor says."""
     if head.startswith(b"\x01CD001", _ISO_DESCRIPTOR_AT):
@@ -107,7 +124,7 @@ def needs_uefi(head: bytes) -> bool:
 def _is_text(head: bytes) -> bool:
     if head.startswith(UTF16_MARKS):
         head = head.decode("utf-16", "replace").encode()
-    return not _CONTROL.search(head) and (b"\n" in head or head.lstrip().startswith((b"<", b"{")))
+    return not _CONTROL.search(head) and (b"\n" in head or b" " in head or head.startswith((b"<", b"{")))
 
 
 def _declared_bytes(head: bytes) -> int:

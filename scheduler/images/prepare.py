@@ -6,16 +6,11 @@ controllers need no converter. The functions block, and write only into the fold
 
 from __future__ import annotations
 
-import bz2
-import gzip
-import lzma
-import zlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
-from io import BufferedIOBase
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import Final
 
 from scheduler.drivers.limits import VHD_BYTES_MAX, check_image_bytes
 from scheduler.images import formats, qemu
@@ -24,18 +19,14 @@ from scheduler.images.vhd import read_vhd
 from scheduler.images.xva import unpack_xva
 from scheduler.records.templates import Template
 from scheduler.records.types import Firmware
-from scheduler.zstd import zstd
+from scheduler.server_import import stream
 
 Progress = Callable[[str, float], None]
 """Told which step is at work, and how much of it is done, 0..1."""
 
-_ZEROS: Final = bytes(1 << 20)
-_DECOMPRESSORS: Final[Mapping[str, Callable[[BinaryIO], BufferedIOBase]]] = {
-    "gzip": gzip.open,
-    "bzip2": bz2.open,
-    "xz": lzma.open,
-    "zstd": zstd.open,
-}
+_ZEROS: Final = bytes(stream.CHUNK_BYTES)
+_WINDOW_LOG_MAX: Final = 31
+"""The longest window that zstd writes, with `--long=31`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,16 +54,25 @@ def prepare(path: Path, folder: Path, expected: str = "auto", progress: Progress
     RequestError, OSError.
     """
     found, head = identify(path)
-    compressed = found in _DECOMPRESSORS
-    if compressed:
-        path = _decompress(path, found, folder / "decompressed", partial(progress, "decompressing"))
-        found, head = identify(path)
-    if found in _DECOMPRESSORS:
+    if found not in stream.MAGICS:
+        return _prepare_plain(path, found, head, folder, expected, progress, compressed=False)
+    plain = folder / "decompressed"
+    trailer_bytes = _decompress(path, found, plain, partial(progress, "decompressing"))
+    found, head = identify(plain)
+    if found in stream.MAGICS:
         raise BadImage("it is compressed twice; decompress it first")
+    image = _prepare_plain(plain, found, head, folder, expected, progress, compressed=True)
+    note = f"the {trailer_bytes:,} bytes after the compressed data, such as a signature, are left out"
+    return replace(image, notes=(*image.notes, note)) if trailer_bytes else image
+
+
+def _prepare_plain(
+    path: Path, found: str, head: bytes, folder: Path, expected: str, progress: Progress, *, compressed: bool
+) -> Prepared:
     size_bytes = path.stat().st_size
     as_it_is = DiskFile(path, -(-size_bytes // SECTOR_BYTES) * SECTOR_BYTES)
     if expected == "raw" and may_be_raw(found, head):
-        return Prepared("raw", (as_it_is,))
+        return Prepared("raw", (as_it_is,), firmware_of(head))
     if expected not in ("auto", found):
         raise BadImage(f"its format is {found}, not {expected.upper()}; leave out the format")
     target, converting = folder / "converted.vhd", partial(progress, "converting")
@@ -118,15 +118,16 @@ def _raw(disk: DiskFile, head: bytes) -> Prepared:
     known = formats.check_raw(head, disk.disk_bytes)
     check_image_bytes(disk.disk_bytes)
     notes = () if known else ("it has no partition table and no known file system, so no server will boot from it",)
-    return Prepared("raw", (disk,), _firmware(head), notes=notes)
+    return Prepared("raw", (disk,), firmware_of(head), notes=notes)
 
 
 def _dynamic_vhd(path: Path) -> Prepared:
     vhd = read_vhd(path)
-    return Prepared("vhd", (DiskFile(path, check_image_bytes(vhd.disk_bytes)),), _firmware(vhd.head))
+    return Prepared("vhd", (DiskFile(path, check_image_bytes(vhd.disk_bytes)),), firmware_of(vhd.head))
 
 
-def _firmware(head: bytes) -> Firmware:
+def firmware_of(head: bytes) -> Firmware:
+    """What a disk that begins so needs."""
     return Firmware.UEFI if formats.needs_uefi(head) else Firmware.DEFAULT
 
 
@@ -144,24 +145,23 @@ def _template(path: Path, folder: Path, progress: Progress) -> Prepared:
     return Prepared("vhd", tuple(disks), vm.firmware, vm.template, notes)
 
 
-def _decompress(path: Path, compression: str, target: Path, progress: Callable[[float], None]) -> Path:
-    """Into a sparse file."""
+def _decompress(path: Path, compression: str, target: Path, progress: Callable[[float], None]) -> int:
+    """Into a sparse file. Returns the size of the trailer."""
     size_bytes = path.stat().st_size
-    with path.open("rb") as file, _DECOMPRESSORS[compression](file) as source, target.open("wb") as plain:
-        while piece := _next_piece(source, compression):
-            if piece == _ZEROS:
-                plain.seek(len(piece), 1)
-            else:
-                plain.write(piece)
-            if plain.tell() > VHD_BYTES_MAX:
-                raise BadImage(f"it decompresses to more than {VHD_BYTES_MAX >> 30} GiB")
-            progress(file.tell() / size_bytes)
+    with path.open("rb") as file, target.open("wb") as plain:
+        source = stream.Reader(iter(partial(file.read, stream.CHUNK_BYTES // 4), b""), "it")
+        try:
+            for piece in stream.decompress(source, compression, _WINDOW_LOG_MAX):
+                if _ZEROS.startswith(piece):
+                    plain.seek(len(piece), 1)
+                else:
+                    plain.write(piece)
+                if plain.tell() > VHD_BYTES_MAX:
+                    raise BadImage(f"it decompresses to more than {VHD_BYTES_MAX >> 30} GiB")
+                progress(source.position / size_bytes)
+        except stream.CutShort:
+            raise BadImage(f"it is truncated: its {compression} data has no end; copy it again") from None
+        except stream.BadFrame as error:
+            raise BadImage(f"it is truncated or damaged ({compression}: {error}); copy it again") from None
         plain.truncate()
-    return target
-
-
-def _next_piece(source: BufferedIOBase, compression: str) -> bytes:
-    try:
-        return source.read(len(_ZEROS))
-    except (EOFError, OSError, zlib.error, lzma.LZMAError, zstd.ZstdError) as error:
-        raise BadImage(f"it is truncated or damaged ({compression}: {error}); copy it again") from None
+    return size_bytes - source.position

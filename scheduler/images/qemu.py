@@ -34,8 +34,10 @@ _LINE_BYTES_MAX: Final = 4096
 _EXTENT: Final = re.compile(r'"length": ([0-9]{1,19}),.*"offset": ([0-9]{1,19})')
 _FLATTEN: Final = "make it one file with `qemu-img convert -O qcow2`"
 _QCOW2_DATA_FILE: Final = 1 << 2
-_ONLY_LEAKS: Final = 3
-"""Exit code of `qemu-img check` for wasted space, which harms no data."""
+_QCOW2_DIRTY: Final = 1
+_ERRORS_FOUND, _ONLY_LEAKS = 2, 3
+"""Exit codes of `qemu-img check`. Leaks waste space, and harm no data."""
+_NOT_COUNTED_YET: Final = re.compile(r"ERROR (cluster [0-9]+ refcount=0 reference=1|OFLAG_COPIED .* refcount=0)$")
 
 
 def is_installed() -> bool:
@@ -58,8 +60,7 @@ def convert(path: Path, image_format: str, target: Path, progress: Callable[[flo
         disk_bytes = check_image_bytes(int(json.loads(info)["virtual-size"]))
     except json.JSONDecodeError:
         raise BadImage(f"it has too many snapshots or bitmaps; {_FLATTEN}") from None
-    for _ in _run(["check", "-q"], path, source):
-        pass
+    _check_tables(path, source, is_dirty=image_format == "qcow2" and _qcow2_features(head) & _QCOW2_DIRTY != 0)
     extents = map(_EXTENT.search, _run(["map", "--output=json"], path, source))
     needed = max((int(each[1]) + int(each[2]) for each in extents if each), default=0)
     if needed > path.stat().st_size:
@@ -79,11 +80,25 @@ def convert_vhd(path: Path, disk_bytes: int, target: Path, progress: Callable[[f
     _write_vhd(path, _source(path, driver="vpc", force_size_calc="current_size"), disk_bytes, target, progress)
 
 
+def _check_tables(path: Path, source: str, *, is_dirty: bool) -> None:
+    """A qcow2 file with lazy reference counts is dirty after a loss of power. Reading it needs no counts."""
+    with closing(_run(["check", "-q"], path, source, with_findings=is_dirty)) as lines:
+        for line in lines:
+            if line.strip() and not line.startswith("Leaked") and not _NOT_COUNTED_YET.match(line):
+                raise _failure(line.encode(), source)
+
+
+def _qcow2_features(head: bytes) -> int:
+    """Those that a reader must know."""
+    version, features = struct.unpack_from(">4xI64xQ", head)
+    return int(features) if version >= 3 else 0
+
+
 def _check_qcow2(head: bytes) -> None:
-    version, backing_at, encryption, features = struct.unpack_from(">4xIQ16xI36xQ", head)
+    backing_at, encryption = struct.unpack_from(">8xQ16xI", head)
     if backing_at:
         raise BadImage(f"it needs a backing file; {_FLATTEN}")
-    if version >= 3 and features & _QCOW2_DATA_FILE:
+    if _qcow2_features(head) & _QCOW2_DATA_FILE:
         raise BadImage(f"its data is in another file; {_FLATTEN}")
     if encryption:
         raise BadImage("it is encrypted; decrypt it with `qemu-img convert`")
@@ -118,9 +133,18 @@ def _write_vhd(path: Path, source: str, disk_bytes: int, target: Path, progress:
 
 
 def _run(
-    words: Sequence[str], path: Path, source: str, target: Path | None = None, disk_bytes: int = 0
+    words: Sequence[str],
+    path: Path,
+    source: str,
+    target: Path | None = None,
+    disk_bytes: int = 0,
+    *,
+    with_findings: bool = False,
 ) -> Generator[str, None, None]:
-    """The lines that qemu-img prints. It can open only these two files, and a conversion must read 1 MiB a second."""
+    """The lines that qemu-img prints. It can open only these two files, and a conversion must read 1 MiB a second.
+
+    `with_findings` adds what it prints as errors, for the caller to judge.
+    """
     time_s = INSPECT_S_MAX + ((path.stat().st_size >> 20) + 10 * (disk_bytes >> 30) if target else 0)
     command = [shutil.which("qemu-img") or "", *words, source, *([str(target.absolute())] if target else [])]
     command = confined(command, path, target, disk_bytes + disk_bytes // 100 + (16 << 20), time_s)
@@ -128,7 +152,11 @@ def _run(
     with (
         tempfile.TemporaryFile() as errors,
         subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=errors, errors="replace"
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT if with_findings else errors,
+            errors="replace",
         ) as run,
     ):
         timer = threading.Timer(time_s, run.kill)
@@ -141,7 +169,7 @@ def _run(
         finally:
             timer.cancel()
             run.kill()
-        if run.returncode in (0, _ONLY_LEAKS):
+        if run.returncode in (0, _ONLY_LEAKS) or (with_findings and run.returncode == _ERRORS_FOUND):
             return
         if time.monotonic() >= deadline_s:
             raise BadImage(f"`qemu-img {words[0]}` did not finish with it in {time_s:.0f} s")
@@ -157,6 +185,8 @@ def _failure(errors: bytes, source: str) -> BadImage:
         return BadImage(f"reading it takes more than {MEMORY_BYTES_MAX >> 30} GiB of memory; {_FLATTEN}")
     if "while writing" in reason:
         return BadImage(f"the converted image cannot be written ({reason}); set TMPDIR to a folder with room")
+    if "needs to be replayed" in reason:
+        return BadImage("its VM was not shut down; replay its log with `qemu-img check -r all`, or open it in Hyper-V")
     if reason.endswith(" lock"):
         return BadImage("a running virtual machine uses it; stop that first")
     return BadImage(f"it is truncated or damaged ({reason}); copy it again")

@@ -25,7 +25,7 @@ from scheduler.images import formats, sandbox
 from scheduler.images.allow_list import AllowList
 from scheduler.images.download import Connected, download
 from scheduler.images.library import ImageLibrary, ImageUnreadable
-from scheduler.images.prepare import Prepared, identify, may_be_raw, prepare
+from scheduler.images.prepare import Prepared, identify, prepare
 from scheduler.images.scratch import scratch_folder
 
 FORMATS: Final = ("raw", "qcow2", "vhd", "vhdx", "vmdk", "iso")
@@ -188,10 +188,10 @@ def _prepare(path: Path, declared: str, bytes_max: int) -> tuple[str, Prepared]:
     found, head = identify(path)
     if found not in FORMATS:
         raise formats.BadImage(f"it is {found}; unpack it, or import it with `ringstead image create`")
-    if declared not in ("", found) and not (declared == "raw" and may_be_raw(found, head)):
-        raise formats.BadImage(
-            f"it is {found} by its content, but was declared as {declared}; set the disk format to {found}"
-        )
+    if declared == "raw":  # the default of clients, so it is no wish to skip the checks
+        formats.check_declared_raw(head, path.stat().st_size)
+    elif declared not in ("", found):
+        raise formats.mismatch(found, declared)
 
     def watch(step: str, done: float) -> None:
         trio.from_thread.check_cancelled()

@@ -10,6 +10,7 @@ is, and any other is converted. A wrong checksum means damage, which no conversi
 
 from __future__ import annotations
 
+import io
 import itertools
 import struct
 from dataclasses import dataclass
@@ -119,6 +120,13 @@ def read_vhd(path: Path) -> Vhd:
         if disk_bytes + SECTOR_BYTES > size_bytes:
             raise truncated(size_bytes, disk_bytes + SECTOR_BYTES)
         return Vhd(disk_bytes, True, _at(file, 0, HEAD_BYTES))
+
+
+def head_inside(start: bytes) -> bytes:
+    """The beginning of the disk in a dynamic VHD that begins so, as far as `start` has it."""
+    if not 0 < metadata_bytes(start) <= len(start):
+        return b""
+    return _first_block(io.BytesIO(start), _FOOTER.unpack_from(start)[1], 1 << 62)
 
 
 def _check_sums(file: BinaryIO, footer: bytes, header_at: int) -> None:

@@ -8,6 +8,8 @@ such as inflating, so that threads can run them in any order.
 
 from __future__ import annotations
 
+import bz2
+import lzma
 import zlib
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
@@ -17,9 +19,18 @@ from scheduler.server_import.machine import BadFile, damaged
 from scheduler.zstd import zstd
 
 CHUNK_BYTES: Final = 1 << 20
-GZIP: Final = b"\x1f\x8b"
-ZSTD: Final = (b"\x28\xb5\x2f\xfd", b"\x50\x2a\x4d\x18")
-"""The second is the skippable frame with which pzstd begins."""
+MAGICS: Final = {
+    "gzip": (b"\x1f\x8b\x08",),
+    "bzip2": (b"BZh",),
+    "xz": (b"\xfd7zXZ\0",),
+    "zstd": (b"\x28\xb5\x2f\xfd", *(bytes((0x50 + kind, 0x2A, 0x4D, 0x18)) for kind in range(16))),
+}
+"""How a frame of each compression begins. zstd also has frames to skip, and pzstd begins with one."""
+TRAILER_BYTES_MAX: Final = 1 << 20
+"""After the last frame, such as OpenWrt's signature. More is probably a frame whose beginning is damaged."""
+_MAGIC_BYTES: Final = 6
+_WINDOW_LOG_MAX: Final = 29
+"""An import's process has 1 GiB of memory, and zstd holds its window there."""
 
 Piece: TypeAlias = bytes | memoryview
 
@@ -51,6 +62,10 @@ class CutShort(BadFile):
 
     def __init__(self, name: str) -> None:
         super().__init__(f"{name} is cut short; copy or export it again")
+
+
+class BadFrame(Exception):
+    """The caller's: compressed data is damaged. The message is the decompressor's."""
 
 
 class Reader:
@@ -105,31 +120,62 @@ class Reader:
             pass
 
 
+def compression_of(start: bytes) -> str:
+    """A key of MAGICS, or nothing."""
+    return next((name for name, magics in MAGICS.items() if start.startswith(magics)), "")
+
+
 def uncompressed(file: Reader) -> Reader:
     """The content of a gzip or Zstandard file; any other file as it is."""
-    magic = file.peek(4)
-    if not magic.startswith((GZIP, *ZSTD)):
-        return file
-    return Reader(_decompress(file, _gunzip if magic.startswith(GZIP) else _unzstd), file.name)
+    compression = compression_of(file.peek(_MAGIC_BYTES))
+    return Reader(_content(file, compression), file.name) if compression in ("gzip", "zstd") else file
 
 
-def _decompress(file: Reader, method: Callable[[Reader], Iterator[bytes]]) -> Iterator[bytes]:
+def _content(file: Reader, compression: str) -> Iterator[bytes]:
     try:
-        while file.peek(1):  # parallel compressors write several frames
-            yield from method(file)
-    except (zlib.error, zstd.ZstdError) as error:
+        yield from decompress(file, compression, _WINDOW_LOG_MAX)
+    except BadFrame as error:
         raise damaged(f"{file.name} cannot be decompressed ({error})") from None
+
+
+def decompress(file: Reader, compression: str, window_log_max: int) -> Iterator[bytes]:
+    """The content of all frames, for parallel compressors write several. Raises BadFrame, CutShort, BadFile.
+
+    Zeros between frames are padding. A trailer stays unread.
+    """
+    magics = MAGICS[compression]
+    while (start := file.peek(_MAGIC_BYTES)).startswith(magics):
+        yield from _gunzip(file) if compression == "gzip" else _expand(file, compression, window_log_max)
+        while file.peek(1) == b"\0":
+            file.put_back(bytes(file.read(CHUNK_BYTES)).lstrip(b"\0"))
+    if start and any(magic.startswith(start) for magic in magics):
+        raise CutShort(file.name)
+    if len(file.peek(TRAILER_BYTES_MAX + 1)) > TRAILER_BYTES_MAX:
+        raise BadFrame(f"more than {TRAILER_BYTES_MAX >> 20} MiB of other data follows at byte {file.position:,}")
 
 
 def _gunzip(file: Reader) -> Iterator[bytes]:
     frame = zlib.decompressobj(zlib.MAX_WBITS + 16)
     while not frame.eof:
-        yield frame.decompress(frame.unconsumed_tail or next(file.pieces(CHUNK_BYTES // 8)), CHUNK_BYTES)
+        try:
+            yield frame.decompress(frame.unconsumed_tail or next(file.pieces(CHUNK_BYTES // 8)), CHUNK_BYTES)
+        except zlib.error as error:
+            raise BadFrame(error) from None
     file.put_back(frame.unused_data)
 
 
-def _unzstd(file: Reader) -> Iterator[bytes]:
-    frame = zstd.ZstdDecompressor()
+def _expand(file: Reader, compression: str, window_log_max: int) -> Iterator[bytes]:
+    frame: zstd.ZstdDecompressor | bz2.BZ2Decompressor | lzma.LZMADecompressor
+    if compression == "zstd":
+        frame = zstd.ZstdDecompressor(options={zstd.DecompressionParameter.window_log_max: window_log_max})
+    else:
+        frame = bz2.BZ2Decompressor() if compression == "bzip2" else lzma.LZMADecompressor()
     while not frame.eof:
-        yield frame.decompress(next(file.pieces(CHUNK_BYTES // 4)) if frame.needs_input else b"", CHUNK_BYTES)
+        given = next(file.pieces(CHUNK_BYTES // 4)) if frame.needs_input else b""
+        try:
+            yield frame.decompress(given, CHUNK_BYTES)
+        except (OSError, lzma.LZMAError, zstd.ZstdError) as error:
+            if "memory" in str(error):
+                raise BadFile(f"{file.name} takes too much memory to decompress here; decompress it first") from None
+            raise BadFrame(error) from None
     file.put_back(frame.unused_data)

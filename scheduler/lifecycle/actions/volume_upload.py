@@ -12,6 +12,7 @@ from sqlalchemy import Connection
 
 from scheduler.drivers.hypervisor import Gone
 from scheduler.images import export
+from scheduler.images.prepare import firmware_of
 from scheduler.lifecycle.actions.volumes import read_volume
 from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.records import store
@@ -37,7 +38,8 @@ async def export_volume(job: Job) -> Outcome:
     if image is None:
         raise Gone(f"image {data.image} was deleted")
     hypervisor = job.tools.pools.hypervisor(data.pool)
-    async with hypervisor.export_disk(scratch_id(job.task, 0), "raw" if image.format == "raw" else "vhd") as pieces:
+    async with hypervisor.export_disk(scratch_id(job.task, 0), "raw" if image.format == "raw" else "vhd") as exported:
+        head, pieces = await export.inspected(exported, image.format, image.disk_bytes)
         if image.upload_format == image.format:
             disk = shown = await export.save(library, image.object_name, pieces, data.bytes_max)
         else:
@@ -52,6 +54,7 @@ async def export_volume(job: Job) -> Outcome:
             state=ImageState.READY,
             size_bytes=disk.size_bytes,
             checksum=disk.md5,
+            firmware=image.firmware or firmware_of(head),
             upload_bytes=shown.size_bytes,
             upload_md5=shown.md5,
             upload_sha512=shown.sha512,

@@ -22,6 +22,8 @@ from scheduler.requests.servers import CreateServer
 from scheduler.requests.volumes import CreateVolume
 from tests.ringstead.api.support import ServedApi, served_api
 from tests.scheduler.backups.test_volume_content import Delay
+from tests.scheduler.images import samples
+from tests.support.archives import tar
 
 IMAGES = "/image/v2/images"
 DISK = bytes(range(256)) * 4096
@@ -118,6 +120,30 @@ async def test_a_refused_upload_leaves_nothing(api: ServedApi) -> None:
     assert ((await alice.get(f"{image}/file")).content, len(api.cloud.shelf.objects)) == (b"quick", 2)
     await api.cloud.create("web", image="mine")
     assert api.cloud.disk("web root").startswith(b"quick")
+
+
+@pytest.mark.slow
+async def test_a_file_that_is_declared_raw_is_checked(api: ServedApi) -> None:
+    """Uploaded or staged, what is no whole disk is refused. Data without a boot sector passes, and UEFI is detected."""
+    alice = await api.user()
+    image = await queue(alice, "mine")
+    boot_cd = samples.ISO[:34816] + b"\0CD001\x01EL TORITO" + samples.ISO[34832:]
+    for content, cause in (
+        (tar("disk.vmdk"), "OVA"),
+        (b"PK\x03\x04" + DISK, "zip"),
+        (b"404: Not Found", "text"),
+        (samples.DISK[: 2 << 20], "truncated"),
+        (samples.ISO[:40_000], "truncated"),
+        (boot_cd, "set the disk format to iso"),
+    ):
+        for route in ("file", "stage"):
+            answer = await alice.put(f"{image}/{route}", content=content, headers={"content-type": FILE_TYPE})
+            assert (answer.status_code, cause in answer.text) == (400, True), answer.text
+    hybrid = boot_cd[:510] + b"\x55\xaa" + boot_cd[512:]
+    for number, content in enumerate((b"0", DISK[:1024], samples.ISO, hybrid, samples.UEFI_DISK)):
+        assert (await upload(alice, await queue(alice, f"disk{number}"), content)).status_code == 204
+        firmware = (await api.cloud.ask(ShowImage(f"disk{number}", "demo"))).record.firmware
+        assert (firmware is Firmware.UEFI) == (content is samples.UEFI_DISK)
 
 
 @pytest.mark.slow

@@ -29,6 +29,7 @@ from scheduler.tasks import holds
 from scheduler.tasks.machine import Event
 from scheduler.tasks.tasks import forget_closed
 from scheduler.tasks.tools import Job, Outcome
+from tests.scheduler.images.samples import UEFI_DISK
 from tests.scheduler.site import MIB, Site
 from tests.scheduler.xen.simulated import content_of
 from tests.support.task_actions import ACTION_NAMES, ACTIONS
@@ -342,6 +343,18 @@ async def test_an_uploaded_volume_is_an_image_of_its_bytes(site: Site, tmp_path:
         assert (tmp_path / "raw").read_bytes() == content_of(site.sim, site.vdi("data"))
     await site.do(volumes.CreateVolume("copy", "demo", image="saved"))
     assert (site.read("copy"), await site.leftovers()) == (content, [])
+
+
+@pytest.mark.parametrize("image_format", ["raw", "vhd"])
+async def test_an_uploaded_volume_is_inspected_like_a_file(site: Site, image_format: str) -> None:
+    """UEFI is detected, and an archive is no raw image."""
+    await site.volume("data")
+    site.write("data", 0, UEFI_DISK)
+    await site.do(UploadVolume("data", "demo", "efi", image_format))
+    assert site.records(ImageRecord, name="efi")[0].firmware is Firmware.UEFI
+    site.write("data", 0, b"PK\x03\x04")
+    task = await site.attempt(UploadVolume("data", "demo", "zip", image_format))
+    assert ("it is a zip archive" in task.error) == (image_format == "raw")
 
 
 async def test_an_upload_obeys_the_limit_on_images(site: Site) -> None:

@@ -7,6 +7,7 @@ import io
 import random
 import struct
 import tarfile
+import uuid
 import xmlrpc.client
 from typing import Any
 
@@ -21,6 +22,8 @@ DISK = config_drive(Guest("id", "host")).content + bytes(2 * MIB - 70_000) + ran
 """Two partitions, a hole, and data up to the last byte."""
 ISO = DISK[MIB : 2 * MIB]
 DATA = b"data".ljust(2 * MIB, b"\0")
+_EFI_PARTITION = uuid.UUID("c12a7328-f81f-11d2-ba4b-00a0c93ec93b").bytes_le
+UEFI_DISK = (bytes(512) + b"EFI PART".ljust(512, b"\0") + _EFI_PARTITION).ljust(MIB, b"\0")
 
 
 def vhd() -> bytes:

@@ -6,15 +6,17 @@ import bz2
 import gzip
 import lzma
 import random
+import subprocess
 from pathlib import Path
 
 import pytest
 
 from scheduler.images.formats import BadImage
-from scheduler.images.prepare import Prepared, prepare, zstd
+from scheduler.images.prepare import Prepared, prepare
 from scheduler.images.vhd import read_vhd
 from scheduler.records.templates import Template
 from scheduler.records.types import Firmware
+from scheduler.zstd import zstd
 from tests.scheduler.first_boot.test_drive import run
 from tests.scheduler.images.samples import DATA, DISK, ISO, MIB, unstreamable_vhds, vhd, xva
 
@@ -77,6 +79,40 @@ def test_compressed_files_are_unpacked_and_checked(compression: str, tmp_path: P
     assert contents(tmp_path, prepared(tmp_path, whole)) == [DISK]
     with pytest.raises(BadImage, match="truncated"):
         prepared(tmp_path, whole[:-3])
+
+
+@pytest.mark.parametrize("compression", COMPRESSIONS)
+def test_frames_may_be_padded_and_have_a_trailer(compression: str, tmp_path: Path) -> None:
+    """A trailer gets a note, but a later frame that is damaged or cut off is not taken for one."""
+    noise = random.Random(3).randbytes(MIB + 4096)
+    first, second = map(COMPRESSIONS[compression], (DATA, noise))
+    image = prepared(tmp_path, first + bytes(8) + second + bytes(2 * MIB) + b"# signature", "raw")
+    assert (image.disks[0].path.read_bytes() == DATA + noise, "11 bytes" in image.notes[0]) == (True, True)
+    for rest in (b"?" + second[1:], second[:12] + b"\xff" * 20 + second[32:9000], second[:2]):
+        with pytest.raises(BadImage, match="truncated"):
+            prepared(tmp_path, first + rest, "raw")
+
+
+def test_zstd_may_have_a_long_window_and_frames_to_skip(tmp_path: Path) -> None:
+    """As `zstd --long=31` writes to a pipe, and as pzstd begins."""
+    frame = zstd.ZstdCompressor(options={zstd.CompressionParameter.window_log: 31})
+    long, skipped = frame.compress(DATA) + frame.flush(), b"\x50\x2a\x4d\x18\x04\0\0\0size"
+    for content in (long, skipped + zstd.compress(DATA[:9]) + skipped + zstd.compress(DATA[9:])):
+        assert prepared(tmp_path, content, "raw").disks[0].path.read_bytes() == DATA
+
+
+def test_a_qcow2_whose_vm_lost_power_is_read(tmp_path: Path) -> None:
+    """Its reference counts are behind. Cut off in its tables or its data, it is still refused."""
+    (tmp_path / "disk").write_bytes(DISK)
+    run("qemu-img", "create", "-f", "qcow2", "-o", "lazy_refcounts=on", tmp_path / "vm", len(DISK))
+    steps = ("-c", f"write -s disk 0 {len(DISK)}", "-c", "flush", "-c", "sigraise 9")
+    subprocess.run(["qemu-io", "-t", "writeback", *steps, "vm"], cwd=tmp_path, capture_output=True, check=False)
+    dirty = (tmp_path / "vm").read_bytes()
+    assert dirty[79] == 1
+    assert contents(tmp_path, prepared(tmp_path, dirty)) == [DISK]
+    for length in (4 << 16, len(dirty) // 2):
+        with pytest.raises(BadImage, match="truncated"):
+            prepared(tmp_path, dirty[:length])
 
 
 @pytest.mark.parametrize(
