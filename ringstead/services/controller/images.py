@@ -61,7 +61,7 @@ class StoreImages:
             request = PutObjectRequest(storage=Storage((await self._store.policies.table_or_empty()).default))
             try:
                 while await body.begin():
-                    name = f"{object_name}/{len(segments):06d}".encode()
+                    name = _segment_name(object_name, len(segments))
                     info = await self._store.put_object(ACCOUNT, SEGMENTS, name, body, request)
                     segments.append(Segment(ACCOUNT, SEGMENTS, name, info.size_bytes, info.etag))
                 manifest = Manifest(tuple(segments), owned=True)
@@ -69,18 +69,18 @@ class StoreImages:
                 etag = body.md5.hexdigest()
                 await self._store.put_manifest(*place, manifest, etag, body.size_bytes, request)
             except BaseException:
-                await self._take_back(segments)
+                await self._take_back([each.name for each in segments])
                 raise
         except StoreError as error:
             raise ImageUnreadable(f"the image could not be stored: {error or type(error).__name__}") from error
         return body.size_bytes, body.md5.hexdigest()
 
-    async def _take_back(self, segments: list[Segment]) -> None:
+    async def _take_back(self, names: list[bytes]) -> None:
         """Remove what a broken upload left, as far as that can be done now."""
         with trio.CancelScope(shield=True), trio.move_on_after(UNDO_S_MAX):
-            for segment in segments:
+            for name in names:
                 with contextlib.suppress(StoreError):
-                    await self._store.delete_object(ACCOUNT, SEGMENTS, segment.name)
+                    await self._store.delete_object(ACCOUNT, SEGMENTS, name)
 
     async def has(self, object_name: str) -> bool:
         """Whether a majority has it. Raises ImageUnreadable."""
@@ -101,11 +101,25 @@ class StoreImages:
             info = await self._store.head_object(*place)
             await self._store.delete_object(*place)
         except (NoSuchObject, NoSuchContainer):
+            await self._take_back(await self._loose_segments(object_name))
             return
         except StoreError as error:
             raise ImageUnreadable(f"the image's object could not be removed: {error}") from error
         # The store removes them, too, in its own time; a command that ends now would not see that through.
-        await self._take_back(list(info.manifest.segments) if info.manifest is not None else [])
+        await self._take_back([each.name for each in info.manifest.segments] if info.manifest is not None else [])
+
+    async def _loose_segments(self, object_name: str) -> list[bytes]:
+        """Those that a controller stored before it died, the last one first."""
+        names: list[bytes] = []
+        with contextlib.suppress(StoreError):
+            while True:
+                await self._store.head_object(ACCOUNT, SEGMENTS, name := _segment_name(object_name, len(names)))
+                names.append(name)
+        return names[::-1]
+
+
+def _segment_name(object_name: str, index: int) -> bytes:
+    return f"{object_name}/{index:06d}".encode()
 
 
 @dataclass(frozen=True)

@@ -10,6 +10,7 @@ from scheduler.drivers.hypervisor import (
     ImageFormat,
 )
 from scheduler.lifecycle.actions.servers import read_server
+from scheduler.lifecycle.images.saved_images import SavedImage
 from scheduler.records import store
 from scheduler.records.types import (
     ImageRecord,
@@ -35,8 +36,9 @@ async def export_image(job: Job) -> Outcome:
     """The snapshot's bytes into the object store."""
     data = job.data(CaptureData)
     hypervisor = job.tools.pools.hypervisor(data.pool)
-    async with hypervisor.export_disk(data.frozen, cast("ImageFormat", data.format)) as pieces:
-        size, checksum = await job.tools.images.save(data.object_name, pieces)
+    saved = SavedImage(job.tools, data.image, [data.object_name])
+    async with saved.storing(), hypervisor.export_disk(data.frozen, cast("ImageFormat", data.format)) as pieces:
+        size, checksum = await job.tools.images.save(data.object_name, saved.watched(pieces))
 
     def note(connection: Connection) -> None:
         values = {"state": ImageState.READY, "size_bytes": size, "checksum": checksum, "fault": ""}

@@ -15,6 +15,7 @@ from scheduler.images import export
 from scheduler.images.prepare import firmware_of
 from scheduler.lifecycle.actions.volumes import read_volume
 from scheduler.lifecycle.backups.operations import scratch_id
+from scheduler.lifecycle.images.saved_images import ImageDeleted, SavedImage
 from scheduler.records import store
 from scheduler.records.types import ImageRecord, ImageState, TaskRecord
 from scheduler.tasks.machine import DONE, Event, step
@@ -32,14 +33,24 @@ async def freeze_volume(job: Job) -> Outcome:
 
 
 async def export_volume(job: Job) -> Outcome:
-    """Store the snapshot's bytes in the image's format."""
+    """Store the snapshot's bytes in the image's format. If the image is deleted, the volume gets no fault."""
+    data = job.data(VolumeUploadData)
+    saved = SavedImage(job.tools, data.image, data.objects)
+    try:
+        async with saved.storing():
+            return await _export(job, saved)
+    except ImageDeleted:
+        return Outcome()
+
+
+async def _export(job: Job, saved: SavedImage) -> Outcome:
     data, library = job.data(VolumeUploadData), job.tools.images
     image = await job.tools.database.transact(lambda c: store.find(c, ImageRecord, data.image))
     if image is None:
         raise Gone(f"image {data.image} was deleted")
     hypervisor = job.tools.pools.hypervisor(data.pool)
     async with hypervisor.export_disk(scratch_id(job.task, 0), "raw" if image.format == "raw" else "vhd") as exported:
-        head, pieces = await export.inspected(exported, image.format, image.disk_bytes)
+        head, pieces = await export.inspected(saved.watched(exported), image.format, image.disk_bytes)
         if image.upload_format == image.format:
             disk = shown = await export.save(library, image.object_name, pieces, data.bytes_max)
         else:

@@ -523,14 +523,17 @@ def register_image(
 
 
 def remove_image(transaction: TransactionContext, name: str) -> ImageRecord:
-    """Its record; the object is the caller's to remove. InUse while a server is being built from it."""
+    """Its record; the object is the caller's to remove. InUse while a server is being built from it.
+
+    A task that is saving it stops (`scheduler.lifecycle.images.saved_images`).
+    """
     image = find_image(transaction.connection, name, None, lock=True)
     building = store.count_of(transaction.connection, ServerRecord, image_id=image.id, state=ServerState.BUILDING)
     building += store.count_of(transaction.connection, VolumeRecord, image_id=image.id, state=VolumeState.CREATING)
     open_tasks = store.all_of(transaction.connection, TaskRecord, state=TaskState.OPEN)
     readers = (Uses.of(task.data) for task in open_tasks if kind_of(task.kind).reads_images)
     building += sum(image.id in (uses.image, uses.drivers_image) for uses in readers)
-    if building or image.state is ImageState.SAVING:
+    if building:
         raise InUse(f"image {image.name} is being used; wait until that is done")
     pass_firmware_to_volumes(transaction.connection, image)
     store.remove(transaction.connection, ImageRecord, image.id)

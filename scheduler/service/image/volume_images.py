@@ -55,7 +55,10 @@ async def upload_volume(request: UploadVolume, context: Context) -> ImageWork:
         room_bytes = _room_bytes(request, transaction, volume, context.controller.self_service.image_bytes_max)
         image = _image(request, transaction, volume)
         store.add(transaction.connection, image)
-        data = VolumeUploadData(image=image.id, bytes_max=room_bytes, scratch=transaction.new_id(), pool=volume.pool_id)
+        objects = tuple(sorted({image.object_name, image.upload_object}))
+        data = VolumeUploadData(
+            image=image.id, objects=objects, bytes_max=room_bytes, scratch=transaction.new_id(), pool=volume.pool_id
+        )
         return ImageWork(image, transaction.submit("volume-upload", volume.id, volume.project, **data).id)
 
     return await context.request(begin)

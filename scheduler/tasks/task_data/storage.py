@@ -67,6 +67,8 @@ class VolumeUploadData(ScratchData):
     image: str
     bytes_max: int
     """What the image's objects may take."""
+    objects: tuple[str, ...] = ()
+    """Their names, which outlive the image's record here."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

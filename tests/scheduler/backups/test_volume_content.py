@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import itertools
 import subprocess
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -14,14 +14,24 @@ import pytest
 import trio
 from sqlalchemy import update
 
+from scheduler.drivers.hypervisor import TryAgain
 from scheduler.images import qemu
+from scheduler.lifecycle.images import saved_images
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.servers.new_server import BlockDevice
 from scheduler.lifecycle.volumes.volume_operations import Notes
 from scheduler.records import store
 from scheduler.records.backup_notes import BackupNotesRecord
 from scheduler.records.tables import TASKS, VOLUMES
-from scheduler.records.types import Firmware, ImageRecord, ImageState, SnapshotRecord, TaskRecord, VolumeRecord
+from scheduler.records.types import (
+    Firmware,
+    ImageRecord,
+    ImageState,
+    ServerRecord,
+    SnapshotRecord,
+    TaskRecord,
+    VolumeRecord,
+)
 from scheduler.requests import backups, images, server_changes, servers, volumes
 from scheduler.requests.backups import BackUpVolume, RestoreVolumeBackup
 from scheduler.requests.images import UploadVolume
@@ -355,6 +365,40 @@ async def test_an_uploaded_volume_is_inspected_like_a_file(site: Site, image_for
     site.write("data", 0, b"PK\x03\x04")
     task = await site.attempt(UploadVolume("data", "demo", "zip", image_format))
     assert ("it is a zip archive" in task.error) == (image_format == "raw")
+
+
+@pytest.mark.parametrize("moment", ["before", "during", "at the end", "before a death"])
+@pytest.mark.parametrize(
+    "request_", [images.CaptureImage("saved", "demo", "web", "raw"), UploadVolume("data", "demo", "saved")]
+)
+async def test_deleting_an_image_ends_its_saving(
+    site: Site, monkeypatch: pytest.MonkeyPatch, request_: Any, moment: str
+) -> None:
+    """The copying stops, no object or snapshot is left, and neither server nor volume gets a fault."""
+    await site.volume("data")
+    await site.server("web")
+    library, completed = site.tools.images, []
+    before, save = {*library.objects}, library.save
+    delay = Delay(monkeypatch, "freeze_volume" if isinstance(request_, UploadVolume) else "freeze_disk")
+    monkeypatch.setattr(saved_images, "CHECK_EVERY_BYTES", 1 if moment == "during" else 1 << 40)
+
+    async def delete_and_save(name: str, pieces: AsyncIterator[bytes]) -> tuple[int, str]:
+        await site.ask(images.DeleteImage("saved", "demo"))
+        completed.append(await save(name, pieces))
+        if moment == "before a death":
+            raise TryAgain("the controller died")
+        return completed[-1]
+
+    monkeypatch.setattr(library, "save", delete_and_save)
+    await site.ask(request_)
+    if moment == "before":
+        await site.ask(images.DeleteImage("saved", "demo"))
+    delay.go.set()
+    await site.settle()
+    assert len(completed) == (moment not in ("before", "during"))
+    assert ({*library.objects}, site.records(ImageRecord, name="saved")) == (before, [])
+    assert not any(vdi["is_a_snapshot"] for vdi in site.rows("VDI"))
+    assert {each.fault for kind in (VolumeRecord, ServerRecord) for each in site.records(kind)} == {""}
 
 
 async def test_an_upload_obeys_the_limit_on_images(site: Site) -> None:

@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import trio
 
 from proxy.store.model import ListQuery, NoSuchContainer
 from ringstead.services.controller.images import ACCOUNT, CONTAINER, SEGMENTS, StoreImages, inspect_file
@@ -91,6 +92,18 @@ async def test_an_upload_that_breaks_off_leaves_nothing() -> None:
             with pytest.raises(OSError, match="went away"):
                 await images.save("image-1", pieces(content, break_at=break_at))
             assert await names(cluster, CONTAINER) == await names(cluster, SEGMENTS) == []
+
+
+async def test_deleting_an_unfinished_image_removes_its_segments(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A controller that dies while it saves an image can't take them back."""
+    async with small_cluster() as cluster:
+        dying = StoreImages(cluster.store, segment_bytes=SEGMENT_BYTES)
+        monkeypatch.setattr(dying, "_take_back", lambda _: trio.lowlevel.checkpoint())
+        with pytest.raises(OSError, match="went away"):
+            await dying.save("image-1", pieces(bytes(1_000_000), break_at=900_000))
+        assert len(await names(cluster, SEGMENTS)) == 2
+        await StoreImages(cluster.store).delete("image-1")
+        assert await names(cluster, SEGMENTS) == []
 
 
 def test_files_are_what_they_look_like(tmp_path: Path) -> None:
