@@ -12,7 +12,7 @@ from pathlib import Path
 
 from tests.interop import cloud
 from tests.interop.outcomes import HYPERVISORS, LISTS, expected, explained
-from tests.interop.running import OWN_NETWORK as OWN_NETWORK  # noqa: PLC0414  other runners import it from here
+from tests.interop.running import OWN_NETWORK as OWN_NETWORK  # other runners import it from here
 from tests.interop.running import Outcomes, Suite, enter_own_network
 from tests.support.cluster import GuestCluster, TestCluster
 from tests.support.guest import built
