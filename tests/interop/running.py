@@ -33,7 +33,7 @@ class Suite:
     package: str
     """The names of its tests leave this out."""
     folder: Path
-    """Its home and working directory. It gets `workers.log` and `outcomes.json`."""
+    """Its home and working directory. It gets `workers.log` and `outcomes.jsonl`, which has a line for each class."""
     variables: dict[str, str]
 
     def tests(self, *packages: str) -> list[str]:
@@ -47,12 +47,9 @@ class Suite:
         for _, names in groupby(tests, lambda test: test.rpartition(".")[0]):
             classes.put(list(names))
         outcomes: Outcomes = {}
-        try:
-            with ThreadPoolExecutor(jobs) as pool:
-                for worker in [pool.submit(self._feed, classes, outcomes, len(tests)) for _ in range(jobs)]:
-                    worker.result()
-        finally:
-            (self.folder / "outcomes.json").write_text(json.dumps(outcomes, indent=1))
+        with ThreadPoolExecutor(jobs) as pool:
+            for worker in [pool.submit(self._feed, classes, outcomes, len(tests)) for _ in range(jobs)]:
+                worker.result()
         return outcomes
 
     def _worker(self, *arguments: str) -> subprocess.Popen[str]:
@@ -72,6 +69,8 @@ class Suite:
                     return
                 print(json.dumps(names), file=worker.stdin, flush=True)
                 outcomes |= (found := json.loads(worker.stdout.readline()))
+                with (self.folder / "outcomes.jsonl").open("a") as file:
+                    file.write(json.dumps(found) + "\n")
                 counts = Counter(outcome for outcome, _ in found.values())
                 said = ", ".join(f"{count} {outcome}" for outcome, count in counts.items())
                 print(f"[{len(outcomes)}/{test_count}] {names[0].rpartition('.')[0]}: {said}", flush=True)
