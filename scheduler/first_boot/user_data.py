@@ -18,7 +18,7 @@ Invariant: no message repeats the content, which often holds passwords.
 from __future__ import annotations
 
 import re
-from base64 import b64encode
+from base64 import b64decode
 from typing import Any, Final
 
 import yaml
@@ -35,6 +35,9 @@ VALUES_MAX: Final = 10_000
 EXPANDED_VALUES_MAX: Final = 100_000
 """The same, with each alias counted as all that it stands for."""
 _MULTIPART: Final = re.compile(rb"(?:MIME-Version:.*\n)?Content-Type: *multipart/", re.IGNORECASE)
+_BASE64: Final = re.compile(rb"""["']?([A-Za-z0-9+/\s]*+)""")
+_KNOWN_FORMAT: Final = re.compile(rb'\x1f\x8b\x08|\{\s*"ignition"|[ -~\s]{0,4096}?mime-version:', re.IGNORECASE)
+_PRINTABLE: Final = re.compile(rb"[ -~\s]{6}")
 _YAML_TAG: Final = "tag:yaml.org,2002:"
 
 
@@ -70,8 +73,18 @@ def _with_mime_version(message: bytes) -> bytes:
 
 def _refuse_base64(text: bytes) -> None:
     """Most clients encode user data themselves, so a file that is encoded already reaches the guest that way."""
-    if text.startswith((b64encode(b"#cloud-confi"), b64encode(b"#!/bin"), b64encode(b"#!/usr"))):
-        raise RequestError("cloud-init would ignore this user data: it is still base64-encoded; give the plain text")
+    while (found := _BASE64.match(text)) and len(letters := b"".join(found[1].split())) >= 8:
+        text = plain_utf8(b64decode(letters + b"A" * (-len(letters) % 4))).lstrip()
+        if _KNOWN_FORMAT.match(text) or _MULTIPART.match(text) or _is_for_cloud_init(text):
+            raise RequestError("the guest would ignore this user data: it is still base64-encoded; give it decoded")
+
+
+def _is_for_cloud_init(text: bytes) -> bool:
+    """Random bytes, such as a decoded token, may begin with `#!` too."""
+    try:
+        return bool(_PRINTABLE.match(text)) and with_header_first(text) is not None
+    except RequestError:
+        return True
 
 
 def _check_cloud_config(text: bytes, lines_removed: int) -> None:

@@ -46,7 +46,18 @@ REFUSED = {
     JINJA + BODY: "add the first line",
     b"```yaml\n" + CONFIG + b"```\n": "remove the ```",
     b'"' + CONFIG + b'"': "remove the quotes",
-    base64.b64encode(CONFIG): "base64",
+    **{
+        encode(each): "base64"
+        for each in (
+            CONFIG,
+            JINJA + CONFIG,
+            MIME,
+            gzip.compress(CONFIG, mtime=0),
+            b"\n#! /bin/sh\nls",
+            b"---\n" + CONFIG,
+        )
+        for encode in (base64.b64encode, base64.encodebytes, lambda data: base64.b64encode(base64.b64encode(data)))
+    },
     CONFIG.replace(b"\n", b"\\n"): "one line",
     CONFIG.replace(b"\n", b" "): "one line",
     CONFIG + "hostname:\u00a0web\n".encode(): "line 3: .* no-break space",
@@ -77,6 +88,7 @@ UNCHANGED = (
     b"# Cloud config\r\nversion: v1alpha1\r\nmachine: {}\r\n",
     b"# licence\n#alpine-config\n" + BODY,
     base64.b64encode(b"any text"),
+    base64.b64encode(b"#!" + bytes(range(30))),
 )
 
 
