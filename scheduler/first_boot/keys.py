@@ -29,6 +29,8 @@ KEY_TYPES: Final = (
     "sk-ecdsa-sha2-nistp256@openssh.com",
 )
 _RFC4716_BEGIN: Final = "---- BEGIN SSH2 PUBLIC KEY ----"
+_RFC4716_BLOCK: Final = re.compile(rf"(?ms)^[ \t]*+{_RFC4716_BEGIN}.*?(?:---- END SSH2 PUBLIC KEY ----|\Z)")
+_GLUED_KEY: Final = re.compile(rf"(?:{'|'.join(map(re.escape, KEY_TYPES))}) AAAA")
 _PRIVATE: Final = re.compile(r"PRIVATE KEY ?--|PuTTY-User-Key-File")
 
 
@@ -46,9 +48,7 @@ def public_keys(text: str) -> tuple[PublicKey, ...]:
         raise RequestError(f"the SSH keys are longer than {TEXT_BYTES_MAX >> 10} KiB")
     if _PRIVATE.search(text):
         raise RequestError("this is a private key; give the public key, usually in the file that ends in .pub")
-    text = text.removeprefix("\ufeff")
-    if text.lstrip().startswith(_RFC4716_BEGIN):
-        return (_from_rfc4716(text),)
+    text = _RFC4716_BLOCK.sub(lambda block: _from_rfc4716(block[0]), text.removeprefix("\ufeff"))
     lines = [(number, line.strip()) for number, line in enumerate(text.splitlines(), 1)]
     lines = [(number, line) for number, line in lines if line and not line.startswith("#")]
     if len({words[1] for _, line in lines if len(words := line.split()) > 1 and words[0] in KEY_TYPES}) > KEYS_MAX:
@@ -57,6 +57,16 @@ def public_keys(text: str) -> tuple[PublicKey, ...]:
     if not keys:
         raise RequestError("the SSH public key is empty")
     return tuple(keys)
+
+
+def keys_of_new_pair(text: str) -> tuple[PublicKey, ...]:
+    """As `public_keys`, for a text that may be stored as it is. RequestError."""
+    found = public_keys(text)
+    if not "".join(text.removeprefix("\ufeff").split()).isprintable():
+        raise RequestError("a comment among the SSH keys has control characters")
+    if any(len(_GLUED_KEY.findall(key.line)) > 1 for key in found):
+        raise RequestError("two SSH keys are on one line, where the second would be a comment; put each on its own")
+    return found
 
 
 def generate(comment: str, *, rsa: bool = False) -> tuple[PublicKey, str]:
@@ -92,8 +102,11 @@ def _from_line(line: str, where: str) -> PublicKey:
     return PublicKey(" ".join(words), f"SHA256:{digest}")
 
 
-def _from_rfc4716(text: str) -> PublicKey:
-    """Headers have a colon and are continued by a backslash. The key's type is the first string of its body."""
+def _from_rfc4716(text: str) -> str:
+    """Its OpenSSH line, and blank ones so that later lines keep their numbers.
+
+    Headers have a colon and are continued by a backslash. The key's type is the first string of its body.
+    """
     lines = [line.strip() for line in re.sub(r"\\\r?\n", "", text).splitlines()]
     body = "".join(line for line in lines if ":" not in line and not line.startswith("----"))
     try:
@@ -101,4 +114,4 @@ def _from_rfc4716(text: str) -> PublicKey:
         kind = blob[4 : 4 + int.from_bytes(blob[:4], "big")].decode("ascii")
     except ValueError:
         raise RequestError("the SSH2 public key is damaged or cut off; export it again") from None
-    return _from_line(f"{kind} {body}", "the SSH2 block")
+    return _from_line(f"{kind} {body}", "the SSH2 block").line + "\n" * text.count("\n")

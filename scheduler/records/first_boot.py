@@ -13,7 +13,7 @@ from old_imports import renamed_in
 
 @dataclass(frozen=True, slots=True)
 class KeyPairRecord:
-    """An SSH public key with a name. The private key is never stored."""
+    """SSH public keys with a name, as text for `keys.public_keys`. The fingerprint is the first key's."""
 
     id: str
     name: str

@@ -30,11 +30,11 @@ class ShowConsoleLog(InProject[str], action="server.console-log", reads=True):
 
 
 class CreateKeyPair(InProject["KeyPairRecord"], action="keypair.create"):
-    """Store a public key. `scheduler.first_boot.keys.generate` makes one for a caller who has none."""
+    """Store public keys, one on each line. `scheduler.first_boot.keys.generate` makes one for a caller who has none."""
 
     public_key: str = field(repr=False)
     verbatim: bool = False
-    """Keep the white space of an OpenSSH line, for clients that compare it with what they sent."""
+    """Keep the text as it is, for clients that compare it with what they sent."""
     x509: bool = False
     """`public_key` is a certificate; see `scheduler.first_boot.certificates`."""
     id: str = field(default="", kw_only=True)

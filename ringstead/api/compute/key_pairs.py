@@ -31,7 +31,8 @@ def _view(call: Call, pair: KeyPairRecord) -> Json:
     if pair.certificate:
         digest = hashlib.sha1(certificates.der_of(pair.certificate), usedforsecurity=False).digest()
     else:
-        digest = hashlib.md5(base64.b64decode(pair.public_key.split()[1]), usedforsecurity=False).digest()
+        first = keys.public_keys(pair.public_key)[0].line
+        digest = hashlib.md5(base64.b64decode(first.split()[1]), usedforsecurity=False).digest()
     view = {"name": pair.name, "public_key": pair.certificate or pair.public_key, "fingerprint": digest.hex(":")}
     return view | since(call, 2, type="x509" if pair.certificate else "ssh")
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 
 from scheduler import references
-from scheduler.errors import RequestError
 from scheduler.first_boot import certificates, keys
 from scheduler.lifecycle.servers.labels import Labels, changed_metadata
 from scheduler.records import store
@@ -22,18 +21,18 @@ from scheduler.transactions.operations import TransactionContext, check_name
 async def create_key_pair(request: CreateKeyPair, context: Context) -> KeyPairRecord:
     check_name("key pair", request.name)
     check_name("project", request.project)
-    key, *more = keys.public_keys(certificates.ssh_key_of(request.public_key) if request.x509 else request.public_key)
-    if more:
-        raise RequestError(f"a key pair has one public key, but {len(more) + 1} were given; create one for each")
+    given = request.public_key
+    found = keys.keys_of_new_pair(certificates.ssh_key_of(given) if request.x509 else given)
+    is_plain = given.split()[:2] == found[0].line.split()[:2]  # earlier releases look for the key there
+    is_kept = request.verbatim and not request.x509 and (is_plain or context.tools.has_format_4())
 
     def work(transaction: TransactionContext) -> KeyPairRecord:
-        text = request.public_key if request.verbatim and request.public_key.split() == key.line.split() else key.line
         pair = KeyPairRecord(
             request.id,
             request.name,
             request.project,
-            text,
-            key.fingerprint,
+            given if is_kept else "\n".join(key.line for key in found),
+            found[0].fingerprint,
             transaction.now_s,
             certificate=request.public_key if request.x509 else "",
             creator=context.caller.user,

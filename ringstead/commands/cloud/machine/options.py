@@ -75,9 +75,11 @@ def parse_key(text: str) -> str:
 
 def public_keys(session: Session, project: str, written: Sequence[str]) -> tuple[str, ...]:
     """The lines of key pairs, files or keys, as `--ssh-key` names them. Raises UsageError."""
+    from scheduler.first_boot import keys
+
     fields = take_first_boot_fields(session, project, {"ssh_keys": written, "user_data": None, "hostname": None})
     texts = [session.send(ShowKeyPair(name, project))["keypair"]["public_key"] for name in fields["key_pairs"]]
-    return tuple(dict.fromkeys(line for text in (*texts, *fields["public_keys"]) for line in text.splitlines()))
+    return tuple(dict.fromkeys(key.line for text in (*texts, *fields["public_keys"]) for key in keys.public_keys(text)))
 
 
 @contextmanager

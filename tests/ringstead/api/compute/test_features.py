@@ -16,6 +16,7 @@ from ringstead.api.core.call import Call
 from ringstead.api.core.fields import Fields
 from scheduler.first_boot.documents import nocloud_files, openstack_files
 from scheduler.first_boot.guest import Guest
+from scheduler.first_boot.keys import generate
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records import store
@@ -27,6 +28,28 @@ from tests.ringstead.api.compute.conftest import SERVERS, VOLUMES, Demo, new_ser
 pytestmark = pytest.mark.slow
 
 COMPUTE = "/compute/v2.1"
+
+
+async def test_a_key_pair_holds_a_teams_keys(demo: Demo) -> None:
+    """It reads back as it was sent, the guest gets every key, and the password is encrypted for the RSA key."""
+    ada, eve, (bob, private) = generate("ada")[0].line, generate("eve")[0].line, generate("bob", rsa=True)
+    block = f"---- BEGIN SSH2 PUBLIC KEY ----\nComment: eve\n{eve.split()[1]}\n---- END SSH2 PUBLIC KEY ----\n"
+    fingerprints = set()
+    for name, text in (("one", f"{ada}  at home\n"), ("team", f"# the team\r\n{ada}\r\n\n{block}{bob.line}\n")):
+        await demo.call("POST", f"{COMPUTE}/os-keypairs", {"keypair": {"name": name, "public_key": text}})
+        shown = (await demo.call("GET", f"{COMPUTE}/os-keypairs/{name}"))["keypair"]
+        assert shown["public_key"] == text
+        fingerprints.add(shown["fingerprint"])
+    assert len(fingerprints) == 1
+    for text in (ada + eve, f"# \x1b\n{ada}", f"{ada}\n{eve[:40]}"):
+        await demo.call("POST", f"{COMPUTE}/os-keypairs", {"keypair": {"name": "bad", "public_key": text}}, status=400)
+    path = await demo.server(adminPass="secret", key_name="team")
+    wanted = {"key-0": ada, "key-1": eve.removesuffix(" eve"), "key-2": bob.line}
+    assert json.dumps(wanted).encode() in demo.api.cloud.disk("web config drive")
+    encrypted = base64.b64decode((await demo.call("GET", f"{path}/os-server-password"))["password"])
+    assert (
+        serialization.load_pem_private_key(private.encode(), None).decrypt(encrypted, padding.PKCS1v15()) == b"secret"
+    )
 
 
 async def test_a_password_and_a_certificate_reach_the_guest(demo: Demo) -> None:
