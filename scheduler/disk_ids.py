@@ -29,6 +29,20 @@ def is_companion(disk_id: str) -> bool:
     return any(disk_id.endswith(each.of("")) for each in Companion)
 
 
+class FlavorDisk(Enum):
+    """A server's own disk that its flavor gives it, with a claim. The value is its label in the guest."""
+
+    EPHEMERAL = "ephemeral0"
+    SWAP = "swap0"
+
+    def of(self, root_disk_id: str) -> str:
+        return f"{root_disk_id}-{self.value}"
+
+
+def is_flavor_disk(disk_id: str) -> bool:
+    return any(disk_id.endswith(each.of("")) for each in FlavorDisk)
+
+
 def data_disk_id(root_disk_id: str, number: int) -> str:
     """The id of a further disk that came with a server's template, counted from 1."""
     return f"{root_disk_id}-{number}"

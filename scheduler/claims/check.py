@@ -81,8 +81,9 @@ def check_batch(batch: Batch, view: View) -> Outcome:
 def check_growth(old: Claim, new: Claim, view: View) -> Outcome:
     """What changing the size of a held claim makes of the sums. Conflict or QuotaExceeded if it may not be."""
     outcome = change((old,), (new,), view)
-    for before, disk in zip(old.disks, new.disks, strict=True):
-        if disk.size_bytes > before.size_bytes:
+    before = {disk.disk_id: disk.size_bytes for disk in old.disks}
+    for disk in new.disks:
+        if disk.size_bytes > before.get(disk.disk_id, 0):
             growing = [sr for sr in disk.sr_ids if (was := view.sr(sr)) and outcome.srs[sr].size_bytes > was.size_bytes]
             _check_disk(disk, [outcome.srs[sr_id] for sr_id in growing])
     quota, held = view.quota(new.project)
@@ -131,7 +132,12 @@ def resized(claim: Claim, size: Size) -> Claim:
     """A server's claim at that size. ClaimStateError for a volume's."""
     if claim.host is None:
         raise ClaimStateError(f"{claim.owner} holds no host")
-    disks = tuple(replace(disk, size_bytes=size.disk_bytes.get(disk.disk_id, disk.size_bytes)) for disk in claim.disks)
+    held = {disk.disk_id for disk in claim.disks}
+    disks = tuple(
+        replace(disk, size_bytes=size.disk_bytes.get(disk.disk_id, disk.size_bytes))
+        for disk in (*claim.disks, *(each for each in size.added if each.disk_id not in held))
+        if size.disk_bytes.get(disk.disk_id) != 0
+    )
     return replace(claim, host=replace(claim.host, memory_mib=size.memory_mib, vcpus=size.vcpus), disks=disks)
 
 

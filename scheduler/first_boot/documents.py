@@ -30,8 +30,10 @@ def nocloud_files(guest: Guest) -> dict[str, bytes]:
     }
     meta |= {"availability-zone": guest.zone} if guest.zone else {}
     files = {"meta-data": _yaml(meta), "user-data": guest.user_data}
-    if guest.password:
-        files["vendor-data"] = _password_config(guest.password).encode()
+    # Unlike OpenStack's data sources, NoCloud does not look for `ephemeral0` and `swap` by itself.
+    aliases = {name: f"/dev/disk/by-label/{label}" for name, label in guest.disk_labels.items()}
+    if guest.password or aliases:
+        files["vendor-data"] = _vendor_config(guest.password, aliases).encode()
     if guest.interfaces:
         cards = [_nocloud_card(index, card) for index, card in enumerate(_distinct_routes(guest.interfaces))]
         files["network-config"] = _yaml({"version": 1, "config": cards})
@@ -57,7 +59,7 @@ def openstack_files(guest: Guest) -> dict[str, bytes]:
         meta["admin_pass"] = guest.password
     files = {"meta_data.json": json.dumps(meta, ensure_ascii=False).encode()}
     if guest.password:
-        files["vendor_data.json"] = json.dumps({"cloud-init": _password_config(guest.password)}).encode()
+        files["vendor_data.json"] = json.dumps({"cloud-init": _vendor_config(guest.password, {})}).encode()
     if guest.user_data:
         files["user_data"] = guest.user_data
     if guest.interfaces:
@@ -80,9 +82,11 @@ def _device(device: GuestDevice) -> dict[str, Any]:
     return own | {"bus": device.bus or "none", "address": device.address or "none", "tags": [device.tag]}
 
 
-def _password_config(password: str) -> str:
+def _vendor_config(password: str, device_aliases: dict[str, str]) -> str:
     """cloud-init does not read `admin_pass`, so it gets the password as vendor data, which user data can override."""
-    return "#cloud-config\n" + json.dumps({"password": password, "chpasswd": {"expire": False}}, ensure_ascii=False)
+    config: dict[str, Any] = {"password": password, "chpasswd": {"expire": False}} if password else {}
+    config |= {"device_aliases": device_aliases} if device_aliases else {}
+    return "#cloud-config\n" + json.dumps(config, ensure_ascii=False)
 
 
 def _distinct_routes(cards: Sequence[GuestInterface]) -> list[GuestInterface]:

@@ -63,6 +63,7 @@ class Guest:
     interfaces    become eth0, eth1 and so on; with none the guest chooses, usually DHCP on its first card
     name          the server's; empty for the host name
     zone          the availability zone of its host, as clients spell it
+    disk_labels   of its flavor's disks, by cloud-init's names for them
     """
 
     instance_id: str
@@ -76,6 +77,7 @@ class Guest:
     zone: str = field(default="", kw_only=True)
     launch_index: int = field(default=0, kw_only=True)
     devices: tuple[GuestDevice, ...] = field(default=(), kw_only=True)
+    disk_labels: Mapping[str, str] = field(default_factory=dict, kw_only=True)
     certificates: tuple[str, ...] = ()
     password: str = field(default="", repr=False)
 

@@ -13,7 +13,7 @@ from typing import Final
 from sqlalchemy import Connection
 
 from scheduler import references
-from scheduler.disk_ids import Companion
+from scheduler.disk_ids import Companion, FlavorDisk
 from scheduler.drivers.hypervisor import DiskSpec
 from scheduler.errors import RequestError
 from scheduler.first_boot.drive import DRIVE_BYTES, drive_pieces
@@ -182,6 +182,7 @@ def guest_of(
         certificates=record.certificates,
         password=password,
         launch_index=server.launch_index,
+        disk_labels={"swap" if kind is FlavorDisk.SWAP else kind.value: kind.value for kind in server.flavor_disks},
     )
 
 

@@ -228,10 +228,15 @@ class ProjectUsage:
 
 @dataclass(frozen=True, slots=True)
 class Size:
-    """What a server is to hold where it is. `disk_bytes` is by disk id; disks that it does not name stay as they are."""
+    """What a server is to hold where it is. `disk_bytes` is by disk id; disks that it does not name stay as they are.
+
+    A disk whose size is 0 is given up.
+    """
 
     memory_mib: int
     vcpus: int
     disk_bytes: Mapping[str, int]
     domains: Mapping[str, str] = field(default_factory=dict)
     """As in `Batch`, for growth."""
+    added: tuple[DiskShare, ...] = field(default=(), kw_only=True)
+    """Disks that it gets, unless it holds them already."""

@@ -66,6 +66,7 @@ def request_of(
     own = Disk(server.disk_id, server.disk_bytes, image_id=server.image_id or None, storage=storage)
     sizes = enumerate(server.options.data_disk_bytes, 1)
     further = [Disk(data_disk_id(server.disk_id, number), size, storage=storage) for number, size in sizes]
+    extra = [Disk(kind.of(server.disk_id), size, storage=storage) for kind, size in server.flavor_disks.items()]
     there = [
         Disk(volume.id, volume.size_bytes, near=Nearness.HOST, volume=True, sr_id=volume.sr_id)
         if volume.sr_id
@@ -78,7 +79,7 @@ def request_of(
     ]
     return _request(
         server,
-        tuple(there) if server.boots_from_volume else (own, *further, *there),
+        (*there, *extra) if server.boots_from_volume else (own, *extra, *further, *there),
         group,
         excluded=frozenset(excluded),
         hosts=frozenset(hosts),

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, StrEnum
 from typing import Any, Final
 
+from scheduler.disk_ids import FlavorDisk
 from scheduler.records.hardware import PLAIN, VirtualHardware
 from scheduler.records.json_fields import OMIT_DEFAULT, JsonFields
 
@@ -126,6 +127,9 @@ class FlavorRecord:
     """Those that may use a private flavor."""
     extra_specs: Mapping[str, str] = field(default_factory=dict, hash=False, kw_only=True)
     """Those that are only stored. Traits and tags are the ones that take effect."""
+    ephemeral_bytes: int = field(default=0, kw_only=True)
+    """See `scheduler.lifecycle.servers.flavor_disks`, also for `swap_bytes`."""
+    swap_bytes: int = field(default=0, kw_only=True)
 
     def is_offered_to(self, project: str) -> bool:
         """Whether the project can see it, and create or resize servers with it."""
@@ -309,6 +313,8 @@ class ServerOptions(JsonFields):
     """The name that `flavor_id` belongs to. An earlier release resizes a server without changing either."""
     extra_specs: Mapping[str, str] = field(default_factory=dict, metadata=OMIT_DEFAULT)
     """Its flavor's, when it got that flavor."""
+    ephemeral_bytes: int = field(default=0, metadata=OMIT_DEFAULT)
+    swap_bytes: int = field(default=0, metadata=OMIT_DEFAULT)
 
     def noting(self, flavor: FlavorRecord) -> ServerOptions:
         """With what a server remembers of its flavor, which may be changed or deleted later."""
@@ -394,6 +400,12 @@ class ServerRecord:
     def flavor_id(self) -> str:
         """That of the flavor that it was created or resized with. Empty if an earlier release did that."""
         return self.options.flavor_id if self.options.flavor_name == self.flavor else ""
+
+    @property
+    def flavor_disks(self) -> dict[FlavorDisk, int]:
+        """The sizes in bytes of those that it has, in the guest's order."""
+        sizes = {FlavorDisk.EPHEMERAL: self.options.ephemeral_bytes, FlavorDisk.SWAP: self.options.swap_bytes}
+        return {kind: size_bytes for kind, size_bytes in sizes.items() if size_bytes}
 
     def has_flavor(self, flavor: FlavorRecord) -> bool:
         """A flavor can be deleted and created again under its name, even under its id, with other sizes."""

@@ -28,6 +28,10 @@ class CreateFlavor(Request["FlavorRecord"], action="flavor.create"):
     """Only for the projects that `SetFlavorAccess` names."""
     exist_ok: bool = field(default=False, kw_only=True)
     """Answer a repeat with the same `id`. Otherwise it is refused, as Nova's clients expect."""
+    ephemeral_bytes: int = field(default=0, kw_only=True)
+    """The size of a second disk with an empty file system, in whole GiB."""
+    swap_bytes: int = field(default=0, kw_only=True)
+    """The size of a swap disk, in whole MiB."""
 
 
 class ListFlavors(Request["tuple[FlavorRecord, ...]"], action="flavor.list"):

@@ -31,7 +31,7 @@ class ConfirmResize(InProject[None], action="server.resize-confirm"):
 
 
 class RevertResize(InProject["ServerWork"], action="server.resize-revert"):
-    """Go back to the old flavor. Its disks stay as they are."""
+    """Go back to the old flavor. Its root and ephemeral disks stay as they are."""
 
 
 class ShelveServer(InProject["ServerWork"], action="server.shelve"):
@@ -46,7 +46,7 @@ class RenameServer(InProject["ServerWork"], action="server.rename"):
 
 
 class RebuildServer(InProject["ServerWork"], action="server.rebuild"):
-    """Replace its root disk by a new one. What the request leaves out stays, as do its id, addresses and volumes."""
+    """Replace its root and ephemeral disks. What the request leaves out stays, as do its id, addresses and volumes."""
 
     image: str = ""
     first_boot: FirstBoot = deferred(lambda: FirstBoot())

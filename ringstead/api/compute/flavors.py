@@ -26,7 +26,7 @@ _TRAIT: Final = "trait:"
 _AGGREGATE: Final = "aggregate_instance_extra_specs:"
 _PUBLIC: Final = "os-flavor-access:is_public"
 _EPHEMERAL: Final = "OS-FLV-EXT-DATA:ephemeral"
-_SORT_KEYS: Final = {"flavorid": "id", "memory_mb": "ram", "root_gb": "disk"}
+_SORT_KEYS: Final = {"flavorid": "id", "memory_mb": "ram", "root_gb": "disk", "ephemeral_gb": _EPHEMERAL}
 
 routes = Routes(f"{PREFIX}/flavors")
 
@@ -46,9 +46,9 @@ def _view(call: Call, flavor: FlavorRecord) -> Json:
         "ram": flavor.memory_mib,
         "vcpus": flavor.vcpus,
         "disk": gibibytes(flavor.disk_bytes),
-        "swap": 0 if at_least(call, 75) else "",
+        "swap": flavor.swap_bytes >> 20 or (0 if at_least(call, 75) else ""),
         "rxtx_factor": 1.0,
-        _EPHEMERAL: 0,
+        _EPHEMERAL: gibibytes(flavor.ephemeral_bytes),
         _PUBLIC: not flavor.private,
         "OS-FLV-DISABLED:disabled": False,
         "links": links(call, f"flavors/{flavor.id}"),
@@ -90,9 +90,10 @@ async def _show(call: Call) -> Json:
 @routes.post("", Rule.ADMIN)
 async def _create(call: Call) -> Json:
     body = await call.body("flavor")
-    fixed = {"swap": 0, "rxtx_factor": 1, _EPHEMERAL: 0}
+    fixed = {"rxtx_factor": 1}
     as_text = [name for name, value in fixed.items() if body.values.get(name) in (str(value), str(float(value)))]
-    body.only("id", "name", "ram", "vcpus", "disk", _PUBLIC, *as_text, *offered(call, body, description=55), **fixed)
+    sizes = ("ram", "vcpus", "disk", "swap", _EPHEMERAL)
+    body.only("id", "name", *sizes, _PUBLIC, *as_text, *offered(call, body, description=55), **fixed)
     key = body.values.get("id")
     wanted = CreateFlavor(
         body.text("name"),
@@ -102,6 +103,8 @@ async def _create(call: Call) -> Json:
         id=str(key) if isinstance(key, int) else body.text("id", ""),
         private=not body.flag(_PUBLIC, True),
         description=body.text("description", ""),
+        ephemeral_bytes=body.integer(_EPHEMERAL, 0) * GIB,
+        swap_bytes=body.integer("swap", 0) << 20,
     )
     return {"flavor": _view(call, await call.ask(wanted))}
 

@@ -271,8 +271,8 @@ def _flavor(record: ServerRecord) -> Json:
         "vcpus": record.vcpus,
         "ram": record.memory_mib,
         "disk": 0 if record.boots_from_volume else gibibytes(record.disk_bytes),
-        "ephemeral": 0,
-        "swap": 0,
+        "ephemeral": gibibytes(record.options.ephemeral_bytes),
+        "swap": record.options.swap_bytes >> 20,
         "extra_specs": extra_specs(record.options),
     }
 

@@ -145,7 +145,7 @@ def _flavor(call: Call, flavor: FlavorRecord) -> Json:
         "ram": flavor.memory_mib,
         "vcpus": flavor.vcpus,
         "disk": gibibytes(flavor.disk_bytes),
-        "ephemeral": 0,
+        "ephemeral": gibibytes(flavor.ephemeral_bytes),
         "links": links(call, f"flavors/{flavor.id}"),
     }
 

@@ -28,7 +28,7 @@ from scheduler.lifecycle.actions.server_power import start_again
 from scheduler.lifecycle.actions.servers import read_server
 from scheduler.lifecycle.backups.description import saved_first_boot, vm_of
 from scheduler.lifecycle.backups.restores import read_manifest
-from scheduler.lifecycle.servers import from_image
+from scheduler.lifecycle.servers import flavor_disks, from_image
 from scheduler.lifecycle.servers.hardware_choice import combined, firmware_for, host_for_image
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
@@ -182,10 +182,11 @@ async def swap_root(job: Job) -> Outcome:
 
 
 async def configure_rebuilt(job: Job) -> Outcome:
-    """Firmware, CD and config drive for the new system."""
+    """Firmware, CD, config drive and empty flavor's disks for the new system."""
     subject, image = await Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
     server, hardware = subject.server, _rebuilt_hardware(subject, image)
     await subject.verbs.set_hardware(server.id, hardware)
+    await flavor_disks.provide(job, server, erase=server.flavor_disks)
     if image.is_iso:
         await subject.verbs.boot_from(server.id, server.disk_id, cd=subject.disk(Companion.ISO))
     has_drive = job.data(RebuildData).drive or await subject.guest() is not None

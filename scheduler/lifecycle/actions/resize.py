@@ -5,7 +5,7 @@ Problem: until a resize is over the server may end up with either size, and its 
 Idea: the larger of both is claimed before the server is touched, and the claim is cut to the real size at the end. If the
 host cannot take it, the server first moves, as it is and running, to a host of its zone or pool that can.
 
-The disk grows last, because that alone cannot be undone.
+Disks grow last, because that alone cannot be undone.
 """
 
 from __future__ import annotations
@@ -14,8 +14,9 @@ import contextlib
 from dataclasses import replace
 from typing import Final
 
+from scheduler.disk_ids import FlavorDisk
 from scheduler.drivers.changes import change_verbs
-from scheduler.drivers.hypervisor import Gone, PowerAction, Refused
+from scheduler.drivers.hypervisor import Gone, NextHost, NextSr, PowerAction, Refused, WrongState
 from scheduler.errors import Conflict
 from scheduler.lifecycle.actions.changes import start_if_it_ran
 from scheduler.lifecycle.actions.drive import refresh_after_move
@@ -23,8 +24,9 @@ from scheduler.lifecycle.actions.move import abort_move, claim_target, move_serv
 from scheduler.lifecycle.actions.server_power import switch
 from scheduler.lifecycle.actions.servers import apply_size, has_traits, read_server
 from scheduler.lifecycle.actions.unshelve import claim_again
+from scheduler.lifecycle.servers import flavor_disks
 from scheduler.placement import reasons
-from scheduler.placement.claim import Size
+from scheduler.placement.claim import DiskShare, Size
 from scheduler.pools.links import MIB
 from scheduler.pools.placement_requests import memory_claim_mib, move_request_of
 from scheduler.records import store
@@ -41,11 +43,29 @@ async def _before_and_after(job: Job) -> tuple[ServerRecord, ServerRecord]:
 
 
 def _size(*servers: ServerRecord) -> Size:
+    root = servers[0].disk_id
+    extra = {kind.of(root): max(each.flavor_disks.get(kind, 0) for each in servers) for kind in FlavorDisk}
     return Size(
         max(memory_claim_mib(each.memory_mib, each.vcpus) for each in servers),
         max(each.vcpus for each in servers),
-        {servers[0].disk_id: max(each.disk_bytes for each in servers)},
+        {root: max(each.disk_bytes for each in servers), **extra},
     )
+
+
+async def _new_disks(job: Job, server: ServerRecord, wanted: ServerRecord) -> tuple[DiskShare, ...]:
+    """The disks that only the new flavor has. They come to lie beside the disk that the server boots from."""
+    if not (sizes := {kind: size for kind, size in wanted.flavor_disks.items() if kind not in server.flavor_disks}):
+        return ()
+    held, _ = await job.holds(server.disk_id if server.boots_from_volume else server.id)
+    root = next((share for share in held.disks if share.disk_id == server.disk_id), None) if held else None
+    if root is None:
+        raise Refused(f"the root disk of server {server.name} has no claim; `ringstead reconcile` says why")
+    return tuple(replace(root, disk_id=kind.of(server.disk_id), size_bytes=size) for kind, size in sizes.items())
+
+
+def _other_swap(server: ServerRecord, wanted: ServerRecord) -> list[FlavorDisk]:
+    """A swap disk of another size is made anew, because its header has the size."""
+    return [FlavorDisk.SWAP] if server.options.swap_bytes != wanted.options.swap_bytes else []
 
 
 async def _claim(job: Job, size: Size) -> None:
@@ -62,8 +82,9 @@ async def claim_size(job: Job) -> Outcome:
     is_other = (wanted.flavor, wanted.flavor_id, wanted.vcpus) != (server.flavor, server.flavor_id, server.vcpus)
     if is_other and (wanted.vcpus > host.vcpu_count or not await has_traits(job, host, wanted)):
         return await _elsewhere(job, wanted, f"host {host.name} lacks processors or traits for flavor {wanted.flavor}")
+    size = replace(_size(server, wanted), added=await _new_disks(job, server, wanted))
     try:
-        await _claim(job, replace(_size(server, wanted), domains=job.tools.chooser.reserve_around(host.uuid)))
+        await _claim(job, replace(size, domains=job.tools.chooser.reserve_around(host.uuid)))
     except Conflict as error:
         if error.kind == reasons.CONTENDED:
             raise
@@ -109,18 +130,20 @@ async def resize_server(job: Job) -> Outcome:
     """Give the VM its new size, and record it."""
     server, wanted = await _before_and_after(job)
     if not job.data(ResizeData).unshelves:
-        await apply_size(job, wanted)
+        await apply_size(job, wanted, erase=_other_swap(server, wanted))
     elif job.data(ResizeData).to_hosts:
         await refresh_after_move(job, server)
     return Outcome(changes=[lambda c: store.change(c, ServerRecord, server.id, **job.data(ResizeData).wanted)])
 
 
 async def restore_size(job: Job) -> Outcome:
-    """Give the VM the memory and vCPUs that it had."""
-    server, _, _ = await read_server(job)
+    """Give the VM the memory, vCPUs and swap disk that it had."""
+    server, wanted = await _before_and_after(job)
     with contextlib.suppress(Gone):
         verbs = change_verbs(job.tools.pools.hypervisor(server.pool_id))
         await verbs.resize(server.id, server.memory_mib * MIB, server.vcpus)
+    with contextlib.suppress(Gone, NextHost, NextSr, Refused, WrongState):  # the rollback must end, even without swap
+        await flavor_disks.provide(job, server, erase=_other_swap(server, wanted))
     return Outcome()
 
 

@@ -29,7 +29,7 @@ from scheduler.lifecycle.actions.servers import read_server, state_change
 from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.clones import steps as clones
 from scheduler.lifecycle.observed.changes import STATES
-from scheduler.lifecycle.servers import from_image, server_volumes
+from scheduler.lifecycle.servers import flavor_disks, from_image, server_volumes
 from scheduler.lifecycle.servers.hardware_choice import (
     check_upgraded,
     combined,
@@ -168,7 +168,7 @@ async def create_server(job: Job) -> Outcome:
         server.vcpus,
         with_copies(root),
         server.template,
-        disks=tuple(map(with_copies, (*further, *drive))),
+        disks=tuple(map(with_copies, (*flavor_disks.specs(server, srs), *further, *drive))),
         cd=cd and with_copies(cd),
         hardware=replace(from_image.hardware(firmware, image), virtual=None if hardware == PLAIN else hardware),
         drivers_cd=drivers_cd and with_copies(drivers_cd),

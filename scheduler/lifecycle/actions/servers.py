@@ -5,9 +5,12 @@ A server's claim says where it is. Its record only repeats that for users.
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from sqlalchemy import Connection
 
 from old_imports import renamed_in
+from scheduler.disk_ids import FlavorDisk
 from scheduler.drivers.changes import can_change, change_verbs
 from scheduler.drivers.hypervisor import (
     DiskFacts,
@@ -17,6 +20,7 @@ from scheduler.drivers.hypervisor import (
     VmFacts,
     WrongState,
 )
+from scheduler.lifecycle.servers import flavor_disks
 from scheduler.pools.links import MIB
 from scheduler.records import store
 from scheduler.records.aggregates import AggregateRecord, aggregate_tags
@@ -71,14 +75,15 @@ async def has_traits(job: Job, host: HostFacts, server: ServerRecord) -> bool:
     return {*options.required_traits, *options.required_tags} <= tags and tags.isdisjoint(options.forbidden_traits)
 
 
-async def apply_size(job: Job, server: ServerRecord) -> None:
-    """Give a halted server's VM the memory, vCPUs and root disk of this record."""
+async def apply_size(job: Job, server: ServerRecord, *, erase: Collection[FlavorDisk] = ()) -> None:
+    """Give a halted server's VM the memory, vCPUs and disks of this record. For `erase`, see `flavor_disks.provide`."""
     hypervisor = job.tools.pools.hypervisor(server.pool_id)
     if can_change(hypervisor):
         await change_verbs(hypervisor).resize(server.id, server.memory_mib * MIB, server.vcpus)
     for disk in (await job.tools.pools.poll(server.pool_id, fresh=True)).disks:
         if disk.disk_id == server.disk_id and disk.size_bytes < server.disk_bytes:
             await hypervisor.resize_disk(server.disk_id, server.disk_bytes)
+    await flavor_disks.provide(job, server, erase=erase)
 
 
 __getattr__ = renamed_in(__name__)

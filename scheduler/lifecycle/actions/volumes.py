@@ -189,7 +189,7 @@ async def attach_volume(job: Job) -> Outcome:
     hypervisor = job.tools.pools.hypervisor(volume.pool_id)
     others = await job.tools.database.transact(lambda c: store.count_of(c, VolumeRecord, server_id=server.id))
     own = 0 if server.boots_from_volume else 1 + len(server.options.data_disk_bytes)
-    if own + others >= (most := job.tools.pools.links[volume.pool_id].traits.disks_max):
+    if own + len(server.flavor_disks) + others >= (most := job.tools.pools.links[volume.pool_id].traits.disks_max):
         raise RequestError(f"a server in this pool has at most {most} disks; detach a volume from {server.name} first")
     await apply_limits(job.tools, volume.pool_id, [volume.id])
     attached = await hypervisor.attach_disk(server.id, volume.id, read_only=job.data(AttachData).read_only)

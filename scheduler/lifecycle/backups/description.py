@@ -18,7 +18,7 @@ from sqlalchemy import Connection
 
 from scheduler import references
 from scheduler.backups.manifest import Manifest
-from scheduler.disk_ids import Companion, is_companion
+from scheduler.disk_ids import Companion, is_companion, is_flavor_disk
 from scheduler.drivers.boot_settings import firmware_of as firmware_of
 from scheduler.drivers.hypervisor import Gone, PoolInventory, VmFacts
 from scheduler.drivers.network_plan import autoconfigured
@@ -91,8 +91,8 @@ def config_drive_id(server: ServerRecord) -> str:
 
 
 def is_data_disk(server: ServerRecord, disk_id: str) -> bool:
-    """Whether a disk in its VM is backed up beside the root disk. A config drive or a rescue system is not."""
-    return disk_id not in ("", server.disk_id) and not is_companion(disk_id)
+    """Whether a disk in its VM is backed up beside the root disk. A config drive, rescue system or flavor's disk is not."""
+    return disk_id not in ("", server.disk_id) and not is_companion(disk_id) and not is_flavor_disk(disk_id)
 
 
 def describe(connection: Connection, server: ServerRecord, inventory: PoolInventory) -> dict[str, Any]:

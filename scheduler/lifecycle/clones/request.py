@@ -72,6 +72,7 @@ def clone_server(
     plain = tuple((nic["network"], "") for nic in described["cards"] if not nic["has_port"])
     missing = [f"volume {volumes[key].name}, which is not in the snapshot" for key in sorted(left_out) if snapshot]
     missing += [f"the CD {name}" for name in (source.iso, source.options.drivers_iso) if name]
+    missing += ["the files on the ephemeral disk"] if source.options.ephemeral_bytes else []
     missing += [f"disk {each.disk}, which is not Ringstead's" for each in inside if not each.disk_id]
     missing += ["the NIC on a network that is not offered to its project"] if plain and not by_operator else []
     ordered = {key: new_ids[key] for key in volumes.keys() & new_ids.keys() - {source.disk_id}}

@@ -309,7 +309,10 @@ async def _claim_of(tools: Tools, state: CloudState, subject: str, held: Claim |
     member = membership_of(server, group)
     root = None if server.boots_from_volume else lies.get(server.disk_id)
     disks = () if root is None else (DiskShare(server.disk_id, root.sr, server.disk_bytes, root.stores),)
-    further = [each for each in (held.disks if held else ()) if each.disk_id != server.disk_id and each.disk_id in lies]
+    known = [DiskShare(kind.of(server.disk_id), "", size_bytes) for kind, size_bytes in server.flavor_disks.items()]
+    further = [
+        each for each in (held.disks if held else known) if each.disk_id != server.disk_id and each.disk_id in lies
+    ]
     moved = [replace(each, sr_id=lies[each.disk_id].sr, copies=lies[each.disk_id].stores) for each in further]
     share = HostShare(host, memory_claim_mib(server.memory_mib, server.vcpus), server.vcpus)
     if held.is_empty if held else server.is_offloaded:  # a move keeps a claim's size

@@ -82,12 +82,25 @@ def resize_server(
             raise RequestError(f"the root disk of {server.name} has {server.disk_bytes >> 20:,} MiB and cannot shrink")
         wanted = replace(wanted, disk_bytes=disk_bytes)
     bytes_max = (traits or {}).get(server.pool_id, Traits()).disk_bytes_max
-    if (wanted.disk_bytes or 0) > max(bytes_max, server.disk_bytes):
+    after = replace(server, **wanted)
+    _check_same_disks(transaction, server, after)
+    if max(after.flavor_disks.values(), default=0) > bytes_max or after.disk_bytes > max(bytes_max, server.disk_bytes):
         raise RequestError(f"a disk in the pool of server {server.name} has at most {bytes_max >> 30} GiB")
     before = ServerSize(flavor=server.flavor, memory_mib=server.memory_mib, vcpus=server.vcpus, options=server.options)
     wanted = replace(wanted, resized_from=before if revertible and flavor_name else ServerSize())
     data = ResizeData(start=_runs(server), wanted=wanted, or_hard=or_hard, from_host=server.host_id)
     return _submit(transaction, "resize", server, data)
+
+
+def _check_same_disks(transaction: TransactionContext, server: ServerRecord, after: ServerRecord) -> None:
+    """InUse if a resize would add or delete a disk of a server with snapshots, which have the present set."""
+    is_same = after.flavor_disks.keys() == server.flavor_disks.keys()
+    if is_same and after.options.swap_bytes == server.options.swap_bytes:
+        return
+    if store.count_of(transaction.connection, SnapshotRecord, server_id=server.id):
+        raise InUse(
+            f"server {server.name} has snapshots, and the flavor would add or replace a disk; delete them first"
+        )
 
 
 def _resized(transaction: TransactionContext, name: str, project: str) -> ServerRecord:
@@ -110,12 +123,14 @@ def confirm_resize(transaction: TransactionContext, name: str, project: str) -> 
 
 
 def revert_resize(transaction: TransactionContext, name: str, project: str) -> Work:
-    """Go back to the flavor before the last resize. The root disk cannot shrink."""
+    """Go back to the flavor before the last resize. The root disk and the ephemeral disk cannot shrink."""
     server = _resized(transaction, name, project)
     wanted = replace(ServerSize.of(server.resized_from), resized_from=ServerSize())
     if wanted.options is not None:  # these may have changed since, and no flavor sets them
         kept = {name: getattr(server.options, name) for name in ("hardware", "chosen_hardware", "drivers_iso")}
-        wanted = replace(wanted, options=replace(wanted.options, **kept))
+        options = replace(wanted.options, **kept, ephemeral_bytes=server.options.ephemeral_bytes)
+        wanted = replace(wanted, options=options)
+    _check_same_disks(transaction, server, replace(server, **wanted))
     return _submit(
         transaction, "resize", server, ResizeData(start=_runs(server), wanted=wanted, or_hard=True, reverts=True)
     )
@@ -159,6 +174,8 @@ def size_of_flavor(transaction: TransactionContext, server: ServerRecord, name: 
         required_traits=_exchanged(own.required_traits, old.required_traits, flavor.required_traits),
         forbidden_traits=_exchanged(own.forbidden_traits, old.forbidden_traits, flavor.forbidden_traits),
         required_tags=_exchanged(own.required_tags, old.required_tags, flavor.required_tags),
+        ephemeral_bytes=max(own.ephemeral_bytes, flavor.ephemeral_bytes),
+        swap_bytes=flavor.swap_bytes,
     )
     if both := {*options.required_traits} & {*options.forbidden_traits}:
         raise RequestError(f"trait {min(both)} would be both required and forbidden")

@@ -88,6 +88,8 @@ def new_server(transaction: TransactionContext, wanted: NewServer, boot: VolumeR
         boot_volume=boot.name if boot else "",
         storage=transaction.checked_storage(wanted.storage),
         data_disk_bytes=tuple(each.disk_bytes for each in data_images(image)) if image else (),
+        ephemeral_bytes=flavor.ephemeral_bytes,
+        swap_bytes=flavor.swap_bytes,
         hardware=wanted.hardware,
         chosen_hardware=wanted.hardware,
         drivers_iso=wanted.drivers_iso and ready_iso(connection, wanted.drivers_iso, wanted.project).name,

@@ -87,6 +87,10 @@ def new_server(transaction: TransactionContext, wanted: NewImport, machine: Mach
         flavor = references.find_flavor(
             transaction.connection, wanted.flavor, None if transaction.by_admin else wanted.project
         )
+    if flavor.ephemeral_bytes or flavor.swap_bytes:
+        raise RequestError(
+            f"an imported server has only the file's disks, and flavor {flavor.name} adds some; name another"
+        )
     if not (0 < flavor.memory_mib <= MEMORY_MIB_MAX and 0 < flavor.vcpus <= VCPUS_MAX):
         raise RequestError(f"the file gives {flavor.vcpus} vCPUs and {flavor.memory_mib} MiB of memory; name a flavor")
     hardware = hardware_for(machine, wanted.disk_bus, wanted.nic_model)

@@ -456,6 +456,8 @@ def create_flavor(
     id_: str = "",
     description: str = "",
     private: bool = False,
+    ephemeral_bytes: int = 0,
+    swap_bytes: int = 0,
 ) -> FlavorRecord:
     """A size that servers come in; with `disk_bytes` 0 their disk is as large as their image. RequestError, NameTaken."""
     if not re.fullmatch(r"([A-Za-z0-9][A-Za-z0-9_.-]{0,63})?", id_):
@@ -472,6 +474,8 @@ def create_flavor(
         raise RequestError(f"trait {min(both)} is both required and forbidden")
     for trait in (*required_traits, *forbidden_traits):
         check_name("trait", trait)
+    if ephemeral_bytes % (1 << 30) or swap_bytes % (1 << 20):
+        raise RequestError("an ephemeral disk has a whole number of GiB, and a swap disk a whole number of MiB")
     flavor = FlavorRecord(
         id_ or transaction.new_id(),
         name,
@@ -482,6 +486,8 @@ def create_flavor(
         forbidden_traits,
         description=check_description(description),
         private=private,
+        ephemeral_bytes=ephemeral_bytes and check_disk_bytes(ephemeral_bytes),
+        swap_bytes=swap_bytes and check_disk_bytes(swap_bytes),
     )
     store.add(transaction.connection, flavor)
     return flavor

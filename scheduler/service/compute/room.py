@@ -126,7 +126,10 @@ async def _resized_server(context: Context, project: str, need: Need) -> Growth:
     held, pools = await _held(context, server), context.pools
     assert held.host is not None
     memory_mib = max(held.host.memory_mib, memory_claim_mib(server.memory_mib, server.vcpus))
-    size = Size(memory_mib, max(held.host.vcpus, server.vcpus), {server.disk_id: need.disk_bytes or server.disk_bytes})
+    extra = {kind.of(server.disk_id): size_bytes for kind, size_bytes in server.flavor_disks.items()}
+    added = tuple(replace(root, disk_id=key) for key in extra for root in held.disks if root.disk_id == server.disk_id)
+    sizes = {server.disk_id: need.disk_bytes or server.disk_bytes, **extra}
+    size = Size(memory_mib, max(held.host.vcpus, server.vcpus), sizes, added=added)
     near = pools.hosts_in(pools.zone_of_host(server.host_id))
     near = near if server.zone else [*near, *(host.uuid for host in pools.seen(server.pool_id).hosts)]
     lying, after = {volume.id: (volume, volume.sr_id) for volume in volumes}, resized(held, size)

@@ -12,6 +12,7 @@ from scheduler.drivers.hypervisor import ImageFormat
 from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.lifecycle.images.image_catalog import IMAGE_RAM_MIB_MAX, check_labels
 from scheduler.lifecycle.servers import snapshot_operations
+from scheduler.lifecycle.servers.hardware_choice import is_upgraded
 from scheduler.lifecycle.volumes import volume_operations
 from scheduler.records import store
 from scheduler.records.templates import data_images
@@ -35,6 +36,9 @@ from scheduler.transactions.operations import TransactionContext
 
 @handles(CreateFlavor)
 async def create_flavor(request: CreateFlavor, context: Context) -> FlavorRecord:
+    if (request.ephemeral_bytes or request.swap_bytes) and not is_upgraded(context.tools):
+        raise RequestError("flavors can have swap and ephemeral disks after `ringstead upgrade finish` on every node")
+
     def create(transaction: TransactionContext) -> FlavorRecord:
         store.lock_name(transaction.connection, "flavors")  # their ids are no UUIDs, so `repeatable` does not fit
         if (
@@ -54,6 +58,8 @@ async def create_flavor(request: CreateFlavor, context: Context) -> FlavorRecord
             id_=request.id,
             description=request.description,
             private=request.private,
+            ephemeral_bytes=request.ephemeral_bytes,
+            swap_bytes=request.swap_bytes,
         )
 
     return await context.controller.request(create)

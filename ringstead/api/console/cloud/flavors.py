@@ -20,6 +20,8 @@ _CREATE: Final = Form(
         Field("vcpus", "vCPUs", "number", value="2", required=True),
         Field("memory", "Memory", value="4 GiB", required=True),
         Field("disk", "Root disk", value="20 GiB", required=True),
+        Field("ephemeral", "Ephemeral disk", help="A second disk with ext4, such as 50 GiB.", advanced=True),
+        Field("swap", "Swap disk", help="Such as 512 MiB.", advanced=True),
         Field("required", "Traits that hosts must have", help="Separated by commas.", advanced=True),
         Field("forbidden", "Traits that hosts must not have", advanced=True),
     ]
@@ -36,6 +38,8 @@ async def flavors(visit: Visit) -> Page:
             "vCPUs": lambda one: one.vcpus,
             "Memory": lambda one: Size(one.memory_mib << 20),
             "Root disk": lambda one: Size(one.disk_bytes),
+            "Ephemeral": lambda one: Size(one.ephemeral_bytes) if one.ephemeral_bytes else "",
+            "Swap": lambda one: Size(one.swap_bytes) if one.swap_bytes else "",
             "Traits": lambda one: ", ".join([*one.required_traits, *(f"not {name}" for name in one.forbidden_traits)]),
         },
         empty="No flavors. A server needs one; administrators create them.",
@@ -48,8 +52,10 @@ async def flavors(visit: Visit) -> Page:
 @routes.action("/servers/flavors/create", "Create flavor", cloud("flavor.create", in_project=False), form=_CREATE)
 async def create(visit: Visit) -> Done:
     sizes = (visit.size_bytes("memory") >> 20, visit.integer("vcpus"), visit.size_bytes("disk"))
+    ephemeral, swap = (visit.size_bytes(name, 0) for name in ("ephemeral", "swap"))
+    traits = (words(visit, "required"), words(visit, "forbidden"))
     made = await visit.ask(
-        CreateFlavor(visit.text("new_name"), *sizes, words(visit, "required"), words(visit, "forbidden"))
+        CreateFlavor(visit.text("new_name"), *sizes, *traits, ephemeral_bytes=ephemeral, swap_bytes=swap)
     )
     return Done(f"Created flavor {made.name}")
 

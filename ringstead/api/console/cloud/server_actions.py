@@ -200,7 +200,7 @@ async def _image_form(intro: str, visit: Visit) -> Form:
     return Form([image, *await first_boot_fields(visit)], intro)
 
 
-_REBUILD: Final = partial(_image_form, "The root disk is replaced, and its data is lost. Addresses and volumes stay.")
+_REBUILD: Final = partial(_image_form, "The root disk and any ephemeral disk are erased. Addresses and volumes stay.")
 _RESCUE: Final = partial(_image_form, "The server restarts from this image, with its own disks attached.")
 
 

@@ -301,6 +301,7 @@ def _facts(visit: Visit, server: ServerDetails, status: ServerStatus) -> Block:
     machine: dict[str, Cell] = {
         "Flavor": f"{record.flavor} ({things.hardware(record.vcpus, record.memory_mib)})",
         "Root disk": "a volume" if record.boots_from_volume else Size(record.disk_bytes),
+        **{f"{kind.name.title()} disk": Size(size_bytes) for kind, size_bytes in record.flavor_disks.items()},
         HEADING: safety_fact(worst(server.disk_safety), named=len({disk.text for disk in server.disk_safety}) > 1),
         "Image": server.image or record.template,
         **{label: text for label, text in devices.items() if text},

@@ -77,7 +77,7 @@ def rename(session: Session, name: str, project: str, new_name: str) -> None:
 @firmware_option
 @_of_server
 def rebuild(session: Session, name: str, project: str, image: str | None, firmware: str | None, **options: Any) -> None:
-    """Reinstall a server. Everything on its root disk is lost; addresses, volumes, keys and user data stay."""
+    """Reinstall a server. Its root and ephemeral disks are erased; addresses, volumes, keys and user data stay."""
     from scheduler.records.types import Firmware
 
     first_boot = take_first_boot(session, project, options)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 import click
@@ -25,6 +26,15 @@ def flavor() -> None:
 @click.option("--memory", "memory_bytes", type=SIZE, required=True, metavar="SIZE", help="Such as 2G.")
 @click.option("--vcpus", type=int, required=True, help="Virtual processors.")
 @click.option("--disk", "disk_bytes", type=SIZE, required=True, metavar="SIZE", help="Such as 20G.")
+@click.option(
+    "--ephemeral",
+    "ephemeral_bytes",
+    type=SIZE,
+    default="0",
+    metavar="SIZE",
+    help="A second disk with ext4, in whole GiB.",
+)
+@click.option("--swap", "swap_bytes", type=SIZE, default="0", metavar="SIZE", help="A swap disk, such as 512M.")
 @click.option("--require", "required_traits", multiple=True, metavar="TRAIT", help="A trait that the host must have.")
 @click.option(
     "--forbid", "forbidden_traits", multiple=True, metavar="TRAIT", help="A trait that the host must not have."
@@ -38,6 +48,12 @@ def flavor_create(session: Session, name: str, memory_bytes: int, **wanted: Any)
     session.say(answer, f"flavor {name} is created")
 
 
+def disks_text(root_bytes: int, sizes: Mapping[str, Any]) -> str:
+    """Such as `20G + 1G swap`. `sizes` is a flavor, or a server's options."""
+    extra = ((sizes.get(f"{kind}_bytes"), kind) for kind in ("ephemeral", "swap"))
+    return " + ".join([short_size_text(root_bytes), *(f"{short_size_text(n)} {kind}" for n, kind in extra if n)])
+
+
 flavor_list = list_command(
     flavor,
     ListFlavors,
@@ -46,7 +62,7 @@ flavor_list = list_command(
         "NAME": "name",
         "VCPUS": "vcpus",
         "MEMORY": lambda each: f"{each['memory_mib']}M",
-        "DISK": lambda each: short_size_text(each["disk_bytes"]),
+        "DISK": lambda each: disks_text(each["disk_bytes"], each),
         "TRAITS": lambda each: " ".join(
             [*each["required_traits"], *(f"!{trait}" for trait in each["forbidden_traits"])]
         ),

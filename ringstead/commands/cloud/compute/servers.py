@@ -10,6 +10,7 @@ import click
 
 from ringstead.commands.cloud.compute.changes import CHANGE_COMMANDS, firmware_option, label_options
 from ringstead.commands.cloud.compute.first_boot import first_boot_options, take_first_boot_fields
+from ringstead.commands.cloud.compute.flavors import disks_text
 from ringstead.commands.cloud.compute.hardware import hardware_options, take_hardware
 from ringstead.commands.cloud.compute.nics import (
     addresses_text,
@@ -267,7 +268,7 @@ def show(found: Fields) -> Pairs:
         ("flavor", found["flavor"]),
         ("vCPUs", found["vcpus"]),
         ("memory", f"{found['memory_mib']}M"),
-        ("disk", short_size_text(found["disk_bytes"])),
+        ("disk", disks_text(found["disk_bytes"], found.get("options", {}))),
         ("image", found["image"]),
         ("template", found["template"]),
         ("firmware", found.get("firmware")),

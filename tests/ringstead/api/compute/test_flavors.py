@@ -67,3 +67,15 @@ async def test_specs_that_would_be_ignored_are_refused(demo: Demo) -> None:
         answer = await demo.root.post(specs, json={"extra_specs": {"fine": "yes", **bad}})
         assert answer.status_code == 400, bad
     assert await demo.call("GET", specs) == {"extra_specs": {}}
+
+
+async def test_swap_and_ephemeral_disks_read_back(demo: Demo) -> None:
+    """From the flavor and from its server, whose drive tells NoCloud where they are. Neither is a volume."""
+    key = await new_flavor(demo, swap="6", **{"OS-FLV-EXT-DATA:ephemeral": 1})
+    shown = (await demo.call("GET", f"{FLAVORS}/{key}", version="2.1"))["flavor"]
+    assert (shown["swap"], shown["OS-FLV-EXT-DATA:ephemeral"]) == (6, 1)
+    server = (await demo.call("GET", await demo.server(flavorRef=key)))["server"]
+    assert (server["status"], server["flavor"]["swap"], server["flavor"]["ephemeral"]) == ("ACTIVE", 6, 1)
+    assert server["os-extended-volumes:volumes_attached"] == []
+    aliases = b'{"ephemeral0": "/dev/disk/by-label/ephemeral0", "swap": "/dev/disk/by-label/swap0"}'
+    assert b'{"device_aliases": ' + aliases in demo.api.cloud.disk("web config drive")

@@ -1,0 +1,162 @@
+"""Swap and ephemeral disks in simulated XenAPI pools. tests/guests/test_flavor_disks.py has them in a real guest."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from scheduler.drivers.hypervisor import NextSr
+from scheduler.lifecycle.clones.request import NewClone
+from scheduler.lifecycle.servers.new_server import BlockDevice, NewServer
+from scheduler.records.types import ServerRecord, ServerState, TaskState
+from scheduler.requests import backups, images, server_changes, servers
+from scheduler.tasks.tools import Job, Outcome
+from scheduler.xen.verbs.changes import Changes
+from tests.scheduler.site import Site, running_site
+from tests.scheduler.xen.simulated import MIB
+from tests.support.task_actions import ACTION_NAMES, ACTIONS
+
+pytestmark = pytest.mark.slow
+
+GIB, WEB = 1 << 30, ("web", "demo")
+MARK_AT = 5 * MIB
+
+
+@pytest.fixture
+async def site(tmp_path: Path) -> AsyncIterator[Site]:
+    """With the flavors `roomy` and `larger`. Every action runs twice, as after a kill."""
+    async with running_site(tmp_path) as made:
+        await made.ask(images.CreateFlavor("roomy", 256, 1, 8 * MIB, ephemeral_bytes=GIB, swap_bytes=4 * MIB))
+        await made.ask(images.CreateFlavor("larger", 256, 1, 8 * MIB, ephemeral_bytes=2 * GIB, swap_bytes=8 * MIB))
+        actions = dict(ACTIONS)
+
+        async def twice(job: Job) -> Outcome:
+            action = actions[ACTION_NAMES[job.task.kind][job.task.stage]]
+            await action(job)
+            return await action(job)
+
+        with pytest.MonkeyPatch.context() as patch:
+            for kind in ("build", "resize", "rebuild"):
+                for name in ACTION_NAMES[kind].values():
+                    patch.setitem(ACTIONS, name, twice)
+            yield made
+        assert await made.leftovers() == []
+
+
+def files(site: Site, name: str) -> dict[str, Path]:
+    """The flavor's disks in a server's VM, by label."""
+    inside = {vbd["VDI"] for vbd in site.rows("VBD") if vbd["VM"] == site.vm(name).ref}
+    ids = {vdi.ref: vdi["other_config"]["ringstead-disk"] for vdi in site.rows("VDI") if vdi.ref in inside}
+    paths = {key.rpartition("-")[2]: f"{ref.removeprefix('OpaqueRef:')}.raw" for ref, key in ids.items()}
+    return {label: site.sim.folder / "disks" / paths[label] for label in ("ephemeral0", "swap0") if label in paths}
+
+
+def sizes(site: Site, name: str = "web") -> dict[str, int]:
+    """Their sizes, after checking that they are formatted, recorded and claimed."""
+    (server,), found = site.records(ServerRecord, name=name), {}
+    for label, path in files(site, name).items():
+        with path.open("rb") as file:
+            assert label.encode() in file.read(4096)
+        found[label] = path.stat().st_size
+    (claim,) = site.tools.claims.of(server.id)
+    claimed = {
+        each.disk_id.rpartition("-")[2]: each.size_bytes for each in claim.disks if each.disk_id != server.disk_id
+    }
+    assert found == claimed == {kind.value: size_bytes for kind, size_bytes in server.flavor_disks.items()}
+    return found
+
+
+def mark(site: Site) -> None:
+    with files(site, "web")["ephemeral0"].open("r+b") as file:
+        file.seek(MARK_AT)
+        file.write(b"mine")
+
+
+def is_marked(site: Site, name: str = "web") -> bool:
+    with files(site, name)["ephemeral0"].open("rb") as file:
+        file.seek(MARK_AT)
+        return file.read(4) == b"mine"
+
+
+async def test_only_a_rebuild_erases_the_ephemeral_disk(site: Site) -> None:
+    """It stays through a move and shelving, and grows in a resize. The deletion leaves no disk."""
+    await site.server("web", flavor="roomy")
+    assert sizes(site) == {"ephemeral0": GIB, "swap0": 4 * MIB}
+    mark(site)
+    await site.do(servers.MigrateServer(*WEB))
+    for request in (server_changes.ShelveServer, servers.OffloadServer, servers.UnshelveServer):
+        await site.do(request(*WEB))
+    await site.do(server_changes.ResizeServer(*WEB, "larger", revertible=True))
+    assert (sizes(site), is_marked(site)) == ({"ephemeral0": 2 * GIB, "swap0": 8 * MIB}, True)
+    await site.do(server_changes.RevertResize(*WEB))
+    assert (sizes(site), is_marked(site)) == ({"ephemeral0": 2 * GIB, "swap0": 4 * MIB}, True)
+    await site.do(server_changes.ResizeServer(*WEB, "small"))
+    assert (sizes(site), is_marked(site)) == ({"ephemeral0": 2 * GIB}, True)
+    await site.do(server_changes.RebuildServer(*WEB))
+    assert (sizes(site), is_marked(site)) == ({"ephemeral0": 2 * GIB}, False)
+    await site.do(servers.DeleteServer(*WEB))
+    assert [vdi["name_label"] for vdi in site.rows("VDI") if vdi["name_label"].startswith("web")] == []
+
+
+@pytest.mark.parametrize("flavor", ["small", "roomy"])
+async def test_a_server_that_boots_from_a_volume_has_them_too(site: Site, flavor: str) -> None:
+    """From its build, or from a resize."""
+    await site.server("web", flavor=flavor, image="", block_devices=[BlockDevice(image="debian", boot=True)])
+    assert len(sizes(site)) == 2 * (flavor == "roomy")
+    await site.do(server_changes.ResizeServer(*WEB, "larger"))
+    await site.do(servers.MigrateServer(*WEB))
+    assert sizes(site) == {"ephemeral0": 2 * GIB, "swap0": 8 * MIB}
+
+
+async def test_backups_and_clones_leave_them_out(site: Site) -> None:
+    """The new servers get empty ones, and a restore in place keeps the server's."""
+    await site.server("web", flavor="roomy")
+    mark(site)
+    assert [each.name for each in (await site.backup("saved", server="web")).disks] == ["root"]
+    await site.do(backups.RestoreNewServer("saved", "demo", "copy"))
+    task = await site.do(servers.CloneServer(*WEB, NewClone("twin")))
+    assert "server twin lacks the files on the ephemeral disk" in task.data.notices
+    await site.do(backups.RestoreIntoServer("saved", "demo", "web"))
+    for name in ("web", "copy", "twin"):
+        assert (sizes(site, name), is_marked(site, name)) == ({"ephemeral0": GIB, "swap0": 4 * MIB}, name == "web")
+
+
+async def test_a_snapshot_has_them(site: Site) -> None:
+    """While it exists, no resize changes the set of disks."""
+    await site.server("web", flavor="roomy")
+    await site.do(servers.SnapshotServer(*WEB, "before"))
+    mark(site)
+    assert "has snapshots" in await site.refused(server_changes.ResizeServer(*WEB, "small"))
+    await site.do(servers.RevertServer(*WEB, "before"))
+    assert (sizes(site), is_marked(site)) == ({"ephemeral0": GIB, "swap0": 4 * MIB}, False)
+
+
+async def test_a_failed_resize_gives_the_swap_disk_back(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The server runs again, and claims what it has."""
+    await site.ask(images.CreateFlavor("swapping", 256, 1, 8 * MIB, swap_bytes=2 * MIB))
+    await site.server("web", flavor="swapping")
+    make_disk = Changes.make_disk
+
+    async def only_small(self: Changes, server_id: str, spec, progress) -> None:
+        if spec.size_bytes > 2 * MIB:
+            raise NextSr("the storage is full")
+        await make_disk(self, server_id, spec, progress)
+
+    monkeypatch.setattr(Changes, "make_disk", only_small)
+    assert (await site.attempt(server_changes.ResizeServer(*WEB, "roomy"))).state is TaskState.FAILED
+    assert (sizes(site), site.records(ServerRecord)[0].state) == ({"swap0": 2 * MIB}, ServerState.ACTIVE)
+
+
+async def test_they_need_room(site: Site) -> None:
+    """A build and a resize are refused if no storage can take them. So are sizes that no disk can have."""
+    await site.ask(images.CreateFlavor("vast", 256, 1, 8 * MIB, ephemeral_bytes=2000 * GIB, swap_bytes=2000 * GIB))
+    await site.server("web")
+    assert "keeps its size" in await site.refused(server_changes.ResizeServer(*WEB, "vast"))
+    assert await site.refused(servers.CreateServer(NewServer("big", "demo", "vast", "debian")))
+    assert (sizes(site), len(site.records(ServerRecord))) == ({}, 1)
+    for bad in ({"ephemeral_bytes": MIB}, {"swap_bytes": 1}, {"swap_bytes": -MIB}, {"ephemeral_bytes": 1 << 50}):
+        assert "disk" in await site.refused(images.CreateFlavor("bad", 256, 1, 0, **bad))
+    vars(site.tools)["has_format_4"] = lambda: False
+    assert "upgrade finish" in await site.refused(images.CreateFlavor("early", 256, 1, 0, swap_bytes=MIB))
