@@ -117,7 +117,10 @@ class Fetcher:
         conditions = (
             Conditions(imported=info.timestamp) if info.version else Conditions(if_none_match=("*",), imported=0)
         )
-        storage = await imported_storage(self._store.policies, found.storage_class)
+        storage = None
+        if found.storage_class:
+            bucket = await self._store.settings(found.target.account, found.target.container)
+            storage = await imported_storage(self._store, bucket, found.storage_class)
         request = PutObjectRequest(info.content_type, info.metadata, conditions, storage=storage)
         if found.client.source.keep_encryption:
             request = replace(request, encryption=found.encryption)

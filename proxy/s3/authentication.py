@@ -25,6 +25,7 @@ from proxy.s3.facts import Claim
 from proxy.s3.request.names import host_bucket
 from proxy.s3.settings import S3Settings
 from proxy.s3.signature import sigv2, sigv4
+from proxy.s3.signature.sigv4_claim import checked_payload
 from proxy.store.streams import EMPTY_BODY
 
 TOKEN = b"x-amz-security-token"
@@ -96,6 +97,8 @@ class Authenticator:
             )
             if request.method in _BODILESS:
                 return Call(request, user, operation, bucket, key, parameters, EMPTY_BODY, headers, claim)
+            if claim.expires_s is not None:
+                checked_payload(claim.payload)
             payload = self._payload(request, headers, operation, claim.payload, signing, claim.access_key)
         elif sigv2.has_claim(query, headers):
             verified = old_claim = sigv2.parse_claim(query, headers)
@@ -110,6 +113,8 @@ class Authenticator:
                 self._now_us() / 1_000_000,
                 host_bucket(headers.get(b"host"), self._suffixes),
             )
+            if request.method in _BODILESS:
+                return Call(request, user, operation, bucket, key, parameters, EMPTY_BODY, headers, old_claim)
             payload = self._payload(request, headers, operation, sigv4.UNSIGNED, None, old_claim.access_key)
         elif operation in _OPEN:
             if any(name.startswith("response-") for name in parameters):

@@ -19,6 +19,7 @@ from proxy.access.operations import NEEDS
 from proxy.access.side_permissions import authorize_sides
 from proxy.http.dates import SECOND_US, http_date
 from proxy.http.message import HeaderList, Response
+from proxy.identity.profiles import DEFAULT_DOMAIN
 from proxy.store.bucket_settings.cors import swift_changes, swift_metadata
 from proxy.store.bucket_settings.settings import READ_ACL, WRITE_ACL, versioning_of
 from proxy.store.bucket_settings.websites import WEB_PREFIX, web_header_changes, with_web_headers
@@ -37,6 +38,7 @@ from proxy.store.model import (
     NoSuchObject,
     Unavailable,
 )
+from proxy.store.names import project_of
 from proxy.store.storage_classes.policy_table import name_of
 from proxy.swift.call import Call, Service, authorized
 from proxy.swift.callers import account_acl_changes
@@ -72,8 +74,7 @@ async def get_account(service: Service, call: Call) -> Response:
         return await service.store.list_containers(call.account, query)
 
     listing = await _with_own_account(service, call, list_containers)
-    headers = _account_headers(listing.account, owner=call.sees_secrets)
-    headers += await policy_headers(service, call.account, listing.account)
+    headers = await _account_headers(service, call, listing.account)
     items = (
         listing.items if media_type == TEXT else await containers_with_versions(service.store, call.account, listing)
     )
@@ -87,7 +88,7 @@ async def head_account(service: Service, call: Call) -> Response:
         return await service.store.head_account(call.account)
 
     info = await _with_own_account(service, call, head)
-    headers = _account_headers(info, owner=call.sees_secrets) + await policy_headers(service, call.account, info)
+    headers = await _account_headers(service, call, info)
     return Response(204, format_headers(call, chosen_format(call)) + headers)
 
 
@@ -150,7 +151,7 @@ async def _with_own_account(service: Service, call: Call, ask: Callable[[], Awai
         return await ask()
 
 
-def _account_headers(info: AccountInfo, *, owner: bool) -> HeaderList:
+async def _account_headers(service: Service, call: Call, info: AccountInfo) -> HeaderList:
     headers: HeaderList = [
         (b"X-Account-Container-Count", b"%d" % info.container_count),
         (b"X-Account-Object-Count", b"%d" % info.object_count),
@@ -159,10 +160,15 @@ def _account_headers(info: AccountInfo, *, owner: bool) -> HeaderList:
         (b"Accept-Ranges", b"bytes"),
     ]
     headers += account_quota_headers(info.metadata)
-    add_catalog_headers(headers, info.metadata, b"X-Account-Meta-", owner=owner)
+    add_catalog_headers(headers, info.metadata, b"X-Account-Meta-", owner=call.sees_secrets)
     if info.consistency.degraded:
         headers.append(DEGRADED)
-    return headers
+    else:  # in an outage the listing must not wait for the registry
+        with suppress(Unavailable):
+            domain = (await service.identity.registry()).project(project_of(call.account)).domain
+            if domain != DEFAULT_DOMAIN:
+                headers.append((b"X-Account-Project-Domain-Id", domain.encode()))
+    return headers + await policy_headers(service, call.account, info)
 
 
 # ------------------------------------------------------------------------------------------------------------ containers

@@ -93,11 +93,15 @@ class SwiftSettings:
             raise ValueError("names and listings can't be longer than the object model has them")
 
 
+SWIFT_VERSION = "2.38.3"
+"""The release of Swift that tests/differential compares us with. Clients find features by this number."""
+
+
 def info_document(settings: SwiftSettings, version: str, policies: PolicyTable | None = None) -> dict[str, Any]:
     """What GET /info answers: what there is, and nothing that there is not."""
     document: dict[str, Any] = {
         "swift": {
-            "version": version,
+            "version": SWIFT_VERSION,
             "max_file_size": settings.file_size_bytes_max,
             "max_meta_count": settings.meta_count_max,
             "max_meta_name_length": settings.meta_name_bytes_max,

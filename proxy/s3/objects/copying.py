@@ -156,7 +156,7 @@ class Copying:
         )
         conditions = write_conditions(headers)
         encryption = wanted_encryption(headers)
-        storage = await requested_storage(self._store.policies, headers)
+        storage = await requested_storage(self._store, call.settings, headers)
         account, opened, is_link = await self._open_source(call, source)
         if not replace_tags:
             await self._check_copied_tags(call, opened)

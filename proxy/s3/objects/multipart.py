@@ -85,7 +85,7 @@ class Multipart:
         content_type, metadata = object_metadata(call.headers)
         metadata |= lock_metadata(call.settings, call.headers, self._store.now_us)
         metadata |= await self._acls.of_object(call.user, call.settings, call.headers)
-        storage = await requested_storage(self._store.policies, call.headers)
+        storage = await requested_storage(self._store, call.settings, call.headers)
         algorithm, checksum_type = chosen_checksum(call.headers)
         if algorithm:
             metadata |= {ALGORITHM: algorithm, CHECKSUM_TYPE: checksum_type}

@@ -254,7 +254,7 @@ class Objects:
             call.content_md5,
             call.late_metadata,
             wanted_encryption(headers),
-            storage=await requested_storage(self._store.policies, headers) if STORAGE_CLASS in headers else None,
+            storage=await requested_storage(self._store, call.settings, headers) if STORAGE_CLASS in headers else None,
             ciphertext=call.replica.ciphertext,
         )
         if call.request.in_cohort:

@@ -114,7 +114,7 @@ class Posting:
         request.account = settings.account
         locks = lock_metadata(settings, headers, self._store.now_us)
         acl = await self._acls.of_object(user, settings, headers)
-        storage = await requested_storage(self._store.policies, headers)
+        storage = await requested_storage(self._store, settings, headers)
         put = replace(
             put, metadata={**put.metadata, **locks, **acl}, encryption=wanted_encryption(headers), storage=storage
         )

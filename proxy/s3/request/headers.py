@@ -30,6 +30,7 @@ from proxy.s3.request.replicas import STATUS_HEADER
 from proxy.s3.request.tags import pack_tags, parse_tag_header, unpack_tags
 from proxy.s3.settings import USER_METADATA_BYTES_MAX
 from proxy.store.bucket_settings.lifecycle import Candidate, Rules, Tags, ending
+from proxy.store.bucket_settings.lifecycle_transitions import ARCHIVES
 from proxy.store.bucket_settings.object_lock import LEGAL_HOLD, RETENTION
 from proxy.store.model import REDIRECT as REDIRECT
 from proxy.store.model import TAGGING as TAGGING
@@ -143,6 +144,8 @@ def object_headers(info: ObjectInfo, with_checksums: bool) -> HeaderList:
         headers.append((VERSION_ID, info.version.encode()))
     if info.storage.storage_class:
         headers.append((STORAGE_CLASS, info.storage.storage_class.encode()))
+        if info.storage.storage_class in ARCHIVES:  # without this, clients take it for unreadable
+            headers.append((b"x-amz-restore", b'ongoing-request="false"'))
     return headers
 
 

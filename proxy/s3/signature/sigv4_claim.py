@@ -65,7 +65,10 @@ class Claim:
     signed_s: int
     """The time of signing, in seconds since 1970."""
     payload: str
-    """What was signed for the body: one of `PAYLOAD_KINDS`, or the SHA-256 of it in hexadecimal digits."""
+    """What was signed for the body: one of `PAYLOAD_KINDS`, or the SHA-256 of it in hexadecimal digits.
+
+    A presigned URL may sign any text, which `checked_payload` refuses if there is a body.
+    """
     expires_s: int | None
     """How long a presigned request is valid; None for a header's signature."""
     service: str = "s3"
@@ -259,10 +262,11 @@ def _payload_of_headers(headers: Mapping[bytes, bytes]) -> str:
     given = headers.get(b"x-amz-content-sha256")
     if given is None:
         raise S3Error("InvalidRequest", "Missing required header for this request: x-amz-content-sha256")
-    return _checked_payload(given.decode("latin-1"))
+    return checked_payload(given.decode("latin-1"))
 
 
-def _checked_payload(payload: str) -> str:
+def checked_payload(payload: str) -> str:
+    """The same text. Raises `S3Error` unless it is one of `PAYLOAD_KINDS` or a SHA-256."""
     if payload in PAYLOAD_KINDS or _SHA256_HEX.fullmatch(payload):
         return payload
     raise S3Error(
@@ -308,7 +312,7 @@ def _claim_of_query(query: bytes, headers: Mapping[bytes, bytes], service: str) 
         payload = headers.get(b"x-amz-content-sha256", payload)
     return Claim(
         access_key, date, region, signed_headers, values[b"X-Amz-Signature"],
-        amz_date, signed_s, UNSIGNED if payload is None else _checked_payload(payload.decode("latin-1")),
+        amz_date, signed_s, UNSIGNED if payload is None else payload.decode("latin-1"),
         _parse_expires(values[b"X-Amz-Expires"]), service,
     )  # fmt: skip
 

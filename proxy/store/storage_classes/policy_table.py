@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from proxy.store.bucket_settings.lifecycle_transitions import ARCHIVES
 from proxy.store.model import NoSuchPolicy, PolicyRefused, Unavailable
 from proxy.store.policies.policy import STANDARD as STANDARD
 from proxy.store.policies.policy import StoragePolicy, pack_policy, unpack_policy
@@ -125,6 +126,15 @@ class PolicyTable:
 def name_of(policy: StoragePolicy | None) -> str:
     """What users call a policy."""
     return BUILT_IN if policy is None else policy.name
+
+
+def class_warning(storage_class: str) -> str:
+    """What an operator should know about a policy's class; empty if nothing."""
+    if storage_class not in ARCHIVES:
+        return ""
+    return (
+        f"`aws s3 sync` and s5cmd skip objects in {storage_class}, although they are readable. GLACIER_IR avoids that."
+    )
 
 
 def pack_table(table: PolicyTable) -> bytes:

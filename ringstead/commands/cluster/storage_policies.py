@@ -61,6 +61,7 @@ def create(
 ) -> None:
     """Create a policy. It can't be changed afterwards."""
     from proxy.store.policies.policy import StoragePolicy
+    from proxy.store.storage_classes.policy_table import class_warning
     from ring.layout_checks import survives_a_zone
     from ring.layouts import Layout
 
@@ -86,6 +87,8 @@ def create(
         click.echo(f"To use it: ringstead bucket create BUCKET --project PROJECT --policy {name}")
     if made["storage_class"]:
         click.echo(f"S3 clients choose it for an object with the storage class {made['storage_class']}.")
+        if warning := class_warning(made["storage_class"]):
+            click.echo(f"Warning: {warning}")
 
 
 @storage_policy.command(name="list")

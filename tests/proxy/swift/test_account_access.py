@@ -12,6 +12,7 @@ from proxy.access.authorization import Action, Refused, Resource, Who, authorize
 from proxy.identity.members import Members
 from proxy.identity.profiles import ProjectRole
 from proxy.identity.projects import Projects
+from proxy.identity.registry import Project
 from proxy.identity.user_store import UserStore
 from proxy.identity.users import Conflict, IamPrincipal, InvalidUser, User, UserRecord
 from proxy.s3.access import BucketAccess
@@ -207,3 +208,14 @@ async def test_a_service_account_lasts_as_long_as_its_project(cloud: Cloud) -> N
     assert (await cloud.ask("DELETE", f"{account}/c")).status == 204
     await Projects(cloud.identity).delete("art")
     assert (await cloud.ask("GET", account)).status == 403
+
+
+async def test_an_account_names_its_domain(cloud: Cloud) -> None:
+    """Unless that is the default domain."""
+    projects, header = Projects(cloud.identity), "x-account-project-domain-id"
+    domain = await projects.create_domain("campus")
+    await projects.create(Project("physics", domain=domain.id))
+    await add(cloud, "physics", "lise", ProjectRole.ADMIN)
+    for method in ("GET", "HEAD"):
+        assert (await cloud.ask(method, "/v1/AUTH_physics", by="lise")).headers[header] == domain.id
+        assert header not in (await cloud.ask(method, SCIENCE)).headers

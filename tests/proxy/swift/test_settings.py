@@ -18,7 +18,7 @@ def test_what_is_announced_is_what_is_enforced() -> None:
     assert document["swift"]["container_listing_limit"] == 13
     assert document["slo"]["max_manifest_segments"] == 9
     assert document["bulk_delete"]["max_deletes_per_request"] == 11
-    assert document["swift"]["version"] == "1.2"
+    assert (document["swift"]["version"], document["ringstead"]["version"]) == ("2.38.3", "1.2")
     assert "tempurl" not in document
     assert "tempurl" in info_document(SwiftSettings(), "1")
 

@@ -11,7 +11,7 @@ import trio
 
 from proxy.store.model import NoSuchPolicy, PolicyRefused
 from proxy.store.policies.policy import StoragePolicy
-from proxy.store.storage_classes.policy_table import STORAGE_CLASSES, PolicyTable, name_of
+from proxy.store.storage_classes.policy_table import STORAGE_CLASSES, PolicyTable, class_warning, name_of
 from ring.layout_checks import survives_a_zone
 from ring.layout_plan import Assessment, LayoutPlan, plan_layouts, ring_layout
 from ring.layouts import Layout
@@ -166,7 +166,7 @@ async def create(visit: Visit) -> Done:
         await visit.backend.store.policies.create(
             StoragePolicy(name, layout, zone_safe), storage_class, default=visit.flag("default")
         )
-    return Done(f"Created the storage policy {name}")
+    return Done(". ".join(filter(None, (f"Created the storage policy {name}", class_warning(storage_class)))))
 
 
 @routes.action(f"{PATH}/default", "Use for new buckets", ADMIN)

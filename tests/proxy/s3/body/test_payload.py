@@ -220,7 +220,10 @@ async def test_bad_trailers(pool: HashPool, trailers: bytes, code: str) -> None:
     [
         (UNSIGNED, {b"content-md5": b"nonsense"}, "InvalidDigest"),
         (UNSIGNED, {b"content-md5": b"AAAA"}, "InvalidDigest"),
-        (UNSIGNED, {b"x-amz-checksum-crc32": b"AAAA"}, "BadDigest"),
+        (UNSIGNED, {b"x-amz-checksum-crc32": b"AAAA"}, "InvalidRequest"),
+        (UNSIGNED, {b"x-amz-checksum-crc32": b"cbf43926"}, "InvalidRequest"),
+        (UNSIGNED, {b"x-amz-checksum-crc32": b"no base64"}, "InvalidRequest"),
+        (UNSIGNED, {b"x-amz-checksum-crc32": b"AAA"}, "BadDigest"),
         (UNSIGNED, {b"x-amz-checksum-crc33": b"AAAAAA=="}, "InvalidRequest"),
         (UNSIGNED, {b"x-amz-checksum-crc32": b"AAAAAA==", b"x-amz-checksum-crc32c": b"AAAAAA=="}, "InvalidRequest"),
         (UNSIGNED, {b"x-amz-sdk-checksum-algorithm": b"CRC32"}, "InvalidRequest"),

@@ -109,6 +109,30 @@ async def test_a_class_without_a_policy_is_refused(world: S3World, name: str) ->
     assert (await ask(world, "HEAD /key")).status == 404
 
 
+async def test_reduced_redundancy_needs_no_policy(world: S3World) -> None:
+    """Every kind of write keeps the class and uses the bucket's policy, until a policy has the class."""
+    reduced = {CLASS: "REDUCED_REDUNDANCY"}
+    await ask(world, "PUT /put", reduced, OTHER)
+    await ask(world, "PUT /copy", source("bucket/put", {}) | reduced)
+    await ask(world, "PUT /imported", {IMPORT: "object", **reduced}, OTHER)
+    await post(world.main, {"key": "form", **reduced, **sign_v4(world.main, policy(reduced))}, OTHER)
+    upload_id = await begin(world.main, headers=reduced)
+    await finish(world.main, upload_id, [(1, await send(world.main, upload_id, 1, OTHER))])
+    for key in ("put", "copy", "imported", "form", "key"):
+        assert (await shown_class(world, key), await layouts(world, key)) == (reduced[CLASS], [CODED.layout]), key
+    await world.store.policies.create(StoragePolicy("thin", Layout(2, 1)), reduced[CLASS])
+    await ask(world, "PUT /put", reduced, OTHER)
+    assert await layouts(world, "put") == [Layout(2, 1)]
+
+
+async def test_an_archived_object_reads_as_restored(world: S3World) -> None:
+    """`aws s3 cp` skips it otherwise."""
+    await ask(world, "PUT /cold", AS_COLD, b"x")
+    await ask(world, "PUT /warm", {CLASS: "REDUCED_REDUNDANCY"}, b"x")
+    assert (await ask(world, "HEAD /cold")).headers["x-amz-restore"] == 'ongoing-request="false"'
+    assert "x-amz-restore" not in (await ask(world, "HEAD /warm")).headers
+
+
 async def test_a_new_class_works_at_once(world: S3World) -> None:
     """A proxy does not refuse it on the word of its cache."""
     assert (await ask(world, "PUT /key", {CLASS: "STANDARD_IA"})).status == 400

@@ -97,6 +97,25 @@ async def test_the_checksum_of_no_body_says_nothing(world: S3World, signer: Sign
     assert (await send(main, "PUT", url, b"")).status == 200
 
 
+@pytest.mark.parametrize("version", [2, 4])
+async def test_a_malformed_payload_hash_matters_only_with_a_body(world: S3World, version: int) -> None:
+    """A presigned read ignores it, and a write is refused."""
+    main, sent = world.main, {"x-amz-content-sha256": "invalid"}
+
+    def target(method: str) -> str:
+        if version == 2:
+            return version_2(main, method, "/bucket/a", sent)
+        request = AWSRequest(method, "http://localhost/bucket/a", sent)
+        signer = S3SigV4QueryAuth(main.credentials, "s3", "us-east-1", expires=60)
+        signer.payload = lambda _: "invalid"
+        signer.add_auth(request)
+        return request.url.removeprefix("http://localhost")
+
+    assert (await send(main, "PUT", version_4(main, "PUT", "/bucket/a", {}), b"x")).status == 200
+    assert (await send(main, "PUT", target("PUT"), b"y", sent)).code == "InvalidArgument"
+    assert (await send(main, "GET", target("GET"), headers=sent)).body == b"x"
+
+
 async def test_a_signed_checksum_is_checked(world: S3World) -> None:
     """Whoever signs the checksum of a body gets that body or an error, with every algorithm."""
     main = world.main

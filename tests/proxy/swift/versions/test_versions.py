@@ -55,6 +55,16 @@ async def test_both_apis_name_the_same_versions(cloud: Cloud) -> None:
     assert (await cloud.ask("HEAD", "c")).headers["x-versions-enabled"] == "False"
 
 
+@pytest.mark.parametrize("method", ["GET", "HEAD"])
+async def test_a_part_beyond_the_last_names_the_version(cloud: Cloud, method: str) -> None:
+    """With `version-id` and without."""
+    await put(cloud, b"1", name="piece")
+    version = (await cloud.put("c/o?multipart-manifest=put", b'[{"path": "/c/piece"}]')).headers[ID]
+    for query in ("", f"&version-id={version}"):
+        answer = await cloud.ask(method, f"c/o?part-number=2{query}")
+        assert (answer.status, answer.headers[ID]) == (416, version)
+
+
 async def test_racing_writes_all_get_ids(cloud: Cloud) -> None:
     """Each names its own body."""
     written: dict[str, bytes] = {}

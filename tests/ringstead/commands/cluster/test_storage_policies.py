@@ -33,6 +33,8 @@ def test_from_the_plan_to_a_coded_bucket(make_cluster: ClusterFactory) -> None:
     assert "--force" in run("storage-policy create thin --ec 5+1").error
     assert not answer("storage-policy create thin --ec 5+1 --force --storage-class ONEZONE_IA")["zone_safe"]
     assert answer("storage-policy show THIN")["survives"] == {"devices": 1, "nodes": 0, "zones": 0}
+    assert "skip objects in GLACIER" in run("storage-policy create ice --replicas 3 --storage-class glacier").out
+    answer("storage-policy delete ice")
     answer("bucket create after --project admin")
     answer("bucket create chosen --project admin --policy thin")
     answer("bucket storage-policy before thin")
