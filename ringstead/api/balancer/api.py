@@ -10,6 +10,7 @@ from ringstead.api.core.discovery import routes_beside
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered
 from ringstead.api.core.routes import Api, Routes, Rule
+from ringstead.api.network.lists import selected
 from scheduler.networks.balancers.rules import PROVIDERS
 from scheduler.requests.answers.projects import NetworkQuota
 from scheduler.requests.projects import SetNetworkQuota, ShowNetworkQuota
@@ -64,7 +65,7 @@ async def list_amphorae(call: Call) -> Json:
 @routes.get("/providers", Rule.READER)
 async def list_providers(call: Call) -> Json:
     providers = ({"name": name, "description": "HAProxy and nftables on the hosts"} for name in PROVIDERS)
-    return {"providers": filtered(call, providers, "name")}
+    return {"providers": [selected(call, each) for each in filtered(call, providers, "name", "description")]}
 
 
 def _add_empty_list(path: str, *names: str) -> None:

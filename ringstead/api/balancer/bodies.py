@@ -5,6 +5,7 @@ Each kind of part has a table from Octavia's field to the setting. In a table's 
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Mapping
 from dataclasses import fields, replace
 from functools import partial
@@ -41,6 +42,12 @@ from scheduler.requests.answers.octavia import (
 def _headers(body: Fields, name: str) -> tuple[str, ...]:
     wanted = body.part(name)
     return tuple(header for header in wanted.values if wanted.flag(header))
+
+
+def _written_headers(body: Fields) -> tuple[tuple[str, str], ...]:
+    written = body.part("insert_headers", required=False).values
+    names = Fields({"insert_headers": list(written)}).texts("insert_headers")
+    return tuple((name, each if isinstance(each := written[name], str) else json.dumps(each)) for name in names)
 
 
 def _http_version(body: Fields, name: str) -> str:
@@ -84,6 +91,7 @@ def listener_settings(body: Fields, *more: str) -> ListenerSettings:
     references = ("default_pool_id", "default_tls_container_ref", "sni_container_refs")
     return ListenerSettings(
         **_given(body, ListenerRecord, LISTENER, LISTENER_FIXED, *references, *more),
+        written_headers=_written_headers(body) or None,
         member_pool=given_text(body, "default_pool_id"),
         certificate=given_text(body, "default_tls_container_ref"),
         sni_certificates=body.texts("sni_container_refs") if "sni_container_refs" in body else None,

@@ -74,9 +74,10 @@ class Kind(Generic[R]):
         return {self.noun: selected(call, self.view(found.details, found.record))}
 
     async def listing(self, call: Call) -> Json:
-        """One page. Clients filter by the parents' IDs, under names that no item shows."""
+        """One page, oldest first. Clients filter by the parents' IDs, under names that no item shows."""
         name, items, hidden = f"{self.noun}s", [], set[str]()
-        for each in await self.all(call, call.request.path_params.get("pool", "")):
+        found = await self.all(call, call.request.path_params.get("pool", ""))
+        for each in sorted(found, key=lambda each: each.record.created_s):
             if _is_in_path(call, each.record):
                 item = self.view(each.details, each.record)
                 parents = _parents(each, item)

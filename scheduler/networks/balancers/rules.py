@@ -26,6 +26,8 @@ CERTIFICATES_MAX: Final = 100
 """These four are for one load balancer. A certificate counts once for each listener that has it."""
 CIDRS_MAX: Final = 500
 """The CIDRs for one listener."""
+WRITTEN_HEADERS_MAX: Final = 20
+"""Octavia knows eleven."""
 PROVIDERS: Final = ("amphora", "octavia")
 """The names that clients have for Octavia's HAProxy driver. cloud-provider-openstack always sends one."""
 
@@ -93,14 +95,14 @@ def _check_listener(configuration: Configuration, listener: ListenerRecord) -> N
     check_choice("listener protocol", protocol, network_plan.ListenerProtocol)
     for header in listener.headers:
         check_choice("header", header, network_plan.ForwardedHeader)
+    if len(listener.written_headers) > WRITTEN_HEADERS_MAX:
+        raise RequestError(f"a listener names at most {WRITTEN_HEADERS_MAX} headers")
     if listener.headers and protocol not in HTTP_LISTENERS:
         raise RequestError("only HTTP and TERMINATED_HTTPS listeners can insert headers")
     if bool(listener.certificates) != (protocol == "TERMINATED_HTTPS"):
         raise RequestError("a TERMINATED_HTTPS listener needs a certificate, and no other listener takes one")
     if listener.connections_max < -1:
         raise RequestError("a connection limit is a positive number, or -1 for none")
-    if protocol == "UDP" and listener.connections_max > 0:
-        raise RequestError("a UDP listener has no connections to limit")
     if len(listener.allowed_cidrs) > CIDRS_MAX:
         raise RequestError(f"a listener has at most {CIDRS_MAX} allowed CIDRs")
     for cidr in listener.allowed_cidrs:
@@ -115,7 +117,9 @@ def _check_pool(configuration: Configuration, pool: MemberPoolRecord) -> None:
     check_choice("algorithm", pool.algorithm, network_plan.Algorithm)
     check_choice("session persistence", pool.persistence, network_plan.Persistence)
     if (pool.protocol, pool.algorithm) == ("UDP", "LEAST_CONNECTIONS"):
-        raise RequestError("a UDP pool has no connections to count; use ROUND_ROBIN, SOURCE_IP or SOURCE_IP_PORT")
+        raise RequestError(
+            "LEAST_CONNECTIONS is not supported for UDP pools; use ROUND_ROBIN, SOURCE_IP or SOURCE_IP_PORT"
+        )
     if bool(pool.cookie) != (pool.persistence == "APP_COOKIE"):
         raise RequestError("the session persistence APP_COOKIE needs a cookie name, and no other takes one")
     sees_http = all(each.protocol in HTTP_LISTENERS for each in configuration.listeners_of(pool.id))

@@ -26,7 +26,7 @@ class Operating(Enum):
 
     ONLINE = "ONLINE"
     OFFLINE = "OFFLINE"
-    """It is disabled or unused, no host runs it, or it is a member that was not checked yet."""
+    """It is disabled, no host runs it, it belongs to no listener, or it is a member that was not checked yet."""
     DEGRADED = "DEGRADED"
     """Some members fail their checks."""
     ERROR = "ERROR"
@@ -47,7 +47,7 @@ def operating_states(configuration: Configuration, checked: Mapping[str, bool] |
         members, monitor = live.members_of(pool.id), live.monitor_of(pool.id)
         states |= {each.id: _of_member(each, checked, is_monitored=monitor is not None) for each in members}
         states[pool.id] = _combined(states[each.id] for each in members)
-    states |= {each.id: Operating.ONLINE for each in live.monitors}
+    states |= {each.id: Operating.ONLINE for each in configuration.monitors if each.enabled}
     states |= {each.id: states.get(each.pool_id, Operating.ONLINE) for each in live.listeners}
     states[record.id] = _combined(states[each.id] for each in live.pools)
     return states

@@ -113,9 +113,11 @@ class ListenerSettings(Settings):
     allowed_cidrs: tuple[str, ...] | None = None
     connections_max: int | None = None
     headers: tuple[str, ...] | None = None
+    written_headers: tuple[tuple[str, str], ...] | None = None
     client_timeout_ms: int | None = None
     connect_timeout_ms: int | None = None
     member_timeout_ms: int | None = None
+    inspect_timeout_ms: int | None = None
     certificate: str | None = None
     sni_certificates: tuple[str, ...] | None = None
 

@@ -166,7 +166,8 @@ class Editor:
         if settings.allowed_cidrs:
             cidrs = dict.fromkeys(str(parse_cidr(each)) for each in settings.allowed_cidrs)
             settings = replace(settings, allowed_cidrs=tuple(cidrs))
-        if settings.headers:
+        if settings.headers is not None:
+            listener = replace(listener, written_headers=())
             settings = replace(settings, headers=tuple(sorted({each.title() for each in settings.headers})))
         default, others = listener.certificates[:1], listener.certificates[1:]
         if settings.certificate is not None:

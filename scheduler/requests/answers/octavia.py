@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from scheduler.networks.balancers.rules import HTTP_CHECKS
-from scheduler.networks.balancers.status import COUNTERS
+from scheduler.networks.balancers.status import COUNTERS, Provisioning
 from scheduler.public_names import time_z
 from scheduler.records.balancers import (
     BalancerRecord,
@@ -36,6 +36,7 @@ LISTENER: Final[Table] = {
     "timeout_client_data": "client_timeout_ms",
     "timeout_member_connect": "connect_timeout_ms",
     "timeout_member_data": "member_timeout_ms",
+    "timeout_tcp_inspect": "inspect_timeout_ms",
 }
 POOL: Final[Table] = {**COMMON, "lb_algorithm": "algorithm"}
 MEMBER: Final[Table] = {
@@ -73,7 +74,6 @@ LISTENER_FIXED: Final[Mapping[str, object]] = {
     "hsts_include_subdomains": False,
     "hsts_preload": False,
     "l7policies": [],
-    "timeout_tcp_inspect": 0,
 }
 POOL_FIXED: Final[Mapping[str, object]] = {
     **_TLS_FIXED,
@@ -100,12 +100,13 @@ def _common(details: BalancerDetails, record: Common, table: Table) -> Json:
     values = {name: getattr(record, field) for name, field in table.items()}
     if isinstance(record, MemberRecord | MonitorRecord):  # Octavia's have no description
         values["ringstead:description"] = values.pop("description")
+    first_run_s = 0 if details.provisioning is Provisioning.PENDING_CREATE else record.created_s
     return {
         **_status(details, record),
         **{name: list(value) if isinstance(value, tuple) else value for name, value in values.items()},
         **owned_by(details.record.project),
         "created_at": time_text(record.created_s),
-        "updated_at": time_text(record.updated_s),
+        "updated_at": time_text(record.updated_s or first_run_s),  # to Octavia, becoming ACTIVE is an update
     }
 
 
@@ -150,7 +151,7 @@ def listener(details: BalancerDetails, record: ListenerRecord) -> Json:
         "protocol_port": record.port,
         "default_pool_id": record.pool_id or None,
         "allowed_cidrs": list(record.allowed_cidrs) or None,
-        "insert_headers": dict.fromkeys(record.headers, "true"),
+        "insert_headers": dict(record.written_headers) or dict.fromkeys(record.headers, "true"),
         "default_tls_container_ref": references[0] if references else None,
         "sni_container_refs": references[1:],
     }
@@ -202,6 +203,7 @@ def status_tree(details: BalancerDetails) -> Json:
     """From the load balancer through its listeners to their members.
 
     The API reference and gophercloud call a pool's monitor `healthmonitor`, and Octavia itself `health_monitor`.
+    Only the reference has `pools` at the top, so an empty list is left out.
     """
     configuration = details.configuration
 
@@ -220,7 +222,8 @@ def status_tree(details: BalancerDetails) -> Json:
         {**_status(details, each), "l7policies": [], "pools": [pools[each.pool_id]] if each.pool_id in pools else []}
         for each in configuration.listeners
     ]
-    return {**_status(details, details.record), "listeners": listeners, "pools": list(pools.values())}
+    all_pools = {"pools": list(pools.values())} if pools else {}
+    return {**_status(details, details.record), "listeners": listeners, **all_pools}
 
 
 def statistics(details: BalancerDetails, listeners: Iterable[ListenerRecord]) -> Json:

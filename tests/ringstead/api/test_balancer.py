@@ -118,6 +118,45 @@ async def test_what_cloud_provider_openstack_sends(cloud, monkeypatch):
     await send("DELETE", secret.removeprefix(cloud.url), 204)
 
 
+async def test_parts_read_back_as_octavia_shows_them(cloud, monkeypatch):
+    """Values as they were written, lists in the order of creation, and times and states once a host runs them."""
+    send = partial(sent, await cloud.user())
+    made = [
+        (await send("POST", "loadbalancers", 201, loadbalancer={"name": name, "vip_subnet_id": "lan"}))["loadbalancer"]
+        for name in "ba"
+    ]
+    key, owner = made[0]["id"], {"loadbalancer_id": made[0]["id"]}
+    assert (await send("GET", "loadbalancers?fields=name", 200))["loadbalancers"] == [{"name": "b"}, {"name": "a"}]
+    assert made[1]["updated_at"] is None
+    assert "pools" not in (await send("GET", f"loadbalancers/{key}/status", 200))["statuses"]["loadbalancer"]
+    assert (await send("GET", "providers?fields=name", 200))["providers"][0] == {"name": "amphora"}
+
+    headers = {"X-Forwarded-For": "True", "X-Forwarded-Port": "false"}
+    for wanted in (
+        {"protocol": "UDP", "protocol_port": 53, "connection_limit": 200},
+        {"protocol": "HTTP", "protocol_port": 80, "timeout_tcp_inspect": 50, "insert_headers": headers},
+    ):
+        listener = (await send("POST", "listeners", 201, listener=wanted | owner))["listener"]
+        assert wanted.items() <= listener.items()
+    path = f"listeners/{listener['id']}"
+    assert (await send("PUT", path, 200, listener={"name": "web"}))["listener"]["insert_headers"] == headers
+    await ringstead("load-balancer set-listener b 80 --no-forwarded")
+    assert (await send("GET", path, 200))["listener"]["insert_headers"] == {}
+
+    pool = (await send("POST", "pools", 201, pool={"protocol": "TCP", "lb_algorithm": "SOURCE_IP"} | owner))["pool"]
+    members = f"pools/{pool['id']}/members"
+    for port in (101, 100):
+        await send("POST", members, 201, member={"address": "10.7.0.51", "protocol_port": port})
+    report(monkeypatch, key, BalancerStatus())
+    listed = (await send("GET", members, 200))["members"]
+    assert [each["protocol_port"] for each in listed] == [101, 100]
+    assert listed[0]["updated_at"] == listed[0]["created_at"]
+    check = {"pool_id": pool["id"], "type": "TCP", "delay": 5, "timeout": 3, "max_retries": 1}
+    assert (await send("POST", "healthmonitors", 201, healthmonitor=check))["healthmonitor"][
+        "operating_status"
+    ] == "ONLINE"
+
+
 def use_octaviaclient(client) -> None:
     def lb(command: str):
         return client.json(f"loadbalancer {command}")

@@ -50,9 +50,11 @@ def table(balancer: Balancer, down: Collection[str]) -> Table:
         "members": ["type nat hook prerouting priority -100;"],
     }
     for listener, pool in udp_pools(balancer):
+        arriving = f"{family} daddr {address} udp dport {listener.port}"
+        if listener.connections_max:  # a NAT chain sees only the first packet of a flow, so open flows go on
+            chains["members"].append(f"{arriving} ct count over {listener.connections_max} drop")
         if members := usable_members(pool, down, version):
-            choice = _choice(pool, members, family)
-            chains["members"].append(f"{family} daddr {address} udp dport {listener.port} {choice}")
+            chains["members"].append(f"{arriving} {_choice(pool, members, family)}")
         for member in members:
             target = member.address if version == 4 else f"[{member.address}]"
             chains[f"member-{member.id}"] = [f"meta l4proto udp dnat {family} to {target}:{member.port}"]

@@ -165,6 +165,15 @@ def test_a_failed_member_gets_nothing_until_it_is_back(scene, protocol, kind):
     until(lambda: scene.client.ask(protocol.lower(), VIP, 90).startswith("a"), "a gets no clients")
 
 
+def test_a_udp_listener_limits_its_flows(scene):
+    """A further client gets nothing, and the open flows go on."""
+    scene.balance(listener("UDP", connections_max=2), Pool("back", "UDP", members=(A,)))
+    flows = [scene.client.connect("udp", VIP, 90) for _ in range(2)]
+    assert all(map(exchange, flows))
+    assert scene.client.ask("udp", VIP, 90, timeout_s=SILENCE_S) == ""
+    assert all(map(exchange, flows))
+
+
 def _answer(connection):
     try:
         return exchange(connection)
