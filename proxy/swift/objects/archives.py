@@ -185,6 +185,7 @@ class _Extraction:
             raise
         if status < 300:
             self._file_count += 1
+            self._archive.note_stored()
             return
         if container_status >= 300:
             self._note(b"/v1/%b/%b" % (self._call.account.encode(), container), container_status)

@@ -11,11 +11,14 @@ Invariants:
 - A file's bytes end only where its size says: an archive that stops before raises BadArchive.
 - A damaged header raises BadArchive, too. It is not taken for the archive's end.
 - The work spent on bytes that nobody reads is bounded by `skipped_bytes_max`.
+- A header costs far more than its size in content, so those of entries that are not stored have a lower limit. It grows with
+  each file that is stored.
 """
 
 from __future__ import annotations
 
 import tarfile
+import zlib
 from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -30,6 +33,15 @@ EXTENDED_BYTES_MAX: Final = 256 * 1024
 """The size of all headers of one entry: long names, pax records, the map of a sparse file."""
 GLOBAL_BYTES_MAX: Final = 16 * 1024
 """The size of the pax headers that count for all later entries."""
+SPARE_HEADER_BYTES: Final = 64 * 1024**2
+"""For the headers of directories, links and other entries that are not stored."""
+SPARE_HEADER_BYTES_PER_FILE: Final = 64 * 1024
+"""Reading this much takes about as long as storing a file."""
+_TURN_BYTES: Final = 64 * BLOCK_BYTES
+"""Other tasks run after this much of headers."""
+_WITHOUT_CONTENT: Final = b"".join((tarfile.DIRTYPE, tarfile.SYMTYPE, tarfile.LNKTYPE))
+_PASSED: Final = tarfile.TarInfo()
+_PASSED.type = tarfile.DIRTYPE
 _PADDING_BYTES_MAX: Final = 1024 * 1024
 _DIGITS_MAX: Final = 20
 _EXTENDED: Final = (tarfile.XHDTYPE, tarfile.SOLARIS_XHDTYPE)
@@ -86,6 +98,8 @@ class TarStream:
         self.skipped_bytes_max = skipped_bytes_max
         self._piece = memoryview(b"")
         self._entry_count = self._skipped_bytes = self._global_bytes = self._extended_bytes = 0
+        self._header_bytes = self._turn_ends_at = 0
+        self._header_bytes_max = SPARE_HEADER_BYTES
         self._unread_bytes = 0
         """The rest of the present entry, with its padding."""
         self._global: dict[bytes, bytes] = {}
@@ -119,6 +133,10 @@ class TarStream:
         self._unread_bytes -= len(piece)
         return bytes(piece)
 
+    def note_stored(self) -> None:
+        """The present file was stored, which allows more headers."""
+        self._header_bytes_max += BLOCK_BYTES + self._extended_bytes + SPARE_HEADER_BYTES_PER_FILE
+
     def check(self) -> None:
         """Raise again what reading has raised, whatever a file's reader made of it."""
         if self._failure is not None:
@@ -129,19 +147,16 @@ class TarStream:
         self._extended_bytes = 0
         records: list[Record] = []
         while True:
-            await trio.lowlevel.checkpoint()
+            if self._header_bytes >= self._turn_ends_at:
+                self._turn_ends_at = self._header_bytes + _TURN_BYTES
+                await trio.lowlevel.checkpoint()
             block = await self._exactly(BLOCK_BYTES)
             if block == bytes(BLOCK_BYTES) or (not block and self._entry_count):
                 if records:
                     raise BadArchive(_TRUNCATED)
                 return None
-            try:
-                header = tarfile.TarInfo.frombuf(block, "utf-8", "surrogateescape")
-            except tarfile.HeaderError as error:
-                raise BadArchive(str(error) if block else "empty file") from None
-            if header.size < 0:
-                raise BadArchive("invalid header")
-            self._count_skipped(BLOCK_BYTES)
+            header = _header(block)
+            self._count_header(BLOCK_BYTES)
             if header.type not in _PREFACES:
                 return header, block, records
             self._extended_bytes += BLOCK_BYTES
@@ -204,7 +219,7 @@ class TarStream:
         self._extended_bytes += size_bytes
         if self._extended_bytes > EXTENDED_BYTES_MAX:
             raise BadArchive(f"the headers of an entry are longer than {EXTENDED_BYTES_MAX} bytes")
-        self._count_skipped(size_bytes)
+        self._count_header(size_bytes)
         data = await self._exactly(size_bytes)
         if len(data) < size_bytes:
             raise BadArchive(_TRUNCATED)
@@ -215,6 +230,12 @@ class TarStream:
         self._count_skipped(self._unread_bytes)
         while self._unread_bytes:
             await self.content(self._unread_bytes)
+
+    def _count_header(self, size_bytes: int) -> None:
+        self._count_skipped(size_bytes)
+        self._header_bytes += size_bytes
+        if self._header_bytes > self._header_bytes_max:
+            raise BadArchive("too many entries are no stored files; leave out directories and links")
 
     def _count_skipped(self, size_bytes: int) -> None:
         self._skipped_bytes += size_bytes
@@ -244,6 +265,21 @@ class TarStream:
                 raise
         piece, self._piece = self._piece[:bytes_max], self._piece[bytes_max:]
         return piece
+
+
+def _header(block: bytes) -> tarfile.TarInfo:
+    """Of a directory or link only the checksum is read, in a tenth of the time. Raises BadArchive."""
+    if len(block) == BLOCK_BYTES and block[156] in _WITHOUT_CONTENT:
+        byte_sum = (zlib.adler32(block[:148] + b" " * 8 + block[156:]) & 0xFFFF) - 1
+        if block.startswith(b"%06o\0" % byte_sum, 148):
+            return _PASSED
+    try:
+        header = tarfile.TarInfo.frombuf(block, "utf-8", "surrogateescape")
+    except tarfile.HeaderError as error:
+        raise BadArchive(str(error) if block else "empty file") from None
+    if header.size < 0:
+        raise BadArchive("invalid header")
+    return header
 
 
 def _records(data: bytes) -> Iterator[Record]:

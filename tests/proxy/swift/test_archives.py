@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 
 from proxy.http.message import ClientDisconnected
 from proxy.swift.app import SwiftApp
+from proxy.swift.objects import tar_stream
 from proxy.swift.objects.decompression import STEP_BYTES, BadArchive, Expanded
 from proxy.swift.objects.tar_stream import EXTENDED_BYTES_MAX, GLOBAL_BYTES_MAX, TarStream
 from tests.proxy.s3.body.test_form import Pieces
@@ -117,6 +118,18 @@ async def test_archives_beyond_a_limit(cloud: Cloud) -> None:
     summary = await extract(cloud, tar(injected, "c/\udcff", "c/late"))
     assert summary["Errors"] == [["c/injected", "400 Bad Request"], ["c/%FF", "412 Precondition Failed"]]
     assert await cloud.names("c") == []
+
+
+async def test_entries_that_are_not_stored_are_limited_by_those_that_are(
+    cloud: Cloud, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One file admits no million directories, and a damaged directory is still found."""
+    monkeypatch.setattr(tar_stream, "SPARE_HEADER_BYTES", 100 * 512)
+    file, folder = header("c/file", 0), header("c/folder", 0, tarfile.DIRTYPE)
+    assert (await extract(cloud, (file + folder * 120) * 5))["Response Status"] == "201 Created"
+    for skipped in (folder, header("outside", 0)):
+        assert "too many entries" in (await extract(cloud, file + skipped * 300))["Response Body"]
+    assert "bad checksum" in (await extract(cloud, file + b"d" + folder[1:]))["Response Body"]
 
 
 async def test_a_file_that_is_too_large_or_cut_off_replaces_nothing(cloud: Cloud) -> None:
