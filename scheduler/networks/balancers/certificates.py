@@ -4,6 +4,8 @@ Problem: the file itself says how much work its decryption takes, so a project c
 
 Idea: `parse` runs in a process of its own with a limit on CPU time and memory. This module is that program too, and
 imports nothing of Ringstead's. What it returns is encoded anew, so none of the user's text reaches HAProxy.
+
+Invariant: no certificate is dropped in silence, for clients reject an incomplete chain.
 """
 
 from __future__ import annotations
@@ -13,6 +15,8 @@ import json
 import re
 import resource
 import sys
+import warnings
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Final
 
@@ -27,7 +31,20 @@ MEMORY_BYTES_MAX: Final = 1 << 30
 RSA_BITS_MIN: Final = 2048
 """With a shorter key, Debian's OpenSSL would keep HAProxy from starting."""
 _CURVES: Final = ("secp256r1", "secp384r1", "secp521r1")
-_BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----.*?-----END \1-----", re.DOTALL)
+_BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9# ]+)-----((?:(?!-----BEGIN ).)*?)-----END \1-----", re.DOTALL)
+_CERTIFICATE_LABELS: Final = (
+    "CERTIFICATE",
+    "X509 CERTIFICATE",
+    "TRUSTED CERTIFICATE",
+    "PKCS7",
+    "CMS",
+    "PKCS #7 SIGNED DATA",
+)
+_UNNEEDED_LABELS: Final = ("PARAMETERS", "CERTIFICATE REQUEST", "PUBLIC KEY", "X509 CRL")
+_REMAINS: Final = re.compile(r"--(?:BEGIN|END)|(?:^|\s)MI[A-Za-z0-9+/]{58}")
+"""Of a block that has lost one end, or both."""
+_DER: Final = re.compile(rb"\x30(?:\x82..|\x80)(?:\x30\x82|\x06\x09)", re.DOTALL)
+"""The beginning of a certificate or of PKCS#7."""
 
 
 class BadCertificate(Exception):
@@ -63,15 +80,14 @@ async def parse_apart(data: bytes, passphrase: str, cpu_s_max: int = CPU_S_MAX) 
 
 
 def parse(data: bytes, passphrase: str = "") -> Bundle:
-    """PEM blocks in any order, or PKCS#12. Raises BadCertificate."""
+    """What `as_pem` reads, in any order, or PKCS#12. Raises BadCertificate."""
     from cryptography import x509
     from cryptography.exceptions import UnsupportedAlgorithm
     from cryptography.hazmat.primitives import hashes, serialization
 
-    text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "ascii", errors="ignore")
     try:
-        is_pem = "-----BEGIN " in text
-        key, certificates = _from_pem(text, passphrase) if is_pem else _from_pkcs12(data, passphrase)
+        is_pem = "-----BEGIN " in _text_of(data) or _DER.match(data)
+        key, certificates = _from_pem(as_pem(data), passphrase) if is_pem else _from_pkcs12(data, passphrase)
         chain = _chain(key, certificates)
         for each in chain:
             _check_strength(each)
@@ -85,12 +101,81 @@ def parse(data: bytes, passphrase: str = "") -> Bundle:
     return Bundle(pem.decode(), domains, _shown(chain[0].issuer.rfc4514_string()), fingerprint, expires.timestamp())
 
 
+def as_pem(data: bytes) -> str:
+    """The certificates and private keys of one file in PEM, DER or PKCS#7. Decrypts nothing. Raises BadCertificate."""
+    text = _text_of(data)
+    if "-----BEGIN " not in text:
+        if pem := _certificates_in(data, is_whole=True) or _key_in(data):
+            return pem
+        raise BadCertificate("it is no certificate or private key in PEM, DER or PKCS#7; give a PKCS#12 file alone")
+    if _DER.search(data):
+        raise BadCertificate("the file mixes PEM with binary DER; convert that part with `openssl x509 -inform der`")
+    if _REMAINS.search(_BLOCK.sub("\n", text)):
+        raise BadCertificate("a PEM block is cut off, or lacks its BEGIN or END line; copy it again")
+    blocks = []
+    for block in _BLOCK.finditer(text):
+        if block[1].endswith("PRIVATE KEY"):
+            blocks.append(block[0] + "\n")
+        elif block[1] in _CERTIFICATE_LABELS:
+            blocks.append(_certificates_in(_decoded(block[2]), is_whole=block[1] != "TRUSTED CERTIFICATE"))
+        elif not block[1].endswith(_UNNEEDED_LABELS):
+            raise BadCertificate(f"a PEM block of the kind {block[1][:40]} can't be read; leave it out")
+    if not all(blocks):
+        raise BadCertificate("a certificate in the file is damaged or of an unknown kind")
+    return "".join(blocks)
+
+
+def _text_of(data: bytes) -> str:
+    """PEM is ASCII, so UTF-16 only adds zeros, also in part of a file. Pasted text is often indented."""
+    return "\n".join(line.strip() for line in data.replace(b"\0", b"").decode("ascii", "ignore").splitlines())
+
+
+def _decoded(body: str) -> bytes:
+    try:
+        return base64.b64decode("".join(body.split()), validate=True)
+    except ValueError:
+        return b""
+
+
+def _certificates_in(der: bytes, *, is_whole: bool) -> str:
+    """As PEM; empty if it is neither a certificate nor PKCS#7, which Windows labels as a certificate too."""
+    from cryptography import x509
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.serialization import Encoding, pkcs7
+
+    if der.startswith(b"\x30\x82"):
+        end = 4 + int.from_bytes(der[2:4])
+        if is_whole and der[end:].strip():
+            return ""
+        der = der[:end]  # a line end may follow, or OpenSSL's settings of trust
+    with suppress(ValueError, x509.InvalidVersion):
+        return x509.load_der_x509_certificate(der).public_bytes(Encoding.PEM).decode()
+    with warnings.catch_warnings(action="ignore"), suppress(ValueError, UnsupportedAlgorithm):  # it warns of BER
+        return "".join(each.public_bytes(Encoding.PEM).decode() for each in pkcs7.load_der_pkcs7_certificates(der))
+    return ""
+
+
+def _key_in(der: bytes) -> str:
+    """As PEM; empty if it is no private key."""
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives import serialization
+
+    try:
+        key = serialization.load_der_private_key(der, None)
+    except TypeError:
+        label = "ENCRYPTED PRIVATE KEY"
+        return f"-----BEGIN {label}-----\n{base64.encodebytes(der).decode()}-----END {label}-----\n"
+    except (ValueError, UnsupportedAlgorithm):
+        return ""
+    form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    return key.private_bytes(*form).decode()
+
+
 def _from_pem(text: str, passphrase: str) -> tuple[PrivateKeyTypes, list[x509.Certificate]]:
     from cryptography import x509
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-    lines = "\n".join(line.strip() for line in text.splitlines())  # text that was pasted is often indented
-    blocks = [(match[1], match[0].encode()) for match in _BLOCK.finditer(lines)]
+    blocks = [(match[1], match[0].encode()) for match in _BLOCK.finditer(text)]
     keys = {block for label, block in blocks if label.endswith("PRIVATE KEY")}
     if len(keys) != 1:
         raise BadCertificate(f"there must be one private key with the certificate, and there are {len(keys)}")

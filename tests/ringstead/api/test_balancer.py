@@ -208,6 +208,10 @@ async def test_the_command_line(cloud, monkeypatch, tmp_path):
     for name in ("web1", "web2"):
         await ringstead(f"server create {name} --flavor small --image debian --network lan")
     (tmp_path / "www.pem").write_bytes(certificate_pem("www.example.test", "example.test"))
+    (tmp_path / "chain.crt").write_text("404 Not Found")
+    files = f"{tmp_path}/www.pem", f"{tmp_path}/chain.crt"
+    refused = await trio.to_thread.run_sync(call, cli, ["certificate", "add", "www", *files])
+    assert "chain.crt: it is no certificate" in refused.error
     assert "www.example.test +1" in await ringstead(f"certificate add www {tmp_path}/www.pem")
     usual = "--subnet lan --address 10.7.0.9 --port 443 --certificate www --member web1 --member web2:8080 --check /up"
     assert (

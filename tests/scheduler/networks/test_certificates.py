@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import ssl
 import textwrap
 from datetime import UTC, datetime
@@ -12,9 +13,9 @@ import trustme
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
-from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat, pkcs12
+from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat, pkcs7, pkcs12
 
-from scheduler.networks.balancers.certificates import BadCertificate, parse, parse_apart
+from scheduler.networks.balancers.certificates import BadCertificate, as_pem, parse, parse_apart
 
 ROOT = trustme.CA()
 MIDDLE = ROOT.create_child_ca()
@@ -56,6 +57,39 @@ def test_every_way_of_saving_gives_the_same():
     for form in (PrivateFormat.PKCS8, PrivateFormat.TraditionalOpenSSL):
         assert parse(KEY.private_bytes(Encoding.PEM, form, LOCKED) + LEAF + CHAIN, "sesame") == PLAIN
     assert parse(as_pkcs12(LOCKED), "sesame") == PLAIN
+
+
+def block(label: str, der: bytes) -> bytes:
+    return f"-----BEGIN {label}-----\n{base64.encodebytes(der).decode()}-----END {label}-----\n".encode()
+
+
+def test_an_intermediate_is_read_in_every_form():
+    """As a file of its own, and as text also after the others. So is a key in DER."""
+    middle = x509.load_pem_x509_certificate(CHAIN)
+    der, bag = middle.public_bytes(Encoding.DER), pkcs7.serialize_certificates([middle], Encoding.DER)
+    texts = (
+        *(block(label, bag) for label in ("PKCS7", "CERTIFICATE", "PKCS #7 SIGNED DATA")),
+        block("TRUSTED CERTIFICATE", der + b"\x30\x00"),
+        block("EC PARAMETERS", b"curve") + CHAIN,
+        *(CHAIN.decode().encode(encoding) for encoding in ("utf-16", "utf-16-be")),
+    )
+    assert {as_pem(each) for each in (der, bag, *texts)} == {CHAIN.decode()}
+    assert {parse(LEAF + KEY_PEM + each) for each in texts} == {PLAIN}
+    for encryption in (serialization.NoEncryption(), LOCKED):
+        key = as_pem(KEY.private_bytes(Encoding.DER, PrivateFormat.PKCS8, encryption))
+        assert parse(LEAF + CHAIN + key.encode(), "sesame") == PLAIN
+
+
+def test_an_intermediate_that_is_not_read_is_refused():
+    """Cut off at either end or both, of an unknown kind, or binary between text."""
+    der = x509.load_pem_x509_certificate(CHAIN).public_bytes(Encoding.DER)
+    for part in (CHAIN[:-40], CHAIN[40:], base64.encodebytes(der), block("NEW KIND", der), der):
+        for content in (LEAF + KEY_PEM + part, part + LEAF + KEY_PEM):
+            with pytest.raises(BadCertificate):
+                parse(content)
+    for file in (b"", b"<html>404</html>", der[:-1], der * 2, as_pkcs12(LOCKED)):
+        with pytest.raises(BadCertificate, match="no certificate or private key"):
+            as_pem(file)
 
 
 def weak() -> bytes:

@@ -10,6 +10,7 @@ import click
 from ringstead.commands.cloud.resources import Fields, list_command, no_footer
 from ringstead.commands.cloud.session import Session, owner_command
 from ringstead.commands.groups import Group
+from ringstead.errors import UsageError
 from scheduler.requests.certificates import CreateCertificate, DeleteCertificate, ListCertificates
 
 
@@ -39,11 +40,20 @@ def certificate() -> None:
 def add(session: Session, name: str, files: tuple[BinaryIO, ...], passphrase_file: TextIO | None, project: str) -> None:
     """Store a certificate with its private key, which can't be read back.
 
-    Name one PKCS#12 file, or PEM files with the certificate, its key and its chain in any order.
+    Name one PKCS#12 file, or files with the certificate, its key and its chain in any order: PEM, DER or PKCS#7.
     """
-    from scheduler.networks.balancers.certificates import FILE_BYTES_MAX
+    from scheduler.networks.balancers.certificates import FILE_BYTES_MAX, BadCertificate, as_pem
 
-    content = b"\n".join(each.read(FILE_BYTES_MAX + 1) for each in files)[: FILE_BYTES_MAX + 1]
+    content = b""
+    for file in files:
+        if len(data := file.read(FILE_BYTES_MAX + 1)) > FILE_BYTES_MAX:
+            raise UsageError(
+                f"{file.name}: a certificate with its key and chain has at most {FILE_BYTES_MAX >> 10} KiB"
+            )
+        try:
+            content += as_pem(data).encode() if files[1:] else data
+        except BadCertificate as error:
+            raise UsageError(f"{file.name}: {error}") from None
     passphrase = passphrase_file.readline(1024).rstrip("\r\n") if passphrase_file else ""
     record = session.send(CreateCertificate(name, project, content, passphrase))["answer"]
     session.say(record, f"certificate {record['name']}: {_domains(record)}, until {_expiry(record)}")
