@@ -21,7 +21,8 @@ from scheduler.errors import QuotaExceeded, RequestError, SchedulerError
 from scheduler.records import kinds, store
 from scheduler.records.networks import NetworkQuotaRecord
 from scheduler.records.quota_table import COUNTED
-from scheduler.records.types import PoolRecord
+from scheduler.records.tables import SERVERS, SNAPSHOTS, TASKS, VOLUMES
+from scheduler.records.types import PoolRecord, TaskState
 
 KINDS: Final[Mapping[str, type[Any]]] = {kind.quota.name: kind.record for kind in kinds.KINDS if kind.quota}
 """The records that each quota counts."""
@@ -39,11 +40,26 @@ def limits_of(connection: Connection, project: str) -> Mapping[str, int]:
 
 
 def count(connection: Connection, project: str, kind: str) -> int:
+    if kind == "snapshots":
+        return _count_snapshots(connection, project)
     if (through := COUNTED[kind].through) is None:
         return store.count_of(connection, KINDS[kind], project=project)
     column, parents = store.TABLES[KINDS[kind]].c[through[0]], store.TABLES[kinds.BY_NAME[through[1]].record].c
     own = select(parents.id).where(parents.project == project)
     return connection.scalar(select(func.count()).where(column.in_(own))) or 0
+
+
+def _count_snapshots(connection: Connection, project: str) -> int:
+    """A snapshot has only a task until it is taken. One statement counts both, because the task may end meanwhile."""
+    parts = [
+        select(func.count()).where(column.in_(select(parents.c.id).where(parents.c.project == project)))
+        for column, parents in ((SNAPSHOTS.c.volume_id, VOLUMES), (SNAPSHOTS.c.server_id, SERVERS))
+    ]
+    is_taking = TASKS.c.kind.in_(("snapshot", "volume-snapshot"))
+    parts.append(
+        select(func.count()).where(TASKS.c.state == TaskState.OPEN.value, TASKS.c.project == project, is_taking)
+    )
+    return sum(connection.execute(select(*(part.scalar_subquery() for part in parts))).one())
 
 
 def check(connection: Connection, project: str, kind: str, *, added: int = 1) -> None:

@@ -18,6 +18,8 @@ class BackupNotesRecord:
     size_bytes                 of the volume or snapshot
     incremental                it was allowed to read only the changes
     bootable, image_metadata   the volume's, which a restore brings back
+    volume_metadata            likewise
+    marked_status              see `scheduler.service.resets`
     """
 
     id: str
@@ -32,3 +34,5 @@ class BackupNotesRecord:
     incremental: bool = False
     bootable: bool = False
     image_metadata: Mapping[str, str] = field(default_factory=dict, hash=False)
+    volume_metadata: Mapping[str, str] = field(default_factory=dict, hash=False)
+    marked_status: str = ""

@@ -418,7 +418,11 @@ KINDS: Final = (
     Kind("lease", Stored("scheduler.records.alarms.AlarmLeaseRecord", "alarm_leases")),
     Kind("cursor", Stored("scheduler.records.alarms.AlarmCursorRecord", "alarm_cursors")),
     Kind("deleted image", Stored("scheduler.records.deleted_images.DeletedImageRecord", "deleted_images")),
-    Kind("snapshot", Stored("scheduler.records.types.SnapshotRecord", "snapshots", indexed="server_id volume_id")),
+    Kind(
+        "snapshot",
+        Stored("scheduler.records.types.SnapshotRecord", "snapshots", indexed="server_id volume_id"),
+        quota=Quota("snapshots", help="Number of snapshots of volumes and servers."),
+    ),
     Kind("zone record", Stored("scheduler.records.zones.ReportedZonesRecord", "reported_zones", wide="zones")),
     Kind(
         "limit",

@@ -49,6 +49,10 @@ LEAVE_ZONE: Final = "ringstead:leave_zone"
 """A key of a server's metadata, so that every OpenStack client can set it. See `ServerRecord.may_leave_zone`."""
 
 
+MARKED_FAILED: Final = "an administrator has reset its state to error"
+"""The fault of a server that only shows as failed; see `scheduler.service.resets`. A change of its power state ends it."""
+
+
 class Firmware(StrEnum):
     DEFAULT = ""
     """As its image or template says; else BIOS."""
@@ -279,6 +283,7 @@ class GroupRecord:
     name: str
     project: str
     policy: str
+    display_name: str | None = None
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -445,6 +450,8 @@ class SnapshotRecord:
     description: str = ""
     metadata: Mapping[str, str] = field(default_factory=dict, hash=False)
     creator: str = ""
+    marked_status: str = ""
+    """See `scheduler.service.resets`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -486,6 +493,10 @@ class VolumeRecord:
     reserved_for: str = ""
     device_alias: str = ""
     """What an EC2 client calls the attachment, such as /dev/sdf. The guest has it at `device`."""
+    marked_status: str = ""
+    """See `scheduler.service.resets`."""
+    blank: bool = False
+    """It was created empty, and was never attached or restored into. Unless it is `bootable`, no server boots from it."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from old_imports import renamed_in
@@ -17,6 +17,8 @@ class VolumeTypeRecord:
     sr_ids: tuple[str, ...] = ()
     tags: tuple[str, ...] = ()
     description: str = field(default="", kw_only=True)
+    extra_specs: Mapping[str, str] = field(default_factory=dict, kw_only=True, hash=False)
+    """They are only stored."""
 
 
 def offered_types(sr_id: str, tags: frozenset[str], types: Iterable[VolumeTypeRecord]) -> frozenset[str]:

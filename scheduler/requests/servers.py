@@ -137,6 +137,8 @@ class CreateGroup(InProject["GroupRecord"], action="group.create"):
 
     policy: str = deferred(lambda: Policy.ANTI_AFFINITY.value)
     id: str = field(default="", kw_only=True)
+    any_name: bool = field(default=False, kw_only=True)
+    """See `scheduler.transactions.display_names`."""
 
 
 class ListGroups(Request["tuple[GroupDetails, ...]"], action="group.list"):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import field
 from typing import TYPE_CHECKING
 
@@ -46,8 +47,8 @@ class RemoveStorage(Request["StorageOutcome"], action="storage.delete"):
 
 class SetVolumeType(Request["VolumeTypeDetails"], action="volume-type.set"):
     """A type of these SRs (names or uuids) and of all SRs with one of these tags. With `existing` it replaces what a type is
-    made of, unless only limits or a description are given; its volumes stay where they are. `everywhere` means all SRs
-    that there are now.
+    made of, unless only limits, extra specs or a description are given; its volumes stay where they are. `everywhere`
+    means all SRs that there are now.
 
     `iops` and `bytes_per_s` limit each of its volumes. None keeps a limit, and 0 removes it. A type whose limits change no
     longer follows a QoS spec.
@@ -62,6 +63,8 @@ class SetVolumeType(Request["VolumeTypeDetails"], action="volume-type.set"):
     description: str | None = None
     everywhere: bool = False
     id: str = field(default="", kw_only=True)
+    extra_specs: Mapping[str, str | None] | None = field(default=None, kw_only=True)
+    """Those that change; None removes one."""
 
 
 class ListVolumeTypes(Request["tuple[VolumeTypeDetails, ...]"], action="volume-type.list"):

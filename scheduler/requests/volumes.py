@@ -26,6 +26,7 @@ class CreateVolume(InProject["VolumeWork"], action="volume.create"):
     snapshot     the id of the snapshot that it is a copy of
     backup       the volume's backup that it is restored from
     with_others  without `zone` and `near`, it goes to the zone of the project's oldest volume if that has room
+    bootable     a server may boot from it although it is empty, to install a system
     """
 
     size_bytes: int = 0
@@ -40,6 +41,7 @@ class CreateVolume(InProject["VolumeWork"], action="volume.create"):
     notes: Notes | None = None
     backup: str = ""
     with_others: bool = False
+    bootable: bool = False
 
 
 class ListVolumes(Request["tuple[VolumeDetails, ...]"], action="volume.list"):

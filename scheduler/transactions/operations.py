@@ -259,6 +259,14 @@ def check_no_backup_waits(connection: Connection, source: ServerRecord | VolumeR
             )
 
 
+def check_unmarked(noun: str, name: str, marked_status: str) -> None:
+    """WrongStateForThis for what has a mark of `scheduler.service.resets`."""
+    if marked_status:
+        raise WrongStateForThis(
+            f"an administrator has reset the status of {noun} {name} to {marked_status}; have it reset again first"
+        )
+
+
 def check_not_offloaded(server: ServerRecord) -> None:
     """WrongStateForThis, for work that needs the server's host."""
     if server.is_offloaded:

@@ -34,6 +34,7 @@ from scheduler.requests import server_changes
 from scheduler.requests.base import InProject
 from scheduler.requests.guests import CreateConsoleToken, ShowConsoleLog
 from scheduler.requests.images import CaptureImage
+from scheduler.requests.resets import ResetServer
 from scheduler.requests.security_groups import ChangeServerGroups
 from scheduler.requests.servers import DeleteServer, LockServer, MigrateServer, OffloadServer, SetServer, SwitchServer
 from scheduler.service.compute.consoles import NoSerialPort
@@ -78,6 +79,8 @@ async def _reboot(call: Call, server: ServerRecord, body: Fields) -> None:
     action = {"SOFT": PowerAction.REBOOT, "HARD": hard}.get(body.only("type").text("type").upper())
     if action is None:
         raise body.wrong("type", "must be SOFT or HARD")
+    if server.rescue_image:  # unlike the command, which may restart the rescue system
+        raise ApiError(409, "the server is in rescue; unrescue it first")
     await call.ask(SwitchServer(server.id, server.project, action, or_hard=True))
 
 
@@ -110,6 +113,11 @@ async def _create_image(call: Call, server: ServerRecord, body: Fields) -> Respo
     if at_least(call, 45):
         return json_response({"image_id": image.id}, 202)
     return Response(status_code=202, headers={"location": f"{call.url}/image/v2/images/{image.id}"})
+
+
+async def _reset_state(call: Call, server: ServerRecord, body: Fields) -> None:
+    state = body.only("state").choice("state", ("active", "error"))
+    await call.ask(ResetServer(server.id, server.project, failed=state == "error"))
 
 
 async def _lock(call: Call, server: ServerRecord, body: Fields) -> None:
@@ -190,6 +198,7 @@ _ACTIONS: Final[Mapping[str, Action]] = {
     "os-migrateLive": _migrate,
     "evacuate": placing.evacuate,
     "createImage": _create_image,
+    "os-resetState": _reset_state,
     "lock": _lock,
     "unlock": _plain(partial(LockServer, locked=False)),
     "addSecurityGroup": _add_group,
@@ -204,7 +213,6 @@ _ACTIONS: Final[Mapping[str, Action]] = {
 _REFUSED: Final = {
     "changePassword": "a running guest's password can't be set from outside; give adminPass to a rebuild or rescue",
     "createBackup": "use createImage, or have an administrator run `ringstead backup create`",
-    "os-resetState": "states follow the pool; `ringstead reconcile` repairs differences",
     **dict.fromkeys(("addFixedIp", "removeFixedIp"), "use the Network API"),
     **dict.fromkeys(("os-getSPICEConsole", "os-getRDPConsole"), "open the VNC console"),
 }

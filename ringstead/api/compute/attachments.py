@@ -13,7 +13,8 @@ from ringstead.api.core.cloud import (
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import listing
 from ringstead.api.core.routes import Routes, Rule
-from ringstead.api.volume.volumes import device_path
+from ringstead.api.volume.volumes import device_path, status_of
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.records.types import (
     ServerRecord,
 )
@@ -48,10 +49,18 @@ async def _attach(call: Call) -> Json:
     server, body = (await find_server(call)).record, await call.body("volumeAttachment")
     body.only("volumeId", "device", "tag", *offered(call, body, delete_on_termination=79))
     deleted, tag = body.flag("delete_on_termination", False), attachment_tag(call, body)
-    work = await ask_when_idle(
-        call,
-        AttachVolume(body.text("volumeId"), server.project, server.id, delete_with_server=deleted, bring=True, tag=tag),
+    wanted = AttachVolume(
+        body.text("volumeId"), server.project, server.id, delete_with_server=deleted, bring=True, tag=tag
     )
+    try:
+        work = await ask_when_idle(call, wanted)
+    except ServiceError as error:  # Nova has 409 for the server's state, and 400 for the volume's
+        if (
+            error.kind is ErrorKind.CONFLICT
+            and status_of(await call.ask(ShowVolume(wanted.name, server.project))) != "available"
+        ):
+            raise ApiError(400, str(error)) from None
+        raise
     await finish(call, work.task_id, server.project)
     return {
         "volumeAttachment": await _view(call, server, work.volume.record.id)
@@ -63,6 +72,12 @@ async def _attach(call: Call) -> Json:
 @routes.get("/{volume}", Rule.READER)
 async def _show(call: Call) -> Json:
     return {"volumeAttachment": await _view(call, await _holder(call), call.path("volume"))}
+
+
+@routes.put("/{volume}", Rule.MEMBER, 202)
+async def _swap(call: Call) -> None:
+    await _holder(call)
+    raise ApiError(501, "swapping a volume is not supported: detach it, and attach the other one")
 
 
 @routes.delete("/{volume}", Rule.MEMBER, 202)

@@ -23,6 +23,7 @@ _EXTENSIONS: Final = {
     "OS-SCH-HNT": ("SchedulerHints", "Hints for the placement of a new server."),
     "OS-SRV-USG": ("ServerUsage", "When a server was launched."),
     "os-access-ips": ("AccessIPs", "The access addresses of a server."),
+    "os-admin-actions": ("AdminActions", "Reset the state of a server."),
     "os-aggregates": ("Aggregates", "Host aggregates."),
     "os-attach-interfaces": ("AttachInterfaces", "Attach and detach ports."),
     "os-availability-zone": ("AvailabilityZone", "List and choose zones."),

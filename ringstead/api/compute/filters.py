@@ -1,12 +1,11 @@
 """Filters and sort keys for lists of servers. An unknown filter is refused: scripts delete what a list returns.
 
-Nova takes regular expressions for names and addresses. Python's can run for hours, so only what clients use is understood:
-`^`, `$`, `.`, `.*` and backslashes. Every other character stands for itself.
+Nova takes regular expressions for most texts. So do we, but a plain word must equal a zone, key or other identifier:
+in Nova, `z1` also finds `z10`.
 """
 
 from __future__ import annotations
 
-import fnmatch
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
@@ -17,8 +16,10 @@ from ringstead.api.compute.views import hostname_of, states_of
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.cloud import (
     PAGING,
+    zone_label,
 )
 from ringstead.api.core.fields import Fields
+from ringstead.api.core.patterns import matching_texts
 from scheduler.lifecycle.servers.summaries import ServerSummary
 from scheduler.transactions.display_names import displayed
 
@@ -71,6 +72,16 @@ _TEXTS: Final[Mapping[str, Callable[[ServerSummary], Iterable[str]]]] = {
     "ip": lambda server: [each.address for each in server.addresses if ":" not in each.address],
     "ip6": lambda server: [each.address for each in server.addresses if ":" in each.address],
 }
+_IDENTIFIERS: Final[Mapping[str, Callable[[ServerSummary], Iterable[str]]]] = {
+    "availability_zone": lambda server: [zone_label(server.zone)],
+    "key_name": lambda server: server.key_pairs[:1],
+    "locked_by": lambda server: [server.record.locked_by],
+    "node": lambda server: [server.host],
+    "reservation_id": lambda server: [server.record.reservation_id],
+    "root_device_name": lambda server: [server.traits.root_device],
+}
+_VIEW_FILTERS: Final = _EQUAL.keys() - _IDENTIFIERS.keys()
+_WORD: Final = re.compile(r"[\w.@/~ -]*")
 _STATUSES: Final = re.compile(
     "ACTIVE|BUILD|(SOFT_)?DELETED|ERROR|(HARD_)?REBOOT|MIGRATING|PASSWORD|PAUSED|REBUILD|RESCUE|(REVERT_|VERIFY_)?RESIZE"
     "|SHELVED(_OFFLOADED)?|SHUTOFF|SUSPENDED|UNKNOWN",
@@ -81,11 +92,21 @@ _NO_FILTERS: Final = frozenset({*PAGING, "all_tenants", "project_id", "tenant_id
 
 def matching(call: Call, servers: Sequence[ServerSummary]) -> Sequence[ServerSummary]:
     """The servers that pass the filters on their records."""
-    for name in sorted(call.query.values.keys() - _NO_FILTERS - _EQUAL.keys()):
+    if call.query.integer("limit", 1) == 0:  # unlike other lists, for which 0 is no limit
+        servers = []
+    for name in sorted(call.query.values.keys() - _NO_FILTERS - _VIEW_FILTERS - _TEXTS.keys() - _IDENTIFIERS.keys()):
         servers = list(filter(_test(call.query, name), servers))
     if "status" in call.query:
         wanted = _wanted_statuses(call)
         servers = [server for server in servers if states_of(server)[0] in wanted]
+    for name, texts_of in {**_IDENTIFIERS, **_TEXTS}.items():
+        if name == "node" and name in call.query and not call.admin:
+            return []  # members see no hosts
+        if name in call.query:
+            wanted = set(call.request.query_params.getlist(name))
+            if name in _TEXTS or not all(map(_WORD.fullmatch, wanted)):
+                wanted = matching_texts(call.query, name, (text for server in servers for text in texts_of(server)))
+            servers = [server for server in servers if not wanted.isdisjoint(texts_of(server))]
     return servers
 
 
@@ -98,13 +119,13 @@ def _wanted_statuses(call: Call) -> set[str]:
 
 def needs_views(call: Call) -> bool:
     """Whether the list is filtered or sorted by fields as clients see them."""
-    return any(name in _EQUAL or name.startswith("sort") for name in call.query.values if name != "status")
+    return any(name in _VIEW_FILTERS or name.startswith("sort") for name in call.query.values if name != "status")
 
 
 def matching_views(call: Call, views: list[Json]) -> list[Json]:
     """The servers that pass the filters on fields as clients see them."""
     query = call.request.query_params
-    for name in _EQUAL.keys() & query.keys():
+    for name in _VIEW_FILTERS & query.keys():
         wanted = _wanted_statuses(call) if name == "status" else set(query.getlist(name))
         views = [view for view in views if str(view.get(_EQUAL[name])) in wanted]
     return views
@@ -123,12 +144,7 @@ def sort_keys(servers: Iterable[ServerSummary]) -> Mapping[str, str | Callable[[
 def _test(query: Fields, name: str) -> Test:
     text = query.text(name, chars_max=1024)
     match name:
-        case _ if name in _TEXTS:
-            pattern = _pattern(text)
-            return lambda server: any(each == text or pattern.match(each) for each in _TEXTS[name](server))
-        case "reservation_id":
-            return lambda server: server.record.reservation_id == text
-        case "kernel_id" | "launch_index" | "locked_by" | "progress" | "ramdisk_id" | "root_device_name":
+        case "kernel_id" | "launch_index" | "progress" | "ramdisk_id":
             return lambda server: str(_VALUES[name](server)) == text
         case "image" | "image_ref":
             return lambda server: server.record.image_id == text
@@ -147,17 +163,6 @@ def _test(query: Fields, name: str) -> Test:
         case "deleted" if not query.flag(name):
             return lambda server: True
     raise query.wrong(name[:60], "is not supported as a filter")
-
-
-def _pattern(expression: str) -> re.Pattern[str]:
-    """Through `fnmatch`, whose patterns don't backtrack."""
-    tokens = re.findall(r"\\.|\.\*|.", expression)
-    tokens = tokens[1:] if tokens[:1] == ["^"] else [".*", *tokens]
-    tokens = tokens[:-1] if tokens[-1:] == ["$"] else [*tokens, ".*"]
-    wildcards = {".*": "*", ".": "?"}
-    return re.compile(
-        fnmatch.translate("".join(wildcards.get(each) or re.sub(r"[*?[]", r"[\g<0>]", each[-1]) for each in tokens))
-    )
 
 
 def period(query: Fields) -> tuple[float, float]:

@@ -13,6 +13,7 @@ from ringstead.api.core.lists import listing
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.requests.answers.servers import GroupDetails
 from scheduler.requests.servers import CreateGroup, DeleteGroup, ListGroups
+from scheduler.transactions.display_names import displayed
 
 routes = Routes(f"{PREFIX}/os-server-groups")
 
@@ -21,7 +22,7 @@ def _view(call: Call, group: GroupDetails) -> Json:
     record = group.record
     return {
         "id": record.id,
-        "name": record.name,
+        "name": displayed(record),
         "members": [server.record.id for server in group.servers],
         **since(call, 13, project_id=record.project, user_id=""),
         **(since(call, 64, policy=record.policy, rules={}) or {"policies": [record.policy], "metadata": {}}),
@@ -50,7 +51,9 @@ async def _create(call: Call) -> Json:
         policies = list(body.only("name", "policies").texts("policies"))
     if len(policies) != 1:
         raise body.wrong("policies", "must name one policy")
-    record = await call.ask(CreateGroup(body.text("name"), call.project, policies[0]))
+    if not (name := body.text("name")) or name != name.strip():
+        raise body.wrong("name", "must not be empty, or begin or end with a space")
+    record = await call.ask(CreateGroup(name, call.project, policies[0], any_name=True))
     return {"server_group": _view(call, GroupDetails(record, ()))}
 
 

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Sequence
 from typing import Final
 
 from ring.messages import short
 from ringstead.api.compute.versions import PREFIX, at_least, since
-from ringstead.api.core.call import Call, Json
+from ringstead.api.core.call import Call, Json, time_us
 from ringstead.api.core.cloud import (
     GIB,
     availability_zones,
@@ -154,7 +155,7 @@ def _service(call: Call, host: HostDetails) -> Json:
         "binary": _BINARY,
         "host": host.name,
         "zone": zone_label(host.zone),
-        "updated_at": None,
+        "updated_at": None if host.is_down else time_us(time.time()),  # Nova's is the last heartbeat
         "disabled_reason": "maintenance" if host.state == "maintenance" else None,
         **_condition(host),
         **since(call, 11, forced_down=host.state == "fenced"),
@@ -194,6 +195,7 @@ async def _switch_service(call: Call) -> Json:
 
 def _changed_service(call: Call, view: Json, changed: str) -> Json:
     """Before 2.53 the answer has only what the request changed."""
+    view = view | {"updated_at": time_us(time.time())}
     return {"service": view if at_least(call, 53) else {name: view[name] for name in ("host", "binary", changed)}}
 
 

@@ -27,6 +27,7 @@ from scheduler.drivers.hypervisor import PowerAction
 from scheduler.first_boot.guest import hostname_for
 from scheduler.lifecycle.servers.summaries import ServerSummary
 from scheduler.records.types import (
+    MARKED_FAILED,
     ServerRecord,
     ServerState,
 )
@@ -176,7 +177,6 @@ def _lasting_fields(call: Call, server: ServerSummary, admin: bool) -> Json:
         "links": links(call, f"servers/{record.id}"),
         "key_name": server.key_pairs[0] if server.key_pairs else None,
         "config_drive": "True" if server.config_drive else "",
-        "security_groups": [{"name": name} for name in server.security_groups],
         "OS-DCF:diskConfig": "AUTO" if record.auto_disk_config else "MANUAL",
         "OS-EXT-AZ:availability_zone": zone_label(server.zone),
         "OS-SRV-USG:launched_at": time_us(record.created_s) if record.vm_uuid else None,
@@ -185,6 +185,8 @@ def _lasting_fields(call: Call, server: ServerSummary, admin: bool) -> Json:
             {"id": key} | since(call, 3, delete_on_termination=deleted) for key, deleted in server.volumes.items()
         ],
     }
+    if server.security_groups:
+        view["security_groups"] = [{"name": name} for name in server.security_groups]
     if at_least(call, 63):
         view["trusted_image_certificates"] = None
     if admin:
@@ -238,6 +240,8 @@ def states_of(server: ServerSummary) -> tuple[str, str, str | None, int]:
             status, vm_state = "SHELVED", "shelved"
         elif record.resized_from:
             status, vm_state = "VERIFY_RESIZE", "resized"
+    if record.fault == MARKED_FAILED:
+        status, vm_state = "ERROR", "error"
     return work.status or status, vm_state, work.task_state, power_state
 
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from fnmatch import fnmatchcase
 from typing import Final
 
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
+from ringstead.api.core.patterns import matching_texts
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.orchestration.bodies import source_of, stack_body
 from scheduler.requests.answers.stack_templates import ResourceTypeDetails
@@ -58,12 +58,13 @@ def _support(kind: ResourceTypeDetails) -> Json:
 
 @routes.get("/resource_types", Rule.READER)
 async def list_types(call: Call) -> Json:
-    """`name` is a part of the name, with `*` or `.*` for any text. A user's regular expression could run for hours."""
+    """`name` is a regular expression for a part of the name."""
     query = call.query.only("name", "support_status", "with_description")
-    pattern = f"*{query.text('name', '').replace('.*', '*')}*"
     status = query.choice("support_status", ("SUPPORTED", "DEPRECATED", "UNSUPPORTED", "HIDDEN", "UNKNOWN"), "")
     kinds = await call.ask(ListResourceTypes())
-    found = [one for one in kinds if fnmatchcase(f"^{one.name}$", pattern) and status in ("", _support(one)["status"])]
+    names = {one.name for one in kinds}
+    names = matching_texts(query, "name", names) if "name" in query else names
+    found = [one for one in kinds if one.name in names and status in ("", _support(one)["status"])]
     if query.flag("with_description", False):
         return {"resource_types": [{"resource_type": one.name, "description": one.description} for one in found]}
     return {"resource_types": [one.name for one in found]}

@@ -20,6 +20,7 @@ from scheduler.lifecycle.images.image_catalog import image_metadata
 from scheduler.lifecycle.servers.labels import Labels
 from scheduler.records.types import Sharing, Visibility, VolumeRecord
 from scheduler.requests.images import UploadVolume
+from scheduler.requests.resets import ResetVolume
 from scheduler.requests.volumes import ExtendVolume, MoveVolume, ReserveVolume, RevertVolume, SetVolume, UnreserveVolume
 from scheduler.transactions.display_names import displayed
 
@@ -110,6 +111,18 @@ async def _revert(call: Call, volume: VolumeRecord, body: Fields) -> None:
     await call.ask(RevertVolume(volume.id, volume.project, body.only("snapshot_id").text("snapshot_id")))
 
 
+async def _reset_status(call: Call, volume: VolumeRecord, body: Fields) -> None:
+    """Attachments and migrations are facts, so their statuses can only be confirmed."""
+    body.only("status", "attach_status", "migration_status").choice("migration_status", ("none", "None"), "none")
+    fact = "attached" if volume.server_id else "detached"
+    if body.text("attach_status", fact).lower() != fact:
+        raise body.wrong("attach_status", f"can't be reset: the volume is {fact}; use Compute to change that")
+    if not body.values:
+        raise body.wrong("status", "is required")
+    status = body.text("status", volume.marked_status or volume.state.value).lower()
+    await call.ask(ResetVolume(volume.id, volume.project, status))
+
+
 async def _force_delete(call: Call, volume: VolumeRecord, body: Fields) -> None:
     await delete_volume(call)
 
@@ -125,6 +138,7 @@ _ACTIONS: Final[Mapping[str, _Action]] = {
     "os-set_image_metadata": _set_image_metadata,
     "os-unset_image_metadata": _unset_image_metadata,
     "os-volume_upload_image": _upload,
+    "os-reset_status": _reset_status,
     "os-force_delete": _force_delete,
     "revert": _revert,
 }

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from ring.messages import short
 from ringstead.api.core.call import Call, Json, time_us
 from ringstead.api.core.cloud import ask_when_idle, gibibytes, listed_project, searched_project, wanted_zone, zone_label
 from ringstead.api.core.errors import ApiError, conflict_is_400
@@ -17,6 +16,7 @@ from ringstead.api.volume.forms import (
     new_notes,
     notes_of,
     require_version,
+    reset_or_deletion,
     since,
 )
 from ringstead.api.volume.volumes import find_volume
@@ -33,6 +33,7 @@ from scheduler.requests.backups import (
     SetVolumeBackup,
     ShowVolumeBackup,
 )
+from scheduler.requests.resets import ResetVolumeBackup
 from scheduler.requests.volumes import CreateVolume
 from scheduler.transactions.display_names import displayed
 
@@ -51,7 +52,7 @@ def _view(call: Call, backup: VolumeBackup) -> Json:
     return {
         **_brief(call, notes),
         "description": notes.description or None,
-        "status": status,
+        "status": (notes.marked_status or status) if status == "available" else status,
         "fail_reason": record.fault or None,
         "volume_id": record.source_id,
         "snapshot_id": notes.snapshot_id or None,
@@ -133,9 +134,12 @@ async def _delete(call: Call) -> None:
 @routes.post("/{backup}/action", Rule.ADMIN, 202)
 async def _act(call: Call) -> None:
     """Force overrides no lock."""
-    if (name := ", ".join((await call.body()).values)) != "os-force_delete":
-        raise ApiError(400, f"the action {short(name)!r} is not supported; there is os-force_delete")
-    await _delete(call)
+    backup, status = (await _find(call)).record, await reset_or_deletion(call)
+    if status is None:
+        await _delete(call)
+        return
+    with conflict_is_400():
+        await call.ask(ResetVolumeBackup(backup.id, backup.project, status))
 
 
 @routes.post("/{backup}/restore", Rule.MEMBER, 202)

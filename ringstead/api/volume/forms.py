@@ -7,10 +7,12 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
+from ring.messages import short
 from ringstead.api.core.call import Call, Json, Version
 from ringstead.api.core.cloud import (
     PAGING,
 )
+from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.lists import PAGE_ITEMS_MAX, filtered, ordered, page
 from ringstead.api.core.routes import dotted
@@ -47,6 +49,14 @@ def new_notes(body: Fields) -> Notes:
     """Like `notes_of`, for something new, which needs no name."""
     notes = notes_of(body)
     return replace(notes, name=notes.name or "")
+
+
+async def reset_or_deletion(call: Call) -> str | None:
+    """The action on a snapshot or backup: the status of `os-reset_status`, or None for `os-force_delete`."""
+    body = await call.body()
+    if (name := ", ".join(body.values)) not in ("os-reset_status", "os-force_delete"):
+        raise ApiError(400, f"the action {short(name)!r} is not supported; there are os-reset_status, os-force_delete")
+    return body.part(name).only("status").text("status").lower() if name == "os-reset_status" else None
 
 
 def since(call: Call, minor: int, **fields: object) -> Json:

@@ -1,4 +1,4 @@
-"""Quotas and limits of Block Storage: those of `ringstead quota`. `gigabytes` also counts the root disks of servers."""
+"""Quotas and limits of Block Storage: those of `ringstead quota`. They also count servers' root disks and snapshots."""
 
 from __future__ import annotations
 
@@ -11,10 +11,9 @@ from ringstead.api.core.cloud import (
 )
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.requests.backups import ListVolumeBackups
-from scheduler.requests.projects import SetQuota, ShowQuota
-from scheduler.requests.volumes import ListVolumes
+from scheduler.requests.projects import SetNetworkQuota, SetQuota, ShowNetworkQuota, ShowQuota
 
-_FIXED: Final = dict.fromkeys(("snapshots", "per_volume_gigabytes", "backups", "backup_gigabytes", "groups"), -1)
+_FIXED: Final = dict.fromkeys(("per_volume_gigabytes", "backups", "backup_gigabytes", "groups"), -1)
 _LIMITS: Final = {
     "volumes": ("maxTotalVolumes", "totalVolumesUsed"),
     "gigabytes": ("maxTotalVolumeGigabytes", "totalGigabytesUsed"),
@@ -27,8 +26,9 @@ routes = Routes()
 
 
 async def _details(call: Call, project: str) -> dict[str, Json]:
-    found = await call.ask(ShowQuota(project))
+    found, counted = await call.ask(ShowQuota(project)), await call.ask(ShowNetworkQuota(project))
     limits = _FIXED | {
+        "snapshots": counted.limits.get("snapshots", -1),
         "volumes": -1 if found.quota.volumes is None else found.quota.volumes,
         "gigabytes": -1 if found.quota.disk_bytes is None else found.quota.disk_bytes // GIB,
     }
@@ -38,7 +38,7 @@ async def _details(call: Call, project: str) -> dict[str, Json]:
         "backup_gigabytes": sum(gibibytes(backup.notes.size_bytes) for backup in backups),
         "volumes": found.usage.volumes,
         "gigabytes": gibibytes(found.usage.disk_bytes),
-        "snapshots": sum(len(volume.snapshots) for volume in await call.ask(ListVolumes(project))),
+        "snapshots": counted.used["snapshots"],
     }
     return {name: {"limit": limit, "in_use": used.get(name, 0), "reserved": 0} for name, limit in limits.items()}
 
@@ -72,9 +72,13 @@ async def _show_defaults(call: Call) -> Json:
 @routes.put("/os-quota-sets/{project}", Rule.ADMIN)
 async def _update(call: Call) -> Json:
     project = call.path("project")
-    body = (await call.body("quota_set")).only("volumes", "gigabytes", "force", tenant_id=project, **_FIXED)
+    body = (await call.body("quota_set")).only(
+        "volumes", "gigabytes", "snapshots", "force", tenant_id=project, **_FIXED
+    )
     volumes = body.integer("volumes", minimum=-1) if "volumes" in body else None
     disk_bytes = max(-1, body.integer("gigabytes", minimum=-1) * GIB) if "gigabytes" in body else None
+    if "snapshots" in body:
+        await call.ask(SetNetworkQuota(project, {"snapshots": body.integer("snapshots", minimum=-1)}))
     await call.ask(SetQuota(project, volumes=volumes, disk_bytes=disk_bytes))
     return {"quota_set": {name: each["limit"] for name, each in (await _details(call, project)).items()}}
 
@@ -82,3 +86,4 @@ async def _update(call: Call) -> Json:
 @routes.delete("/os-quota-sets/{project}", Rule.ADMIN)
 async def _reset(call: Call) -> None:
     await call.ask(SetQuota(call.path("project"), volumes=-1, disk_bytes=-1))
+    await call.ask(SetNetworkQuota(call.path("project"), {"snapshots": -1}))

@@ -18,13 +18,14 @@ from ringstead.api.core.cloud import (
 )
 from ringstead.api.core.errors import ApiError, conflict_is_400
 from ringstead.api.core.routes import Routes, Rule
-from ringstead.api.volume.forms import FILTERS, NOTES, listed, new_notes, notes_of, since
+from ringstead.api.volume.forms import FILTERS, NOTES, listed, new_notes, notes_of, reset_or_deletion, since
 from scheduler.lifecycle.servers.labels import Labels
 from scheduler.lifecycle.volumes.volume_operations import Notes
 from scheduler.records.types import (
     SnapshotRecord,
 )
 from scheduler.requests.answers.storage import VolumeDetails
+from scheduler.requests.resets import ResetVolumeSnapshot
 from scheduler.requests.volumes import DeleteVolumeSnapshot, ListVolumes, SetVolumeSnapshot, ShowVolume, SnapshotVolume
 from scheduler.tasks.task_data.common import Uses
 from scheduler.tasks.task_data.storage import NewSnapshotData, SnapshotData
@@ -45,7 +46,9 @@ def _snapshots(volumes: tuple[VolumeDetails, ...]) -> Iterator[_Snapshot]:
         volume, task = details.record, details.task
         for record in details.snapshots:
             deleting = task is not None and task.kind == "snapshot-delete" and Uses.of(task.data).snapshot == record.id
-            yield _Snapshot(record, volume.project, "deleting" if deleting else "available", details.zone)
+            yield _Snapshot(
+                record, volume.project, "deleting" if deleting else record.marked_status or "available", details.zone
+            )
         if task is not None and task.kind == "volume-snapshot":
             data = NewSnapshotData.of(task.data)
             record = SnapshotRecord(
@@ -139,6 +142,17 @@ async def _delete(call: Call) -> None:
     with conflict_is_400():
         work = await ask_when_idle(call, DeleteVolumeSnapshot(record.volume_id, project, record.id))
     await finish(call, work.task_id, project)
+
+
+@routes.post("/{snapshot}/action", Rule.ADMIN, 202)
+async def _act(call: Call) -> None:
+    found, status = await _find(call), await reset_or_deletion(call)
+    if status is None:
+        await _delete(call)
+        return
+    if found.status == "creating" and not found.record.marked_status:
+        raise ApiError(409, "the snapshot is being taken; wait until that is done")
+    await call.ask(ResetVolumeSnapshot(found.record.id, found.project, status))
 
 
 async def _metadata(call: Call) -> Mapping[str, str]:

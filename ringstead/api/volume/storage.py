@@ -22,7 +22,9 @@ from scheduler.requests.volumes import ListVolumes
 
 BACKEND: Final = "volume_backend_name"
 """The extra spec of a type that is made of the SRs with one tag."""
+_SPECS_FOR_MEMBERS: Final = ("multiattach", "replication_enabled")
 _EXTENSIONS: Final = {
+    "os-admin-actions": "AdminActions",
     "os-types-manage": "TypesManage",
     "os-types-extra-specs": "TypesExtraSpecs",
     "os-availability-zone": "AvailabilityZones",
@@ -47,6 +49,12 @@ def stored_type(name: str) -> str:
     return "" if name == DEFAULT_TYPE else name
 
 
+def _extra_specs(call: Call, kind: VolumeTypeDetails) -> Json:
+    if not call.admin:
+        return {key: value for key, value in kind.extra_specs.items() if key in _SPECS_FOR_MEMBERS}
+    return {**kind.extra_specs, **({BACKEND: kind.tags[0]} if len(kind.tags) == 1 and not kind.sr_ids else {})}
+
+
 async def _types(call: Call) -> list[Json]:
     types = [VolumeTypeDetails(DEFAULT_TYPE, DEFAULT_TYPE), *await call.ask(ListVolumeTypes())]
     return [
@@ -56,7 +64,7 @@ async def _types(call: Call) -> list[Json]:
             "description": each.description or None,
             "is_public": True,
             "os-volume-type-access:is_public": True,
-            "extra_specs": {BACKEND: each.tags[0]} if call.admin and len(each.tags) == 1 and not each.sr_ids else {},
+            "extra_specs": _extra_specs(call, each),
             **({"qos_specs_id": each.qos_spec_id or None} if call.admin else {}),
         }
         for each in types
@@ -140,7 +148,9 @@ async def _list_hosts(call: Call) -> Json:
 @routes.get("/os-hosts/{host}", Rule.ADMIN)
 async def _show_host(call: Call) -> Json:
     """What a pool holds, in all and by project. Cinder writes the numbers as text."""
-    if (pool := call.path("host")) not in {service["host"] for service in await _services(call)}:
+    if (pool := call.path("host").removesuffix("@ringstead")) not in {
+        service["host"] for service in await _services(call)
+    }:
         raise ApiError(404, f"there is no host {pool!r}; each pool is one")
     volumes = [each for each in await call.ask(ListVolumes()) if each.pool == pool]
 

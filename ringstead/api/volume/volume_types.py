@@ -1,4 +1,4 @@
-"""Creating and changing volume types. The only extra spec is `volume_backend_name`, which names a tag of SRs."""
+"""Creating and changing volume types. The extra spec `volume_backend_name` names a tag of SRs; the others are stored."""
 
 from __future__ import annotations
 
@@ -19,8 +19,15 @@ async def _changeable(call: Call) -> Json:
     return found
 
 
-def _tags(specs: Fields) -> tuple[str, ...]:
-    return (specs.text(BACKEND),) if BACKEND in specs.only(BACKEND) else ()
+def _split(specs: Fields) -> tuple[tuple[str, ...], dict[str, str]]:
+    """The tags that extra specs name, and the other specs."""
+    others = {key: specs.text(key) for key in specs.values}
+    return (others.pop(BACKEND),) if BACKEND in others else (), others
+
+
+async def _change_specs(call: Call, specs: Fields) -> None:
+    tags, others = _split(specs)
+    await call.ask(SetVolumeType((await _changeable(call))["id"], tags=tags, existing=True, extra_specs=others))
 
 
 async def _shown(call: Call, type_id: str, *left_out: str) -> Json:
@@ -32,10 +39,12 @@ async def _shown(call: Call, type_id: str, *left_out: str) -> Json:
 async def _create(call: Call) -> Json:
     public = {"is_public": True, "os-volume-type-access:is_public": True}
     body = (await call.body("volume_type")).only("name", "description", "extra_specs", **public)
-    name, tags = body.text("name"), _tags(body.part("extra_specs", required=False))
+    name, (tags, specs) = body.text("name"), _split(body.part("extra_specs", required=False))
     if name == DEFAULT_TYPE:
         raise ApiError(409, f"there is a volume type {name!r} already")
-    wanted = SetVolumeType(name, tags=tags, description=body.text("description", ""), everywhere=not tags)
+    wanted = SetVolumeType(
+        name, tags=tags, description=body.text("description", ""), everywhere=not tags, extra_specs=specs
+    )
     return await _shown(call, (await call.ask(wanted)).id)
 
 
@@ -62,10 +71,9 @@ async def _list_specs(call: Call) -> Json:
 
 @routes.post("/{volume_type}/extra_specs", Rule.ADMIN)
 async def _set_specs(call: Call) -> Json:
-    found, specs = await _changeable(call), await call.body("extra_specs")
-    if tags := _tags(specs):
-        await call.ask(SetVolumeType(found["id"], tags=tags, existing=True))
-    return await _list_specs(call)
+    specs = await call.body("extra_specs")
+    await _change_specs(call, specs)
+    return {"extra_specs": specs.values}
 
 
 @routes.get("/{volume_type}/extra_specs/{spec}", Rule.READER)
@@ -78,14 +86,15 @@ async def _show_spec(call: Call) -> Json:
 
 @routes.put("/{volume_type}/extra_specs/{spec}", Rule.ADMIN)
 async def _set_spec(call: Call) -> Json:
-    found, body = await _changeable(call), await call.body()
+    body = await call.body()
     if list(body.values) != [call.path("spec")]:
         raise ApiError(400, "the body must have just the key that is in the URL")
-    await call.ask(SetVolumeType(found["id"], tags=_tags(body), existing=True))
+    await _change_specs(call, body)
     return await _show_spec(call)
 
 
 @routes.delete("/{volume_type}/extra_specs/{spec}", Rule.ADMIN, 202)
 async def _delete_spec(call: Call) -> None:
     await _show_spec(call)
-    await call.ask(SetVolumeType((await _changeable(call))["id"], existing=True, everywhere=True))
+    found, key = await _changeable(call), call.path("spec")
+    await call.ask(SetVolumeType(found["id"], existing=True, everywhere=key == BACKEND, extra_specs={key: None}))

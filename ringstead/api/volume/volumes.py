@@ -44,6 +44,7 @@ from scheduler.lifecycle.volumes.volume_operations import Notes
 from scheduler.pools.links import UUID
 from scheduler.records.types import (
     VolumeRecord,
+    VolumeState,
 )
 from scheduler.requests.answers.storage import VolumeDetails, VolumeWork
 from scheduler.requests.tasks import WaitForTask
@@ -77,7 +78,8 @@ def status_of(volume: VolumeDetails) -> str:
     if task is not None and work == "volume-move" and VolumeMoveData.of(task.data).to_attach:
         work = "attach"
     at_rest = ("reserved" if record.reserved_for else "attaching") if record.reserved else record.state.value
-    return _STATUS_OF_TASK.get(work, at_rest)
+    marked = "" if record.state is VolumeState.DELETING else record.marked_status
+    return _STATUS_OF_TASK.get(work, marked or at_rest)
 
 
 def _view(call: Call, volume: VolumeDetails) -> Json:
@@ -127,7 +129,7 @@ def _read_view(call: Call, volume: VolumeDetails) -> Json:
     if described := image_metadata(record):
         view["volume_image_metadata"] = described
     if call.admin:
-        view["os-vol-host-attr:host"] = volume.pool or None
+        view["os-vol-host-attr:host"] = f"{volume.pool}@ringstead#{record.sr_id}" if volume.pool else None
         view |= dict.fromkeys(("os-vol-mig-status-attr:migstat", "os-vol-mig-status-attr:name_id"))
     return view
 

@@ -112,8 +112,13 @@ async def exchange_disks(job: Job) -> Outcome:
     await apply_limits(job.tools, job.task.data.pool, job.data(RestoreData).targets)
 
     def describe(connection: Connection) -> None:
-        for notes in store.all_of(connection, BackupNotesRecord, id=job.data(RestoreData).backup, bootable=True):
-            store.change(connection, VolumeRecord, job.task.subject, bootable=True, image_metadata=notes.image_metadata)
+        for notes in store.all_of(connection, BackupNotesRecord, id=job.data(RestoreData).backup):
+            values: dict[str, Any] = (
+                {"bootable": True, "image_metadata": notes.image_metadata} if notes.bootable else {}
+            )
+            values |= {"metadata": notes.volume_metadata} if notes.volume_metadata else {}
+            if values:
+                store.change(connection, VolumeRecord, job.task.subject, **values)
 
     return Outcome(data=RestoreProgress(boot={}), changes=[describe])
 

@@ -13,7 +13,7 @@ from scheduler.records.backup_notes import BackupNotesRecord
 from scheduler.records.backups import BackupRecord, BackupState, SourceKind
 from scheduler.records.types import TaskRecord, TaskState, VolumeRecord, VolumeState
 from scheduler.tasks.task_data.common import Uses
-from scheduler.transactions.operations import InUse, WrongStateForThis, check_no_backup_waits
+from scheduler.transactions.operations import InUse, WrongStateForThis, check_no_backup_waits, check_unmarked
 
 
 def volume_backup(connection: Connection, name: str, project: str) -> BackupRecord:
@@ -40,12 +40,14 @@ def restorable(connection: Connection, name: str, project: str, size_bytes: int)
     backup = volume_backup(connection, name, project)
     if backup.state is not BackupState.AVAILABLE:
         raise WrongStateForThis(f"backup {backup.name} is {backup.state.value}; this needs one that is available")
+    notes = notes_of(connection, backup)
+    check_unmarked("backup", backup.name, notes.marked_status)
     needed_bytes = backup.disks[0].size_bytes
     if 0 < size_bytes < needed_bytes:
         raise RequestError(
             f"backup {backup.name} holds a disk of {needed_bytes} bytes, which does not fit in {size_bytes}"
         )
-    return replace(notes_of(connection, backup), size_bytes=needed_bytes)
+    return replace(notes, size_bytes=needed_bytes)
 
 
 def check_not_backing_up(connection: Connection, volume: VolumeRecord) -> None:

@@ -172,5 +172,6 @@ def into_volume(
     volume = idle_volume(transaction, name, backup.project, VolumeState.AVAILABLE)
     check_overwritable(transaction.connection, volume)
     targets = {volume.id: one_disk(backup, disk)}
+    store.change(transaction.connection, VolumeRecord, volume.id, blank=False)
     data = RestoreData(backup=backup.id, targets=targets, pool=volume.pool_id, scratch=transaction.new_id())
     return volume, transaction.submit("volume-restore", volume.id, volume.project, **data)

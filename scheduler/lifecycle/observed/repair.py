@@ -234,6 +234,7 @@ async def _adopt(tools: Tools, difference: Difference) -> None:
             device=device,
             state=state,
             delete_with_server=False,
+            blank=False,
         )
 
     await tools.database.transact(adopt)

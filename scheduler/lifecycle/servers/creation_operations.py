@@ -49,6 +49,7 @@ from scheduler.transactions.operations import (
     WrongStateForThis,
     check_id,
     check_name,
+    check_unmarked,
     check_zone,
     ready_image,
 )
@@ -150,7 +151,12 @@ def _boot_volume(connection: Connection, wanted: NewServer) -> VolumeRecord | No
     is_new = any(device.boot and not device.volume for device in wanted.block_devices)
     if wanted.image or wanted.template or wanted.disk_bytes or (wanted.storage and not is_new):
         raise RequestError("a server that boots from a volume takes no image, template, disk size or kind of storage")
-    return references.owned(connection, VolumeRecord, wanted.boot_volume, wanted.project)
+    volume = references.owned(connection, VolumeRecord, wanted.boot_volume, wanted.project)
+    if volume.blank and not volume.bootable:
+        raise RequestError(
+            f"volume {volume.name} is empty and not bootable; create it from an image, or as bootable to install a system"
+        )
+    return volume
 
 
 def _group(transaction: TransactionContext, wanted: NewServer) -> tuple[GroupRecord | None, int]:
@@ -184,14 +190,17 @@ def create_server(transaction: TransactionContext, wanted: NewServer) -> tuple[S
             raise WrongStateForThis(
                 f"volume {volume.name} is {volume.state.value}; only an available one can be attached"
             )
+        check_unmarked("volume", volume.name, volume.marked_status)
         if volume.reserved:
             raise WrongStateForThis(f"volume {volume.name} is reserved; end its reservation first")
         if volume.read_only and volume.id == server.disk_id:
             raise RequestError(
                 f"volume {volume.name} is read-only, and a server writes to the volume that it boots from"
             )
-        store.change(transaction.connection, VolumeRecord, volume.id, server_id=server.id, state=VolumeState.IN_USE)
         set_device_alias(transaction.connection, server, volume.id, "")
+        store.change(
+            transaction.connection, VolumeRecord, volume.id, server_id=server.id, state=VolumeState.IN_USE, blank=False
+        )
     for key, device in devices.items():
         set_device_alias(transaction.connection, server, key, device.device_alias)
         store.change(
@@ -239,6 +248,8 @@ def new_volume(transaction: TransactionContext, name: str, project: str, device:
     connection, volume_id = transaction.connection, device.id or transaction.new_id()
     image = ready_image(connection, device.image, project) if device.image else None
     snapshot, parent = volume_snapshot(connection, device.snapshot, project) if device.snapshot else (None, None)
+    if snapshot:
+        check_unmarked("snapshot", snapshot.name, snapshot.marked_status)
     if image and image.is_iso:
         raise RequestError(f"image {image.name} is an ISO: create the server from it without a new volume")
     needed = max(image.disk_bytes, image.min_disk_bytes) if image else snapshot.size_bytes if snapshot else 0

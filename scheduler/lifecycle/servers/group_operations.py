@@ -12,12 +12,12 @@ from scheduler.transactions.operations import InUse, TransactionContext
 
 
 def create_group(
-    transaction: TransactionContext, name: str, project: str, policy: str, *, id_: str = ""
+    transaction: TransactionContext, name: str, project: str, policy: str, *, id_: str = "", any_name: bool = False
 ) -> GroupRecord:
     """A server group. Raises RequestError, NameTaken."""
     if policy not in {known.value for known in Policy}:
         raise RequestError(f"policy {policy!r} is not one of {', '.join(known.value for known in Policy)}")
-    return add_record(transaction, GroupRecord(id_, name, project, policy))
+    return add_record(transaction, GroupRecord(id_, name, project, policy), any_name=any_name)
 
 
 def delete_group(transaction: TransactionContext, name: str, project: str) -> GroupRecord:

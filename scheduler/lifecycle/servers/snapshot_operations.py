@@ -41,6 +41,7 @@ def snapshot_server(
         known.name == snapshot for known in store.all_of(transaction.connection, SnapshotRecord, server_id=server.id)
     ):
         raise store.NameTaken(f"server {server.name} has a snapshot {snapshot!r} already")
+    quotas.check(transaction.connection, server.project, "snapshots", added=0)
     data = NewSnapshotData(snapshot=id_ or transaction.new_id(), name=snapshot)
     return server, transaction.submit("snapshot", server.id, server.project, **data), data.snapshot
 

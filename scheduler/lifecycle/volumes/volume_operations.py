@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from sqlalchemy import select
 
-from scheduler import references
+from scheduler import quotas, references
 from scheduler.drivers.limits import check_disk_bytes, check_image_bytes
 from scheduler.drivers.replication import RING, RING_SR
 from scheduler.drivers.traits import Traits
@@ -73,6 +73,7 @@ from scheduler.transactions.operations import (
     WrongStateForThis,
     check_name,
     check_not_cloned,
+    check_unmarked,
     check_zone,
     idle_server,
 )
@@ -117,6 +118,7 @@ def create_volume(
     notes: Notes | None = None,
     saved: BackupNotesRecord | None = None,
     with_others: bool = False,
+    bootable: bool = False,
 ) -> tuple[VolumeRecord, TaskRecord]:
     """A volume; `near` names a server whose host must reach it, `storage` is `local`, `shared`, `ring` or empty, `id_`
     the id that it is to have. `copied` names the volume that it is to be a copy of, in whose pool the copy will be;
@@ -134,6 +136,7 @@ def create_volume(
     elif snapshot:
         original, parent = volume_snapshot(transaction.connection, snapshot, project)
     if original is not None:
+        check_unmarked(store.NOUNS[type(original)], original.name, original.marked_status)
         size_bytes = size_bytes or original.size_bytes
         if size_bytes < original.size_bytes:
             noun = store.NOUNS[type(original)]
@@ -166,11 +169,15 @@ def create_volume(
         zone=check_zone(transaction, zone),
         image_id="" if source is None else source.id,
         creator=transaction.user,
-        bootable=origin.bootable if origin else source is not None,
+        bootable=bootable or (origin.bootable if origin else source is not None),
         image_metadata=origin.image_metadata if origin else image_metadata_of(source),
         source_volume_id=parent.id if parent and copied else "",
         source_snapshot_id=snapshot,
+        metadata=saved.volume_metadata if saved else {},
+        blank=parent.blank if parent else not (source or saved),
     )
+    if notes and saved:  # the request's metadata are added to the backup's
+        notes = replace(notes, labels=replace(notes.labels, clear_metadata=False))
     volume = replace(volume, **notes.fields_for(transaction, volume)) if notes else volume
     check_name("volume", volume.name)
     store.add(transaction.connection, volume)
@@ -221,7 +228,12 @@ def type_id_of(transaction: TransactionContext, name: str) -> str:
 
 
 def idle_volume(
-    transaction: TransactionContext, name: str, project: str, *states: VolumeState, for_server: str = ""
+    transaction: TransactionContext,
+    name: str,
+    project: str,
+    *states: VolumeState,
+    for_server: str = "",
+    marked_too: bool = False,
 ) -> VolumeRecord:
     """The volume of that name, if nobody works on it and it is in one of these states. Busy, WrongStateForThis.
 
@@ -229,6 +241,8 @@ def idle_volume(
     """
     volume = references.owned(transaction.connection, VolumeRecord, name, project, lock=True)
     transaction.not_busy("volume", volume.name, volume.id)
+    if not marked_too:
+        check_unmarked("volume", volume.name, volume.marked_status)
     if volume.reserved and not (for_server and for_server == volume.reserved_for):
         raise WrongStateForThis(f"volume {volume.name} is reserved; end its reservation first")
     if volume.state not in states:
@@ -296,18 +310,21 @@ def attach_volume(
         )
     tag_devices(transaction.connection, server, {volume.id: tag})
     set_device_alias(transaction.connection, server, volume.id, device_alias)
+    store.change(transaction.connection, VolumeRecord, volume.id, blank=False)
     read_only = read_only or bool(volume.read_only)
     data = AttachData(server=server.id, read_only=read_only, delete_with_server=delete_with_server)
     return volume, transaction.submit("attach", volume.id, volume.project, **data)
 
 
 def detach_volume(transaction: TransactionContext, name: str, project: str) -> tuple[VolumeRecord, TaskRecord]:
-    volume = idle_volume(transaction, name, project, VolumeState.IN_USE)
+    volume = idle_volume(transaction, name, project, VolumeState.IN_USE, marked_too=True)
     for server in store.all_of(transaction.connection, ServerRecord, disk_id=volume.id, id=volume.server_id):
         raise InUse(f"server {server.name} boots from volume {volume.name}; deleting the server frees it")
     if holder := store.find(transaction.connection, ServerRecord, volume.server_id):
         transaction.not_locked(holder)
         check_not_cloned(transaction.connection, holder)
+        if holder.rescue_image:
+            raise WrongStateForThis(f"server {holder.name} is in rescue; unrescue it first")
     transaction.not_busy("server", volume.server_id, volume.server_id)
     return volume, transaction.submit("detach", volume.id, volume.project, **DetachData(from_server=volume.server_id))
 
@@ -409,6 +426,7 @@ def snapshot_volume(
         known.name == snapshot for known in store.all_of(transaction.connection, SnapshotRecord, volume_id=volume.id)
     ):
         raise store.NameTaken(f"volume {volume.name} has a snapshot {snapshot!r} already")
+    quotas.check(transaction.connection, volume.project, "snapshots", added=0)
     data = NewSnapshotData(snapshot=record.id, name=snapshot, fields=fields)
     return volume, transaction.submit("volume-snapshot", volume.id, volume.project, **data)
 
@@ -425,7 +443,7 @@ def delete_snapshot(
     transaction: TransactionContext, name: str, project: str, snapshot: str
 ) -> tuple[VolumeRecord, TaskRecord]:
     """Remove one snapshot of a volume, which stays as it is. NoSuchRecord."""
-    volume = idle_volume(transaction, name, project, VolumeState.AVAILABLE, VolumeState.IN_USE)
+    volume = idle_volume(transaction, name, project, VolumeState.AVAILABLE, VolumeState.IN_USE, marked_too=True)
     for known in store.all_of(transaction.connection, SnapshotRecord, volume_id=volume.id):
         if snapshot in (known.name, known.id):
             if store.count_of(

@@ -25,7 +25,9 @@ from scheduler.service.service import Context, handles
 @repeatable(GroupRecord)
 async def create_group(request: CreateGroup, context: Context) -> GroupRecord:
     return await context.request(
-        lambda d: group_operations.create_group(d, request.name, request.project, request.policy, id_=request.id)
+        lambda d: group_operations.create_group(
+            d, request.name, request.project, request.policy, id_=request.id, any_name=request.any_name
+        )
     )
 
 

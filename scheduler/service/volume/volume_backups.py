@@ -103,6 +103,7 @@ def _create(request: BackUpVolume, transaction: TransactionContext) -> VolumeBac
         incremental=request.incremental,
         bootable=volume.bootable,
         image_metadata=inherited_metadata(connection, volume),
+        volume_metadata=volume.metadata,
     )
     notes = _changed(notes, request.notes)
     store.add(connection, notes)

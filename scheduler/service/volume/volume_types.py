@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final, TypeVar
 
 from sqlalchemy import Connection
 
+from ring.messages import short
 from scheduler.drivers.capabilities import limit_verbs
 from scheduler.drivers.limits import check_disk_limits
 from scheduler.drivers.replication import COPIES, RING, RING_SR
 from scheduler.errors import RequestError
-from scheduler.lifecycle.servers.labels import check_description
+from scheduler.lifecycle.servers.labels import Labels, changed_metadata, check_description
 from scheduler.placement.resources import Zone, ring_room, zone_name
 from scheduler.records import store
 from scheduler.records.types import SrRecord, VolumeRecord
@@ -27,6 +29,10 @@ from scheduler.transactions.operations import InUse, TransactionContext, check_n
 T = TypeVar("T")
 
 MEMBERS_MAX: Final = 256
+_SPEC_KEY: Final = re.compile(r"[A-Za-z0-9_.:/ -]{1,255}")
+_FEATURES: Final = ("multiattach", "replication_enabled", "consistent_group_snapshot_enabled", "cacheable")
+"""Extra specs of Cinder that may only be false."""
+_RESTRICTIONS: Final = ("RESKEY:availability_zones", "provisioning:min_vol_size", "provisioning:max_vol_size")
 
 
 def _details(connection: Connection, record: VolumeTypeRecord) -> VolumeTypeDetails:
@@ -40,7 +46,20 @@ def _details(connection: Connection, record: VolumeTypeRecord) -> VolumeTypeDeta
         limits.bytes_per_s,
         limits.qos_spec_id,
         description=record.description,
+        extra_specs=record.extra_specs,
     )
+
+
+def _changed_specs(present: Mapping[str, str], change: Mapping[str, str | None]) -> dict[str, str]:
+    """RequestError for a spec that promises what no pool does."""
+    added = {key: value for key, value in change.items() if value is not None}
+    for key, value in added.items():
+        if not _SPEC_KEY.fullmatch(key):
+            raise RequestError(f"extra spec {short(key)!r} needs 1 to 255 letters, digits, spaces or any of _.:/-")
+        name = key.removeprefix("capabilities:")
+        if name in _RESTRICTIONS or (name in _FEATURES and value.lower().split()[-1:] != ["false"]):
+            raise RequestError(f"the extra spec {key} is not supported: no pool would enforce it")
+    return changed_metadata(present, Labels(metadata=added, remove_keys=tuple(change)))
 
 
 async def change_types(context: Context, write: Callable[[TransactionContext], T]) -> T:
@@ -86,9 +105,8 @@ async def set_volume_type(request: SetVolumeType, context: Context) -> VolumeTyp
     check_disk_limits(request.iops or 0, request.bytes_per_s or 0)
     srs = tuple(sr.sr_id for sr in context.controller.chooser.srs()) if request.everywhere else request.srs
     members = len(srs) + len(request.tags)
-    only_limits = (
-        request.existing and not members and {request.iops, request.bytes_per_s, request.description} != {None}
-    )
+    others = (request.iops, request.bytes_per_s, request.description, request.extra_specs)
+    only_limits = request.existing and not members and any(each is not None for each in others)
     if not only_limits and not 1 <= members <= MEMBERS_MAX:
         raise RequestError(f"a volume type needs 1..{MEMBERS_MAX} SRs or tags; `ringstead volume storage` lists them")
     tags = tuple(sorted({check_name("tag", tag) for tag in request.tags}))
@@ -108,6 +126,9 @@ async def set_volume_type(request: SetVolumeType, context: Context) -> VolumeTyp
             store.change(connection, VolumeTypeRecord, known.id, sr_ids=sr_ids, tags=tags)
         if request.description is not None:
             store.change(connection, VolumeTypeRecord, known.id, description=check_description(request.description))
+        if request.extra_specs:
+            specs = _changed_specs(known.extra_specs, request.extra_specs)
+            store.change(connection, VolumeTypeRecord, known.id, extra_specs=specs)
         iops = known.iops if request.iops is None else request.iops
         bytes_per_s = known.bytes_per_s if request.bytes_per_s is None else request.bytes_per_s
         spec_id = known.qos_spec_id if (iops, bytes_per_s) == (known.iops, known.bytes_per_s) else ""

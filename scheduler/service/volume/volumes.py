@@ -48,7 +48,7 @@ from scheduler.service.service import Context, handles
 from scheduler.service.tasks import await_adoption, await_claim
 from scheduler.tasks import tasks
 from scheduler.tasks.task_data.storage import NewSnapshotData, VolumeRevertData
-from scheduler.transactions.operations import TransactionContext, WrongStateForThis, known_zone
+from scheduler.transactions.operations import TransactionContext, WrongStateForThis, check_unmarked, known_zone
 
 EXTEND_S_MAX: Final = 1.0
 """How long an answer waits for the additional bytes to be claimed."""
@@ -130,6 +130,7 @@ async def create_volume(request: CreateVolume, context: Context) -> VolumeWork:
             notes=request.notes,
             saved=saved,
             with_others=request.with_others,
+            bootable=request.bootable,
         )
 
     answer = await _begin(context, create)
@@ -343,6 +344,7 @@ def submit_revert(request: RevertVolume, transaction: TransactionContext) -> tup
     newest = volume_operations.newest_snapshot(transaction, volume)
     if newest is None or newest.id != request.snapshot:
         raise RequestError(f"{short(request.snapshot)!r} is not the newest snapshot of volume {volume.name}")
+    check_unmarked("snapshot", newest.name, newest.marked_status)
     data = VolumeRevertData(snapshot=newest.id, scratch=transaction.new_id(), pool=volume.pool_id)
     return volume, transaction.submit("volume-revert", volume.id, volume.project, **data)
 

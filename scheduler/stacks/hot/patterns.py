@@ -44,6 +44,10 @@ class Pattern:
         except TooLarge:
             raise TooLarge("allowed_pattern takes too long on this value; simplify the pattern") from None
 
+    def occurs_in(self, text: str, meter: Meter) -> bool:
+        """Whether it matches any part of the text. Raises TooLarge."""
+        return bool(_ends(self._parts, set(range(len(text) + 1)), text, meter))
+
 
 def _prepare(parsed: Any, flags: int, meter: Meter, depth: int) -> _Parts:
     if depth > DEPTH_MAX:

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
+from scheduler.errors import QuotaExceeded, ServiceError
+from scheduler.lifecycle.volumes.volume_operations import snapshot_volume
 from scheduler.records.types import TaskState
+from scheduler.requests.servers import SnapshotServer
 from scheduler.requests.volumes import AttachVolume, CreateVolume
 from tests.ringstead.api.support import served_api
 
@@ -151,7 +156,7 @@ async def test_a_failure_leaves_a_message_until_it_is_deleted(cinder):
 
 
 async def test_a_type_is_any_storage_until_it_names_a_tag(cinder):
-    """No SR has this tag, so volumes of the type then find no place. Other extra specs are refused."""
+    """No SR has this tag, so volumes of the type then find no place. An extra spec for a missing feature is refused."""
     root = Cinder(cinder.api, await cinder.api.user(name="root", admin=True))
     path = f"/types/{(await root('POST', '/types', {'volume_type': {'name': 'fast', 'description': 'NVMe'}}))['id']}"
     wanted = {"volume": {"size": 1, "volume_type": "fast"}}
@@ -172,3 +177,61 @@ async def test_a_client_that_does_not_poll_can_use_what_it_has_created(cinder):
     clone = (await client.post(volumes, json={"volume": {"source_volid": made["id"]}})).json()["volume"]
     await client.delete(f"{volumes}/{made['id']}")
     assert [each["id"] for each in (await client.get(volumes)).json()["volumes"]] == [clone["id"]]
+
+
+async def test_a_type_keeps_free_extra_specs(cinder):
+    """They leave its storage alone, members don't see them, and a refused one creates no type."""
+    root = Cinder(cinder.api, await cinder.api.user(name="root", admin=True))
+    specs = {"volume_backend_name": "nvme", "vendor:tier": "gold", "multiattach": "<is> False"}
+    path = f"/types/{(await root('POST', '/types', {'volume_type': {'name': 'fast', 'extra_specs': specs}}))['id']}"
+    assert await root("POST", f"{path}/extra_specs", {"extra_specs": {"a": "1"}}) == {"a": "1"}
+    await root("PUT", f"{path}/extra_specs/a", {"a": "2"})
+    await root("DELETE", f"{path}/extra_specs/vendor:tier")
+    assert (await root("GET", path))["extra_specs"] == {
+        "volume_backend_name": "nvme",
+        "multiattach": "<is> False",
+        "a": "2",
+    }
+    assert (await cinder("GET", path))["extra_specs"] == {"multiattach": "<is> False"}
+    for bad in ({"RESKEY:availability_zones": "z1"}, {"a$": "b"}, {"a": 1}, {"a": "x" * 256}):
+        await root("POST", "/types", {"volume_type": {"name": "bad", "extra_specs": bad}}, 400)
+    await root("GET", "/types/bad", status=404)
+
+
+async def test_the_quota_of_snapshots_counts_those_of_servers_and_those_under_way(cinder):
+    """Two requests for the last snapshot can't both pass."""
+    root = Cinder(cinder.api, await cinder.api.user(name="root", admin=True))
+    assert (await root("PUT", "/os-quota-sets/demo", {"quota_set": {"snapshots": 2}}))["snapshots"] == 2
+    first, second = await cinder.volume("first"), await cinder.volume("second")
+    await cinder.cloud.create("web", zone="z1")
+    await cinder.cloud.do(SnapshotServer("web", "demo", "one"))
+    with pytest.raises(QuotaExceeded):
+        await cinder.cloud.controller.request(
+            lambda t: [snapshot_volume(t, key, "demo", "s") for key in (first, second)]
+        )
+    await cinder("POST", "/snapshots", {"snapshot": {"volume_id": first}})
+    await cinder("POST", "/snapshots", {"snapshot": {"volume_id": second}}, 413)
+    with pytest.raises(ServiceError, match="quota of 2 snapshots"):
+        await cinder.cloud.do(SnapshotServer("web", "demo", "two"))
+    assert (await cinder("GET", "/limits"))["absolute"]["totalSnapshotsUsed"] == 2
+    await root("DELETE", "/os-quota-sets/demo")
+    await cinder("POST", "/snapshots", {"snapshot": {"volume_id": second}})
+
+
+async def test_a_restore_brings_back_the_metadata(cinder):
+    """They replace those of an existing volume, and join those of a request for a new one."""
+    source, target = await cinder.volume("source"), (await cinder("POST", "/volumes", {"volume": {"size": 1}}))["id"]
+    await cinder("POST", f"/volumes/{source}/metadata", {"metadata": {"a": "saved"}})
+    backup = (await cinder("POST", "/backups", {"backup": {"volume_id": source}}))["id"]
+    await cinder("POST", f"/backups/{backup}/restore", {"restore": {"volume_id": target}})
+    assert await cinder("GET", f"/volumes/{target}/metadata") == {"a": "saved"}
+    new = await cinder("POST", "/volumes", {"volume": {"backup_id": backup, "metadata": {"b": "asked"}}})
+    assert new["metadata"] == {"a": "saved", "b": "asked"}
+
+
+async def test_the_host_of_a_volume_has_cinders_three_parts(cinder):
+    """Clients split it as HOST@BACKEND#POOL."""
+    root = Cinder(cinder.api, await cinder.api.user(name="root", admin=True))
+    host = (await root("GET", f"/volumes/{await cinder.volume('data')}"))["os-vol-host-attr:host"]
+    assert re.fullmatch(r"p1@ringstead#[\w-]+", host)
+    await root("GET", f"/os-hosts/{host.partition('#')[0]}")

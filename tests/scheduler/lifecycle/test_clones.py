@@ -74,7 +74,7 @@ async def test_a_clone_survives_the_loss_of_each_stage_and_host(site: Site, monk
 
 async def test_a_boot_volume_is_copied_for_each_of_two_clones_at_once(site: Site) -> None:
     """A running server's boot volume is copied also with `no_volumes`."""
-    content = await site.volume("system")
+    content = await site.volume("system", bootable=True)
     await site.server("db", image="", boot_volume="system")
     async with trio.open_nursery() as nursery:
         for name in ("one", "two"):

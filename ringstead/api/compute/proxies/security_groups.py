@@ -47,7 +47,7 @@ def _rule(rule: RuleDetails, project: str) -> Json:
         "ip_protocol": None if record.protocol == "any" else record.protocol,
         "from_port": first,
         "to_port": last,
-        "ip_range": {} if record.remote_group_id else {"cidr": record.remote_cidr or anywhere},
+        "ip_range": {} if record.remote_group_id else {"cidr": record.given_cidr or record.remote_cidr or anywhere},
         "group": {"name": rule.remote_group, "tenant_id": project} if record.remote_group_id else {},
     }
 

@@ -56,6 +56,7 @@ def volume() -> None:
 @storage_option
 @click.option("--image", metavar="NAME", help="Fill it from this image.")
 @click.option("--source", metavar="VOLUME", help="A copy of this volume, in its pool.")
+@click.option("--bootable", is_flag=True, help="Let a server boot from it while it is empty, to install a system.")
 @task_command
 def volume_create(session: Session, name: str, volume_type: str | None, **wanted: Any) -> None:
     """Create a volume."""

@@ -102,6 +102,7 @@ async def server(t: Tour) -> None:
     below += ("os-security-groups", "os-instance-actions", "os-interface", "os-interface/{port}")
     below += ("os-volume_attachments", "os-volume_attachments/{volume}")
     await read(t, "/v2.1/servers", *(f"{path}/{each}" for each in below))
+    await t.call(f"PUT {path}/os-volume_attachments/{{volume}}", {"volumeAttachment": {"volumeId": t.ids["volume"]}})
     await t.call(f"POST {path}/remote-consoles", {"remote_console": {"protocol": "vnc", "type": "novnc"}})
     for each in ("tags/{tag}", "tags"):
         await t.call(f"DELETE {path}/{each}")
@@ -146,6 +147,7 @@ async def short_life(t: Tour) -> None:
         await act(t, name)
     await act(t, "os-start")
     await act(t, "reboot", {"type": "HARD"})
+    await act(t, "os-resetState", {"state": "active"}, admin=True)
     await act(t, "migrate", admin=True)
     await act(t, "forceDelete")
     await create(t, "/v2.1/servers", "server", **NEW_SERVER)

@@ -158,7 +158,7 @@ SERVER_ACTIONS = {
     **dict.fromkeys(("lock", "unlock", "addSecurityGroup", "removeSecurityGroup"), ACCEPTED),
     **dict.fromkeys(("os-stop", "os-start", "pause", "unpause", "suspend", "resume", "reboot"), ACCEPTED),
     **dict.fromkeys(("resize", "revertResize", "unrescue", "shelve", "unshelve", "forceDelete"), ACCEPTED),
-    **dict.fromkeys(("migrate", "os-migrateLive", "shelveOffload"), ACCEPTED),
+    **dict.fromkeys(("migrate", "os-migrateLive", "shelveOffload", "os-resetState"), ACCEPTED),
     "confirmResize": DONE,
     "rescue": ok({"adminPass": optional(str)}),
     "os-getSerialConsole": ok({"console": {"type": "serial", "url": re.compile(r"wss?://\S+")}}),
@@ -226,6 +226,7 @@ SERVERS = {
     f"GET {SERVER_PATH}/os-volume_attachments": ok({"volumeAttachments": [ATTACHMENT]}),
     f"POST {SERVER_PATH}/os-volume_attachments": ok({"volumeAttachment": ATTACHMENT}),
     f"GET {SERVER_PATH}/os-volume_attachments/{{volume}}": ok({"volumeAttachment": ATTACHMENT}),
+    f"PUT {SERVER_PATH}/os-volume_attachments/{{volume}}": Answer(501, NOT_IMPLEMENTED),
     f"DELETE {SERVER_PATH}/os-volume_attachments/{{volume}}": ACCEPTED,
 }
 

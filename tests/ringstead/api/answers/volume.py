@@ -141,6 +141,8 @@ ANSWERS = {
     f"{ACT} os-show_image_metadata": Answer(200, {"metadata": MAP}),
     f"{ACT} os-unset_image_metadata": Answer(200),
     f"{ACT} os-volume_upload_image": Answer(202, {"os-volume_upload_image": UPLOAD}),
+    f"{ACT} os-reset_status": ACCEPTED,
+    "POST /v3/snapshots/{snapshot}/action": ACCEPTED,
     f"{ACT} revert": Answer(202, first=40),
     "POST /v3/snapshots": Answer(202, {"snapshot": SNAPSHOT}),
     "GET /v3/snapshots": counted("snapshots", BRIEF_SNAPSHOT),
@@ -277,6 +279,8 @@ async def tour_content(t: Tour) -> None:
     await read(t, "snapshot")
     await t.call("PUT /v3/snapshots/{snapshot}", {"snapshot": {"name": "kept"}})
     await tour_metadata(t, "/v3/snapshots/{snapshot}")
+    for route in (f"{ACT} os-reset_status", "POST /v3/snapshots/{snapshot}/action"):
+        await t.call(route, {"os-reset_status": {"status": "available"}}, admin=True)
     await act(t, "revert", snapshot_id=t.ids["snapshot"])
     await act(t, "os-volume_upload_image", image_name="saved")
     await new(t, "backup", volume_id=t.ids["volume"])

@@ -21,7 +21,7 @@ def meta_data_in(drive: bytes) -> dict[str, Any]:
 
 
 async def volume(demo: Demo, name: str) -> str:
-    work = await demo.api.cloud.ask(CreateVolume(name, "demo", 8 * MIB, zone="z1"))
+    work = await demo.api.cloud.ask(CreateVolume(name, "demo", 8 * MIB, zone="z1", bootable=True))
     await demo.settle()
     return work.volume.record.id
 

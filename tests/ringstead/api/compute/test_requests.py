@@ -42,7 +42,11 @@ async def test_lists_and_microversions(demo: Demo) -> None:
     await demo.call("PUT", f"{first}/metadata/k", {"meta": {"k": "v"}})
     await demo.call("POST", f"{first}/action", {"removeSecurityGroup": {"name": "default"}})
     [last] = (await demo.call("GET", page["servers_links"][0]["href"]))["servers"]
-    assert (last["metadata"], last["security_groups"], last["flavor"]["original_name"]) == ({"k": "v"}, [], "small")
+    assert (last["metadata"], "security_groups" in last, last["flavor"]["original_name"]) == (
+        {"k": "v"},
+        False,
+        "small",
+    )
     old = (await demo.call("GET", f"{SERVERS}/detail", version="2.1"))["servers"][-1]
     assert (list(old["flavor"]), "tags" in old) == (["id", "links"], False)
     assert "OS-EXT-SRV-ATTR:host" in (await demo.root.get(first)).text
