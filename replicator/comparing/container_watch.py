@@ -4,7 +4,7 @@ Problem: a poll every second must cost next to nothing on a device with a hundre
 and on one with ten containers.
 
 Idea: a device keeps digests of all its catalogs, which change with every row. While there are few containers the watch
-simply reads them all (3 us each, straight from the device's index). From `DIGESTS_FROM` on it asks the device for its
+simply reads them all (straight from the device's index). From `DIGESTS_FROM` on it asks the device for its
 digests by the first eight bits of the hash, and reads only those parts whose digest is another than at the last poll. A part
 is read once more at the look after, so that nothing depends on whether digest or reader was a moment ahead.
 
@@ -32,7 +32,8 @@ from storage_node.wire.operations import Catalog, FoundDigests, FoundEntries, Ge
 
 PAGE: Final = 256
 """Containers read between two checkpoints: about a millisecond."""
-DIGESTS_FROM: Final = 2_000
+DIGESTS_FROM: Final = 16
+"""Reading so many containers costs about as much as asking for the digests."""
 PART_BITS: Final = 8
 """A part is known by the first byte of its hashes."""
 
@@ -146,6 +147,8 @@ def changed_parts(now: Digests, last: Digests, earlier: Digests, due: Collection
     """
     if len(now) != len(last) or len(now) != len(earlier):
         return [EVERYTHING]
+    if not due and now == last == earlier:
+        return []
     parts: list[Part] = []
     for index, digest in enumerate(now):
         if digest == last[index] == earlier[index] and index not in due:

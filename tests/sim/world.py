@@ -50,6 +50,7 @@ import proxy.store.replicas.sender
 import proxy.store.storage_classes.conversion_queue
 import proxy.store.writes.object_commits
 import proxy.store.writes.object_writes
+import replicator.comparing.container_watch
 import replicator.copying.repair
 import replicator.copying.transfer
 import ringstead.rings.spread
@@ -310,6 +311,8 @@ SMALL_BYTES_MAX = 8 * 1024
 PART_BYTES_MIN = 16
 """Of every part of a multipart upload but the last."""
 REPLACED_NUMBERS = (
+    # So that some devices have enough containers to be watched by their digests.
+    (replicator.comparing.container_watch, "DIGESTS_FROM", 4),
     # How often something looks whether there is anything to do: often enough here, and ten times cheaper.
     (storage_node.server.housekeeping, "IDLE_S", 1.0),
     (storage_node.server.server, "_WATCH_S", 5.0),

@@ -44,9 +44,8 @@ class DirectPeer(Peer):
         return self.target.read(operation)  # type: ignore[arg-type]
 
 
-async def test_only_what_changed_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_only_what_changed_is_told(tmp_path: Path) -> None:
     """A poll tells new and changed containers, once; with many of them it reads only the parts that changed."""
-    monkeypatch.setattr(container_watch, "DIGESTS_FROM", 500)
     Device.create(tmp_path / "d", "d")
     device = Device.open(tmp_path / "d", settings=SMALL_DEVICE)
     clock = Clock(1)
