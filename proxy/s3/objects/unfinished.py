@@ -9,6 +9,9 @@ whose object is there. The sum is written as a row, named like the bucket, in an
 container's totals are then what the account's unfinished uploads hold, and one read gives them
 (`proxy.store.listings.accounts`).
 
+A look remembers each upload, and reads only those again that have changed, are claimed or are old. Parts are counted by
+`proxy.s3.objects.part_totals`. Every `_RELIST_US` both listings are read whole, in case a degraded page has lacked a row.
+
 The age is counted from the last part, not from the beginning: an upload that goes on for weeks is not forgotten.
 
 The same look sweeps the bucket for stray parts (`proxy.s3.objects.stray_parts`), seven times in an upload's age: daily.
@@ -25,9 +28,10 @@ import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from proxy.s3.errors import S3Error
+from proxy.s3.objects.part_totals import CountedParts, PartCounter
 from proxy.s3.objects.stray_parts import sweep_page
 from proxy.s3.objects.upload_store import UPLOAD_ID, Part, Upload, UploadStore
 from proxy.s3.settings import S3Settings
@@ -39,13 +43,15 @@ from proxy.store.model import ListQuery, NoSuchContainer, NoSuchObject
 from proxy.store.names import CONTAINER, container_key
 from proxy.store.replicas.quorum import shortage, write
 from proxy.store.store import ObjectStore
-from proxy.store.upload_names import initiated_us, parts_container, uploads_container
+from proxy.store.upload_names import initiated_us, parts_container, split_marker, uploads_container
 from storage_node.timestamp import microseconds, wall_clock_us
 from storage_node.wire.operations import Catalog, PutRow, Status
 
 Take = Callable[[], Awaitable[None]]
-"""Waited for before each upload that is looked at, and each part of a deleted bucket that is removed: the pace."""
+"""Waited for before each upload or page that is read, and each part of a deleted bucket that is removed: the pace."""
+_Found = Literal["unclaimed", "claimed", "aborted", "ended"]
 _SWEEPS_PER_AGE: Final = 7
+_RELIST_US: Final = 600_000_000
 _UPLOADS: Final = uploads_container(b"")
 
 
@@ -63,12 +69,26 @@ class Held(NamedTuple):
 NOTHING: Final = Held(0, 0)
 
 
+class _State(NamedTuple):
+    """It changes with every upload and every part of a bucket."""
+
+    deleted_timestamp: int
+    markers_digest: int
+    parts_digest: int
+
+
 @dataclass(frozen=True, slots=True)
 class _Seen:
     """What the last look at a bucket found."""
 
-    state: tuple[object, ...]
-    """The state of the markers' and the parts' containers: it changes with every upload and every part."""
+    state: _State
+    listed_us: int
+    """When both listings were last read whole."""
+    markers: dict[bytes, int]
+    """The timestamp of each marker's row, by name."""
+    parts: CountedParts
+    unclaimed: set[bytes]
+    """The markers that were read, and that nobody was ending."""
     held: Held
     idle_since_us: int
     """The last part of that upload which has waited longest for one."""
@@ -101,7 +121,10 @@ class Unfinished:
 
     def leads(self, account: str, bucket: bytes) -> bool:
         """Whether this machine has the first device of the bucket's markers that can be reached: it looks after them."""
-        return lead_of(self._store, container_key(account, uploads_container(bucket))) is not None
+        leads = lead_of(self._store, container_key(account, uploads_container(bucket))) is not None
+        if not leads:
+            self._seen.pop((account, bucket), None)
+        return leads
 
     async def maintain(self, account: str, bucket: bytes, age_us: int, take: Take) -> Held:
         """Abort what has had no new part for `age_us`, end what is complete, count the rest. Raises StoreError.
@@ -116,12 +139,23 @@ class Unfinished:
             await self._record(account, bucket, stamp, NOTHING)
             self._seen.pop(place, None)
             return NOTHING
-        state = (catalog and catalog.deleted_timestamp, *await self._state(account, bucket))
+        state = _State(
+            catalog.deleted_timestamp if catalog else 0,
+            await self._digest(account, uploads_container(bucket)),
+            await self._digest(account, parts_container(bucket)),
+        )
         seen = self._seen.get(place)
-        if seen is not None and seen.state == state and self._now_us() - seen.idle_since_us < age_us:
+        if seen is not None and seen.state.deleted_timestamp != state.deleted_timestamp:
+            seen = None
+        if (
+            seen is not None
+            and seen.state == state
+            and self._is_recent(seen)
+            and self._now_us() - seen.idle_since_us < age_us
+        ):
             held = seen.held._replace(aborted=0)
         else:
-            found = await self._scan(place, catalog, state, age_us, take)
+            found = await self._scan(place, catalog, state, seen, age_us, take)
             held = found.held
             await self._record(account, bucket, stamp, held)
             self._seen.pop(place, None)
@@ -141,44 +175,77 @@ class Unfinished:
         remember(self._sweeps, place, sweep)
         return bool(page.next_marker)
 
-    async def _state(self, account: str, bucket: bytes) -> tuple[object, ...]:
-        catalogs = [
-            (await self._store.find_catalog(CONTAINER, container_key(account, container)))[0]
-            for container in (uploads_container(bucket), parts_container(bucket))
-        ]
-        return tuple(each and (each.row_count, each.size_bytes, each.newest_row_timestamp) for each in catalogs)
+    async def _digest(self, account: str, container: bytes) -> int:
+        catalog, _ = await self._store.find_catalog(CONTAINER, container_key(account, container))
+        return int.from_bytes(catalog.digest, "big") if catalog else 0
+
+    def _is_recent(self, seen: _Seen) -> bool:
+        return abs(self._now_us() - seen.listed_us) < _RELIST_US
 
     async def _scan(
-        self, place: tuple[str, bytes], catalog: Catalog | None, state: tuple[object, ...], age_us: int, take: Take
+        self,
+        place: tuple[str, bytes],
+        catalog: Catalog | None,
+        state: _State,
+        seen: _Seen | None,
+        age_us: int,
+        take: Take,
     ) -> _Seen:
-        """Look at every upload of a bucket."""
+        """Count a bucket's uploads, and look at those that may have to be ended."""
+        idle_since_us = now_us = self._now_us()
+        recent = seen if seen is not None and self._is_recent(seen) else None
+        same_markers = recent is not None and recent.state.markers_digest == state.markers_digest
+        markers = recent.markers if recent and same_markers else await self._markers(place, take)
+        counter = PartCounter(self._store.catalogs, container_key(place[0], parts_container(place[1])), take)
+        parts = await counter.totals(markers, state.parts_digest, recent.parts if recent else None)
         upload_count = size_bytes = aborted = 0
-        idle_since_us = self._now_us()
-        marker, truncated = b"", True
-        while truncated:
-            items, truncated = await self._uploads.list_markers(*place, b"", marker)
-            for item in items:
-                marker = item.name
+        unclaimed: set[bytes] = set()
+        for name, timestamp in markers.items():
+            totals = parts.by_upload[name]
+            last_us = max(initiated_us(split_marker(name)[1]), microseconds(totals.newest_timestamp))
+            is_old = now_us - last_us >= age_us
+            known = seen is not None and name in seen.unclaimed and not is_old
+            if seen and known and (seen.markers[name], seen.parts.by_upload[name]) == (timestamp, totals):
+                found: _Found = "unclaimed"
+            else:
                 await take()
-                upload = await self._uploads.find_listed(*place, item.name)
-                if upload is None:
-                    continue
-                if upload.outlived(catalog):
-                    await self._uploads.discard(upload)
-                    continue
-                parts = await self._uploads.attempts(upload)
-                last_us = _last_use_us(upload, parts)
-                with suppress(S3Error):  # somebody is completing it
-                    if self._now_us() - last_us >= age_us and await self._abort_if_old(upload, age_us):
-                        aborted += 1
-                        continue
-                    if upload.claimed and await self._is_complete(*place, upload.key, upload.upload_id):
-                        await self._uploads.abort(upload)
-                        continue
+                found = await self._look_at(place, name, catalog, age_us if is_old else None)
+            aborted += found == "aborted"
+            if found == "unclaimed":
+                unclaimed.add(name)
+            if found in ("unclaimed", "claimed"):
                 upload_count += 1
-                size_bytes += sum(part.size_bytes for part in parts)
+                size_bytes += totals.size_bytes
                 idle_since_us = min(idle_since_us, last_us)
-        return _Seen(state, Held(upload_count, size_bytes, aborted), idle_since_us)
+        held, listed_us = Held(upload_count, size_bytes, aborted), recent.listed_us if recent else now_us
+        return _Seen(state, listed_us, markers, parts, unclaimed, held, idle_since_us)
+
+    async def _markers(self, place: tuple[str, bytes], take: Take) -> dict[bytes, int]:
+        markers: dict[bytes, int] = {}
+        truncated = True
+        while truncated:
+            await take()
+            items, truncated = await self._uploads.list_markers(*place, b"", next(reversed(markers), b""))
+            markers.update((item.name, item.timestamp) for item in items)
+        return markers
+
+    async def _look_at(
+        self, place: tuple[str, bytes], name: bytes, catalog: Catalog | None, age_us: int | None
+    ) -> _Found:
+        """Read a marker, and end its upload if that is due. `age_us` is None unless the upload seems that old."""
+        upload = await self._uploads.find_listed(*place, name)
+        if upload is None:
+            return "ended"
+        if upload.outlived(catalog):
+            await self._uploads.discard(upload)
+            return "ended"
+        with suppress(S3Error):  # somebody is completing it
+            if age_us is not None and await self._abort_if_old(upload, age_us):
+                return "aborted"
+            if upload.claimed and await self._is_complete(*place, upload.key, upload.upload_id):
+                await self._uploads.abort(upload)
+                return "ended"
+        return "claimed" if upload.claimed else "unclaimed"
 
     async def _abort_if_old(self, upload: Upload, age_us: int) -> bool:
         """Abort an upload if it is still old once it is claimed. Raises S3Error if it can't be claimed, StoreError."""
