@@ -1,15 +1,16 @@
 """Listings of a container that keeps versions: `?versions`, and what the plain listing says of them.
 
 The store lists versions forwards only. For `reverse` the two listings of rows tell how far back a page of names reaches;
-that stretch is then read forwards and turned around.
+that stretch is then read forwards and turned around. The name at its far end may have any number of versions, so these are
+taken in stretches too.
 
-Invariant: memory is bounded by the page that was asked for.
+Invariant: memory and the rows that are read are bounded by the page that was asked for, unless the container is migrating.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
 from typing import Any, Final
@@ -21,7 +22,7 @@ from proxy.store.listings.version_listing import PAGE, ListedVersion
 from proxy.store.model import DEGRADED, ContainerInfo, ListedObject, ListedPrefix, ListQuery, NoSuchContainer
 from proxy.store.reads.symlinks import EMPTY_ETAG
 from proxy.store.store import ObjectStore
-from proxy.store.version_names import NULL, id_of, parse_id, versions_container
+from proxy.store.version_names import NULL, id_of, parse_id, split_row, versions_container
 from proxy.store.writes.archives import SWIFT_MARKER_TYPE
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import SwiftError
@@ -29,7 +30,8 @@ from proxy.swift.listings import JSON, Item, accepted_format, chosen_format
 from proxy.swift.object_rows import json_objects
 from proxy.swift.paths import quote_name
 from proxy.swift.version_ids import parse_version, shown_id
-from proxy.swift.versions.history import History, Line
+from proxy.swift.versions.history import History, Line, is_unlinking
+from ring.versions import pack_age
 
 _ID_CHARACTERS: Final = frozenset(b"0123456789.\x00")
 """Swift refuses these in a delimiter, because they occur in the names of its versions."""
@@ -45,7 +47,7 @@ async def versions_page(service: Service, call: Call, query: ListQuery) -> tuple
     if not _ID_CHARACTERS.isdisjoint(query.delimiter):
         raise SwiftError(400, "invalid delimiter param")
     history = History(store, call.account, call.container)
-    if query.reverse:
+    if query.reverse and query.limit:
         walk = _backwards(store, call, history, query, version_marker, migrating=SOURCE in info.metadata)
     else:
         walk = history.lines(query, version_marker)
@@ -78,25 +80,70 @@ async def _backwards(
     store: ObjectStore, call: Call, history: History, query: ListQuery, version_marker: str, *, migrating: bool
 ) -> AsyncGenerator[Line | ListedPrefix, None]:
     """By name from the last, and of each name the null version first, then the others from the oldest."""
-    upper = query.marker
-    if upper and (not query.delimiter or query.delimiter not in upper[len(query.prefix) :]):
-        # As in Swift, the marker's own versions follow it even without a version_marker.
-        newer: deque[Line] = deque(maxlen=query.limit)
-        async with aclosing(history.lines(ListQuery(upper, limit=PAGE))) as lines:
-            async for line in lines:
-                if not isinstance(line, Line) or _name(line) != upper or not upper.startswith(query.prefix):
-                    break
-                if line.position > parse_id(version_marker):
-                    newer.appendleft(line)
-        for line in newer:
-            yield line
+
+    def is_name(marker: bytes) -> bool:
+        rolled_up = query.delimiter and query.delimiter in marker[len(query.prefix) :]
+        return bool(marker) and marker.startswith(query.prefix) and not rolled_up
+
+    async def reach_of_name(name: bytes, after: int) -> int:
+        """The timestamp up to which a page of the name's versions reaches; 0 if they end before."""
+        rows = ListQuery(name + b"\x00", marker=name + b"\x00" + pack_age(after) if after else b"", reverse=True)
+        with suppress(NoSuchContainer):
+            if not migrating:
+                rows = replace(rows, limit=min(query.limit, PAGE))
+                page = await store.containers.list_objects(call.account, versions_container(call.container), rows)
+                return split_row(page.next_marker)[1] if page.truncated else 0
+        return 0
+
+    # As in Swift, the marker's own versions follow it even without a version_marker.
+    upper, after, with_null = query.marker, parse_id(version_marker), False
     while True:
+        if is_name(upper):
+            if with_null and (null := await _first(history, upper, lambda _: True)) and not null.position:
+                yield null
+            while True:
+                newest = await reach_of_name(upper, after)
+                for line in await _versions_reversed(history, upper, after, newest, query.limit):
+                    yield line
+                if not (after := newest):
+                    break
         lower = b"" if migrating else await _reach(store, call, replace(query, marker=upper))
-        for item in await _stretch_reversed(history, query, lower, upper):
+        marker = lower if is_name(lower) else _just_before(lower)
+        for item in await _stretch_reversed(history, replace(query, marker=marker), lower, upper):
             yield item
         if not lower:
             return
-        upper = lower
+        upper, after, with_null = lower, 0, True
+
+
+async def _first(history: History, name: bytes, wanted: Callable[[Line], bool]) -> Line | None:
+    """The newest of an object's lines that is wanted."""
+    async with aclosing(history.lines(ListQuery(name, limit=1))) as lines:
+        async for line in lines:
+            if not isinstance(line, Line) or _name(line) != name:
+                break
+            if wanted(line):
+                return line
+    return None
+
+
+async def _versions_reversed(history: History, name: bytes, after: int, newest: int, limit: int) -> Sequence[Line]:
+    """The `limit` oldest lines of an object that are later than `after`, and no later than `newest` unless that is 0."""
+    found: deque[Line] = deque(maxlen=limit)
+    query = ListQuery(name, marker=name if newest else b"", limit=limit + 1)
+    async with aclosing(history.lines(query, id_of(newest + 1) if newest else "")) as lines:
+        async for line in lines:
+            if not isinstance(line, Line) or _name(line) != name or 0 < line.position <= after:
+                break
+            if line.position:
+                found.appendleft(line)
+    if newest and any(line.stored.delete_marker for line in found):
+        # Without a current version the newest marker is the latest, and a walk that begins below the top can't tell.
+        async with aclosing(history.of_name(name)) as versions:
+            top = await anext(versions, None)
+        if top and is_unlinking(top) and (latest := await _first(history, name, lambda one: one.stored.delete_marker)):
+            return [latest if line.position == latest.position else line for line in found]
+    return found
 
 
 async def _reach(store: ObjectStore, call: Call, query: ListQuery) -> bytes:
@@ -114,10 +161,10 @@ async def _reach(store: ObjectStore, call: Call, query: ListQuery) -> bytes:
 async def _stretch_reversed(
     history: History, query: ListQuery, lower: bytes, upper: bytes
 ) -> deque[Line | ListedPrefix]:
-    """The first `limit` lines, backwards, of the names from `lower` up to but not including `upper`."""
+    """The first `limit` lines, backwards, of the names behind the marker, from `lower` up to before `upper`."""
     found: deque[Line | ListedPrefix] = deque(maxlen=query.limit)
     null: Line | None = None
-    async with aclosing(history.lines(replace(query, marker=_just_before(lower)))) as lines:
+    async with aclosing(history.lines(query)) as lines:
         async for line in lines:
             if upper and _name(line) >= upper:
                 break
