@@ -20,6 +20,7 @@ from proxy.store.names import ACCOUNT, CONTAINER, account_key, container_key
 from proxy.store.storage_classes.policy_table import name_of
 from proxy.store.upload_names import part_prefix, parts_container, split_marker, uploads_container
 from proxy.store.version_names import versions_container
+from storage_node.wire.operations import Row
 
 UPLOADS_LISTED_MAX: Final = 32
 """With more unfinished uploads than this, the aborter's count is used, which is up to ten seconds old."""
@@ -46,14 +47,30 @@ async def bucket_usage(containers: Containers, account: str, bucket: bytes) -> U
 
 async def usage_by_bucket(containers: Containers, account: str, policy: str = "") -> dict[bytes, Usage]:
     """What each bucket of a project stores, or each of the `policy` with that name in lower case. Raises Unavailable."""
-    usage: dict[bytes, Usage] = {}
-    marker = b""
-    while rows := await containers.catalogs.list_rows(ACCOUNT, account_key(account), ListQuery(marker=marker)):
-        for row in rows:
-            if not policy or name_of(policy_of_row(row)).lower() == policy:
-                usage[row.name] = await bucket_usage(containers, account, row.name)
-        marker = rows[-1].name
-    return usage
+    return {
+        row.name: await bucket_usage(containers, account, row.name)
+        for row in await _buckets(containers, account)
+        if not policy or name_of(policy_of_row(row)).lower() == policy
+    }
+
+
+async def older_versions(containers: Containers, account: str) -> Usage:
+    """What a project's buckets store beyond their current objects and unfinished uploads. Raises Unavailable."""
+    older = Usage()
+    for row in await _buckets(containers, account):
+        if any(versions := await _totals(containers, account, versions_container(row.name))):
+            more = versions.plus(await _totals(containers, account, row.name), -1)
+            older = older.plus(Usage(max(0, more.size_bytes), max(0, more.object_count)))
+    return older
+
+
+async def _buckets(containers: Containers, account: str) -> list[Row]:
+    found: list[Row] = []
+    while rows := await containers.catalogs.list_rows(
+        ACCOUNT, account_key(account), ListQuery(marker=found[-1].name if found else b"")
+    ):
+        found += rows
+    return found
 
 
 async def _totals(containers: Containers, account: str, container: bytes) -> Usage:

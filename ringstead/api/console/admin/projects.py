@@ -10,7 +10,7 @@ from proxy.identity.members import Members
 from proxy.identity.projects import Projects
 from proxy.identity.registry import Project
 from proxy.store.bucket_settings.quota_limits import ACCOUNT_QUOTA, Quota, quota_of
-from proxy.store.quotas.usage import usage_by_bucket
+from proxy.store.quotas.shown_usage import ShownUsage
 from ringstead.api.console.admin.roles import role_table
 from ringstead.api.console.cluster.overview import cloud_quota
 from ringstead.api.console.frame.routes import ADMIN, Menu, Routes
@@ -31,6 +31,7 @@ from ringstead.api.console.frame.view import (
     url,
 )
 from ringstead.api.console.frame.visit import Visit
+from ringstead.api.core.backend import Backend
 from ringstead.api.core.call import Call
 from ringstead.api.identity.projects import delete_empty_project
 from ringstead.settings.sizes import size_text
@@ -154,13 +155,17 @@ async def delete(visit: Visit) -> Done:
     return Done(f"Deleted the project {name}", go=url("/projects"))
 
 
+def _shown_usage(backend: Backend) -> ShownUsage:
+    return ShownUsage(backend.store)
+
+
 async def _limits(visit: Visit) -> list[Limit]:
     name, store = (await _projects(visit).get(visit.exact("project"))).name, visit.backend.store
     quota = quota_of(await store.account_metadata(f"AUTH_{name}") or {}, ACCOUNT_QUOTA) or Quota()
-    usages = (await usage_by_bucket(store.containers, f"AUTH_{name}")).values()
+    stored = await visit.shared(_shown_usage).of(f"AUTH_{name}")
     limits = [
-        Limit("size", "Object storage", 1, sum(one.size_bytes for one in usages), quota.size_bytes),
-        Limit("objects", "Objects", 0, sum(one.object_count for one in usages), quota.object_count),
+        Limit("size", "Object storage", 1, stored.size_bytes, quota.size_bytes),
+        Limit("objects", "Objects", 0, stored.object_count, quota.object_count),
     ]
     if found := await cloud_quota(visit, name):
         counted = await visit.ask(ShowNetworkQuota(name))

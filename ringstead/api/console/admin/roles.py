@@ -37,7 +37,7 @@ def role_of(visit: Visit) -> ProjectRole:
 
 async def project_field(visit: Visit) -> Field:
     names = {project.name: project.name for project in await Projects(visit.backend.identity).all()}
-    return Field("project", "Project", "select", value="default", choices=names, required=True)
+    return Field("project", "Project", "select", value=visit.project, choices=names, required=True)
 
 
 async def user_field(visit: Visit) -> Field:

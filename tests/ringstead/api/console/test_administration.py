@@ -36,6 +36,14 @@ def policy(action: str) -> str:
     return json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": action, "Resource": "*"}]})
 
 
+async def test_forms_propose_the_project_that_is_shown(api):
+    """For a new user, and for a new role."""
+    admin = await new_visitor(api, admin=True)
+    for path in ("/users/create", "/roles/add"):
+        form = (await admin.client.get(f"/console{path}", headers={"Accept": "application/json"})).json()
+        assert '<option value="demo" selected' in form["html"]
+
+
 async def test_the_life_of_a_user(api):
     """A made-up password signs in, a group's role takes effect, disabling ends the session, and no secret is logged."""
     admin = await new_visitor(api, admin=True)
