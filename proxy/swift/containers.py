@@ -104,7 +104,7 @@ async def put_account(service: Service, call: Call) -> Response:
     except AccountDeleted as error:
         message = "Recently deleted: the account's data is still being removed"
         raise SwiftError(403, message, headers=((b"X-Account-Status", b"Deleted"),)) from error
-    await etags.settle(service, before, changes)
+    await etags.settle(service, call, before, changes)
     return Response(201, [HTML]) if new else Response(202, [HTML], page(202))
 
 
@@ -117,7 +117,7 @@ async def post_account(service: Service, call: Call) -> Response:
         if changes:
             check_merged(info.metadata, changes, service.settings)
             await service.store.update_account(call.account, changes)
-            await etags.settle(service, info.metadata, changes)
+            await etags.settle(service, call, info.metadata, changes)
 
     try:
         await update()
@@ -233,8 +233,8 @@ async def put_container(service: Service, call: Call) -> Response:
     sync = await requested_sync(service, call, changes)
     new = await service.store.create_container(call.account, call.container, changes)
     await sync.store(service, call)
-    await switch.settle(service, call.account, new=new)
-    await etags.settle(service, before, changes)
+    await switch.settle(service, call, new=new)
+    await etags.settle(service, call, before, changes)
     if not new and not changes:
         await _renew_modified(service, call)
     return Response(201, [HTML]) if new else Response(202, [HTML], page(202))
@@ -259,8 +259,8 @@ async def post_container(service: Service, call: Call) -> Response:
     check_merged(info.metadata, changes, service.settings)
     sync = await requested_sync(service, call, changes)
     await sync.store(service, call, changes or {_TOUCHED: ""})
-    await switch.settle(service, call.account)
-    await etags.settle(service, info.metadata, changes)
+    await switch.settle(service, call)
+    await etags.settle(service, call, info.metadata, changes)
     return Response(204, [HTML])
 
 

@@ -6,11 +6,11 @@ a container again sends its next request on a new connection, and may reach a wo
 Idea: before it answers, the process that made a change names it to the proxies, through their sockets in the run folder.
 They read these settings again when they next need them. Other requests pay nothing.
 
-Rejected: a counter in shared memory, which every request would have to look at. Telling other machines: no list of the
-proxies is complete.
+Rejected: a counter in shared memory, which every request would have to look at. Telling other machines of every
+change: a silent one would delay it.
 
 Invariant: this only ends a cached entry early, and never fails a change. No guarantee depends on it, so changes that
-protect data still wait for `CACHE_S`.
+protect data also recall the settings (proxy.store.replicas.recalls).
 """
 
 from __future__ import annotations

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from time import perf_counter
 from typing import Any
 
@@ -20,6 +21,7 @@ from storage_node.device.device import Device
 from storage_node.device.files.suspects import WRITES_MAX
 from storage_node.fragments import PROTOCOL_OF_FRAGMENTS, body_id_of
 from storage_node.server.group_commit import GroupCommit
+from storage_node.server.recalls import Recalls
 from storage_node.wire.codec import READS, VERSION, decode_requests, encode_answer
 from storage_node.wire.connection import Connection
 from storage_node.wire.fields import Ping
@@ -27,6 +29,7 @@ from storage_node.wire.frames import REQUEST_FRAME_BYTES_MAX
 from storage_node.wire.hub import Hub
 from storage_node.wire.operations import (
     Answer,
+    ConfirmRecall,
     DeleteByBallot,
     DeleteObject,
     DeleteReleased,
@@ -38,6 +41,7 @@ from storage_node.wire.operations import (
     LockObject,
     PutObject,
     ReadOperation,
+    RecallSettings,
     Status,
     UpdateHeldObject,
     UpdateObject,
@@ -69,10 +73,11 @@ class ControlSession:
         on_lost: Callable[[ControlSession, Exception], None],
         rings: Callable[[GetRings], FoundRings],
         version: int = VERSION,
+        recalls: Recalls | None = None,
     ) -> None:
         """`nursery` is where requests are served that had to wait for their turn; `rings` answers GetRings.
 
-        `version`: of the protocol, as agreed with the client.
+        `version`: of the protocol, as agreed with the client. `recalls`: shared by all sessions of the device.
         """
         self._version = version
         self.device = device
@@ -81,6 +86,7 @@ class ControlSession:
         self._nursery = nursery
         self._on_lost = on_lost
         self._rings = rings
+        self._recalls = recalls or Recalls()
         self._connection = Connection(
             hub, transport, REQUEST_FRAME_BYTES_MAX, self._on_payload, self._lost, self._go_on, RECEIVE_BYTES
         )
@@ -97,6 +103,7 @@ class ControlSession:
         self._taken_s = 0.0
 
     def start(self) -> None:
+        self._recalls.add(self._connection, self._version)
         self._connection.start()
 
     @property
@@ -113,6 +120,7 @@ class ControlSession:
 
     def close(self) -> None:
         """Closing twice is harmless."""
+        self._recalls.remove(self._connection)
         self._connection.close()
 
     @property
@@ -140,7 +148,12 @@ class ControlSession:
         self._connection.queue(encode_answer(token, answer, self._version))
 
     def _lost(self, error: Exception) -> None:
+        self._recalls.remove(self._connection)
         self._on_lost(self, error)
+
+    def _answer_recall(self, request_id: int, answer: Written) -> None:
+        if not self._connection.closed:
+            self._connection.queue(encode_answer(request_id, answer, self._version))
 
     def _on_payload(self, payload: memoryview) -> None:
         self._requests.extend(decode_requests(payload))
@@ -166,6 +179,12 @@ class ControlSession:
                 connection.queue(encode_answer(request_id, Written(Status.APPLIED, self.device.wall_us()), version))
             elif kind is GetRings:
                 connection.queue(encode_answer(request_id, self._rings(operation), version))
+            elif kind is RecallSettings:
+                self._recalls.begin(operation, partial(self._answer_recall, request_id))
+            elif kind is ConfirmRecall and operation.ended:
+                self._recalls.remove(connection, ended=True)
+            elif kind is ConfirmRecall:
+                self._recalls.confirm(connection)
             elif submit(operation, self, request_id):
                 self._writes += 1
                 if kind in _LISTED:

@@ -12,8 +12,9 @@ Limits on everything: see ServerSettings. A peer that leaves its answers untaken
 Orderly close (`stop()`, or cancelling `serve`): nothing more is accepted or read, what was accepted is committed and
 answered, then all connections are closed. The devices belong to the caller, who closes them afterwards.
 
-Invariants: a device hears nothing of a connection that has not proved the cluster key; every request is answered exactly
-once or its connection is closed; a connection that breaks the protocol is closed, and costs nobody else anything.
+Invariants: a device hears nothing of a connection that has not proved the cluster key; every request but a confirmation
+is answered exactly once or its connection is closed; a connection that breaks the protocol is closed, and costs nobody
+else anything.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ from storage_node.server.bulk_server import BulkSession
 from storage_node.server.control_session import ControlSession
 from storage_node.server.group_commit import GroupCommit
 from storage_node.server.housekeeping import keep_house
+from storage_node.server.recalls import Recalls
 from storage_node.wire.connect import Opened, welcome
 from storage_node.wire.frames import ProtocolError
 from storage_node.wire.handshake import (
@@ -131,6 +133,7 @@ class StorageServer:
         self._hub = hub or EpollHub(self._only_commits if owns_process else None)
         self._hub_scope = trio.CancelScope(shield=True)
         self._committers = {name: self._committer_of(device) for name, device in self._devices.items()}
+        self._recalls: dict[str, Recalls] = {}
         self._scopes: dict[str, trio.CancelScope] = {}
         """Of what runs for each device beside its committer."""
         self._ended: dict[str, trio.Event] = {}
@@ -188,6 +191,7 @@ class StorageServer:
         if name in self._scopes:
             self._scopes.pop(name).cancel()
             await self._maintenance_ended.pop(name).wait()
+        self._recalls.pop(name, None)
         committer = self._committers.pop(name)
         committer.stop()
         if name in self._ended:
@@ -261,6 +265,7 @@ class StorageServer:
             await self._hub.run(task_status)
 
     def _start_committer(self, engine: trio.Nursery, name: str) -> None:
+        self._recalls[name] = Recalls()
         self._ended[name] = trio.Event()
         engine.start_soon(self._commit, self._committers[name], self._ended[name])
 
@@ -328,7 +333,7 @@ class StorageServer:
             try:
                 while (transport := door.try_accept()) is not None:
                     if self._strangers >= self._settings.strangers_max:
-                        self._refused += 1
+                        self._note_refused()
                         transport.close()
                     else:
                         self._strangers += 1
@@ -338,6 +343,12 @@ class StorageServer:
                 if error.errno in _OUT_OF_RESOURCES:
                     log.warning("accepting connections pauses", error=str(error))
                     await trio.sleep(_ACCEPT_PAUSE_S)
+
+    def _note_refused(self) -> None:
+        """The stranger may be a process of this machine, which reads the devices without a connection."""
+        self._refused += 1
+        for recalls in self._recalls.values():
+            recalls.note_lost_client()
 
     def _log_refusal(self, reason: str) -> None:
         now_s = trio.current_time()
@@ -367,10 +378,10 @@ class StorageServer:
             with trio.fail_after(HANDSHAKE_TIMEOUT_S):
                 opened = await welcome(transport, handshake)
         except HandshakeError as error:
-            self._refused += 1
+            self._note_refused()
             self._log_refusal(str(error))
         except (OSError, ProtocolError, trio.TooSlowError) as error:
-            self._refused += 1
+            self._note_refused()
             log.debug("a handshake failed", reason=repr(error))
         finally:
             self._strangers -= 1
@@ -409,6 +420,7 @@ class StorageServer:
             self._control_lost,
             self._answer_rings,
             opened.agreed.version,
+            self._recalls[name],
         )
         self._control[session] = opened.agreed.peer_version_max
         session.start()

@@ -43,16 +43,28 @@ import structlog
 import trio
 
 from storage_node.wire.bulk_client import BulkFailed, BulkPool, BulkRead, BulkWrite, open_read, open_write
-from storage_node.wire.codec import ROUTES, Route, decode_answers, pack, pack_before_data, refusal, spoken
+from storage_node.wire.codec import (
+    PROTOCOL_OF_RECALLS,
+    ROUTES,
+    UNASKED,
+    Request,
+    Route,
+    decode_answers,
+    pack,
+    pack_before_data,
+    refusal,
+    spoken,
+)
 from storage_node.wire.connect import Opened, Peer, dial
 from storage_node.wire.connection import Connection
-from storage_node.wire.fields import OpenRead, Ping, PutBlobHeader
+from storage_node.wire.fields import DECODERS, OpenRead, Ping, PutBlobHeader
 from storage_node.wire.frames import ANSWER_FRAME_BYTES_MAX, Buffer, ProtocolError
 from storage_node.wire.handshake import Agreed, HandshakeError, Purpose, check_key
 from storage_node.wire.hub import REST_S, REST_TICKS, TICK_S, EpollHub, Hub
 from storage_node.wire.operations import (
     Answer,
     CheckProgress,
+    ConfirmRecall,
     DeleteByBallot,
     DeleteCatalog,
     DeleteObject,
@@ -81,12 +93,12 @@ from storage_node.wire.operations import (
     Locked,
     LockObject,
     MarkFilled,
-    Operation,
     PutCatalog,
     PutFragment,
     PutObject,
     PutRow,
     PutRows,
+    RecallSettings,
     RewriteRecord,
     Statistics,
     Status,
@@ -132,6 +144,8 @@ class DeviceClient:
     `hub` (which its owner runs): without one, run() makes its own. `device_uuid`, where known, makes sure that it is that
     very device. `random` gives floats in 0..1 for the back-off, `random_bytes` nonces,
     `dial` opens connections; time is trio's clock. `on_change` is called when `connected` or `replacement` may have changed.
+    `on_recall` gets the key of each catalog whose cached settings must be dropped, and `on_connect` is called for each new
+    connection.
     """
 
     def __init__(
@@ -150,6 +164,8 @@ class DeviceClient:
         dial: Callable[[Peer, Purpose], Awaitable[Opened]] = dial,
         remembered: Remembered | None = None,
         on_change: Callable[[], None] = lambda: None,
+        on_recall: Callable[[bytes], None] = lambda _: None,
+        on_connect: Callable[[], None] = lambda: None,
     ) -> None:
         parse_address(address)
         self._peer = Peer(
@@ -159,6 +175,8 @@ class DeviceClient:
         self._rest_s = REST_S if _shortest_limit_s(self._settings) > REST_S else 0.0
         """How long the hub may leave it alone."""
         self._on_change = on_change
+        self._on_recall = on_recall
+        self._on_connect = on_connect
         self._own_hub = hub is None
         self._hub = hub or EpollHub()
         self._random = random
@@ -243,7 +261,7 @@ class DeviceClient:
 
     def submit(
         self,
-        operation: Operation | Ping | GetRings,
+        operation: Request,
         on_answer: Callable[[Any], None],
         timeout_s: float = TIMEOUT_S,
         packed: bytes = b"",
@@ -271,7 +289,7 @@ class DeviceClient:
         self,
         connection: Connection,
         route: Route,
-        operation: Operation | Ping | GetRings,
+        operation: Request,
         on_answer: Callable[[Any], None],
         timeout_ticks: int,
         packed: bytes = b"",
@@ -327,6 +345,7 @@ class DeviceClient:
         | RewriteRecord
         | MarkFilled
         | CheckProgress
+        | RecallSettings
         | Ping,
         timeout_s: float = TIMEOUT_S,
     ) -> Written: ...
@@ -349,7 +368,7 @@ class DeviceClient:
     @overload
     async def call(self, operation: GetRings, timeout_s: float = TIMEOUT_S) -> FoundRings: ...
 
-    async def call(self, operation: Operation | Ping | GetRings, timeout_s: float = TIMEOUT_S) -> Answer:
+    async def call(self, operation: Request, timeout_s: float = TIMEOUT_S) -> Answer:
         """Send a request and wait for its answer. When it is cancelled, a write may or may not be done."""
         await trio.lowlevel.checkpoint_if_cancelled()
         answered: list[Answer] = []
@@ -415,6 +434,7 @@ class DeviceClient:
             finally:
                 self._hub.remove_tick(self._on_tick)
                 if self._connection is not None:
+                    self._confirm_recall(ended=True)
                     self._connection.close()
                 self._end("the client is closed")
                 self._pool.close_idle()
@@ -456,6 +476,7 @@ class DeviceClient:
         self.last_error = reason
 
     def _begin(self, opened: Opened) -> None:
+        self._on_connect()
         self._lost = trio.Event()
         self.agreed = opened.agreed
         self.version = opened.agreed.version
@@ -487,7 +508,10 @@ class DeviceClient:
         for request_id, fields in decode_answers(payload):
             request = waiting.get(request_id)
             if request is None:
-                if not 0 < request_id < self._next_id:
+                if request_id == UNASKED and self.version >= PROTOCOL_OF_RECALLS:
+                    self._on_recall(DECODERS[RecallSettings](fields).key)
+                    self._confirm_recall()
+                elif not 0 < request_id < self._next_id:
                     raise ProtocolError(f"an answer to request {request_id}, which was never sent")
                 continue  # it came too late
             answer = request.route.decode_answer(fields)
@@ -497,6 +521,10 @@ class DeviceClient:
         if self._usable is None and self._replacement_known and self._connection and not self._connection.closed:
             self._usable = self._connection
             self._on_change()
+
+    def _confirm_recall(self, *, ended: bool = False) -> None:
+        if self._connection is not None and self.version >= PROTOCOL_OF_RECALLS:
+            self._connection.queue(pack((UNASKED, ROUTES[ConfirmRecall].opcode, ConfirmRecall(ended))))
 
     def _on_lost(self, error: Exception) -> None:
         self._note(f"{self._peer.address}: {error}")

@@ -4,6 +4,7 @@ Messages, each one element of the array in a frame (see frames.py):
 
     request:  [request id, opcode, [field, ...]]
     answer:   [request id, [field, ...]]            of the type that the request's operation is answered with
+    recall:   [0, [key]]                            from the device, unasked (RecallSettings)
 
 The fields are the NamedTuple itself as msgpack packs it; fields.py says what each must be. Opcode 0 is a ping: no fields,
 answered `Written(APPLIED)`. On a bulk connection a message is `[transfer id, kind, [field, ...]]`, alone in its frame.
@@ -24,7 +25,7 @@ is ever raised, whatever the bytes are.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 import msgpack
 
@@ -46,6 +47,7 @@ from storage_node.wire.operations import (
     Answer,
     Catalog,
     CheckProgress,
+    ConfirmRecall,
     DeleteByBallot,
     DeleteCatalog,
     DeleteObject,
@@ -82,6 +84,7 @@ from storage_node.wire.operations import (
     PutObject,
     PutRow,
     PutRows,
+    RecallSettings,
     RewriteRecord,
     Row,
     Statistics,
@@ -101,6 +104,12 @@ VERSION: Final = 6
 """The newest version of the protocol that this release speaks; handshake.py agrees on one with each peer."""
 PROTOCOL_OF_BALLOTS: Final = 6
 """The first version whose devices let a ballot overrule an object lock. Only devices of data format 4 speak it."""
+PROTOCOL_OF_RECALLS: Final = 6
+"""The first version in which clients confirm recalls of cached settings."""
+UNASKED: Final = 0
+"""In the place of a request id: a device's RecallSettings, or a client's ConfirmRecall."""
+
+Request: TypeAlias = Operation | Ping | GetRings | RecallSettings | ConfirmRecall
 
 _EMPTY_BIN, _BIN_32 = b"\xc4\x00", b"\xc6"
 
@@ -149,6 +158,8 @@ _ANSWERS: dict[type, type] = {
     PutRows: Written,
     GetRows: FoundRows,
     DeleteByBallot: Written,
+    RecallSettings: Written,
+    ConfirmRecall: Written,
 }
 """In the order of the opcodes: new ones go to the end, and into SINCE."""
 
@@ -161,6 +172,8 @@ SINCE: dict[type, int] = {
     PutRows: 5,
     GetRows: 5,
     DeleteByBallot: PROTOCOL_OF_BALLOTS,
+    RecallSettings: PROTOCOL_OF_RECALLS,
+    ConfirmRecall: PROTOCOL_OF_RECALLS,
 }
 """Operations that version 1 of the protocol does not have, and the version that brought them."""
 
@@ -168,7 +181,7 @@ ROUTES: dict[type, Route] = {
     operation: Route(opcode, VALIDATORS[operation], answer, DECODERS[answer], SINCE.get(operation, 1))
     for opcode, (operation, answer) in enumerate(_ANSWERS.items())
 }
-_REQUEST_DECODERS: dict[int, Callable[[object], Operation | Ping | GetRings]] = {
+_REQUEST_DECODERS: dict[int, Callable[[object], Request]] = {
     route.opcode: DECODERS[operation] for operation, route in ROUTES.items()
 }
 _REQUEST_LAYOUTS = tuple(LAYOUTS[operation] for operation in ROUTES)
@@ -209,7 +222,7 @@ def _as_version_1(value: Any) -> Any:
     return value
 
 
-def refusal(operation: Operation | Ping | GetRings) -> str:
+def refusal(operation: Request) -> str:
     """What is wrong with an operation, in a sentence; empty if it may be sent."""
     if ROUTES[type(operation)].valid(operation):
         return ""

@@ -669,6 +669,23 @@ class GetRings(NamedTuple):
     """Epoch of the newest ring that the asker has; 0 if it has none."""
 
 
+class RecallSettings(NamedTuple):
+    """Have all clients of the device drop the cached settings of a catalog. -> Written
+
+    The device sends this same message to each, and answers APPLIED when all have confirmed. `timestamp` then says how many
+    microseconds ago it last lost a client that could not be asked. Since version 6 of the protocol.
+    """
+
+    key: bytes
+
+
+class ConfirmRecall(NamedTuple):
+    """The client has obeyed the oldest recall that it had not confirmed. It gets no answer."""
+
+    ended: bool = False
+    """Instead, the client is ending, and will use no cached settings any more."""
+
+
 class HeldRing(NamedTuple):
     """A ring that is in force at a node."""
 

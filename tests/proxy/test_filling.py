@@ -111,7 +111,7 @@ async def test_what_it_lacks_is_not_said_to_be_missing(local: bool) -> None:
 async def test_it_takes_writes_and_counts_once_it_is_filled(local: bool) -> None:
     """A write that it takes is on a majority; told that it is filled, it makes a majority of readers too."""
     async with emptied(local=local) as (cluster, replaced, _):
-        now_s = cluster.store.containers.confirmed_until_s(ACCOUNT, CONTAINER) - 1  # a write needs confirmed settings
+        now_s = cluster.store.containers.lease(ACCOUNT, CONTAINER)[0] - 1  # a write needs confirmed settings
         cluster.cluster.monotonic = lambda: now_s
         await put(cluster)
         replica = cluster.cluster.replicas[replaced.ring_device.id]

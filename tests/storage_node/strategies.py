@@ -10,6 +10,7 @@ from storage_node.wire.operations import (
     Catalog,
     CheckProgress,
     CommonPrefix,
+    ConfirmRecall,
     DeleteByBallot,
     DeleteCatalog,
     DeleteObject,
@@ -43,6 +44,7 @@ from storage_node.wire.operations import (
     PutFragment,
     PutObject,
     PutRow,
+    RecallSettings,
     RewriteRecord,
     Row,
     Statistics,
@@ -125,6 +127,8 @@ operations: st.SearchStrategy[Any] = st.one_of(
     st.builds(ListEntries, st.sampled_from([0, 1, 2]), hashes, st.none() | hashes, st.integers(0, 10_000)),
     st.just(GetStatistics()),
     st.builds(CheckProgress, st.binary(max_size=64)),
+    st.builds(RecallSettings, keys),
+    st.builds(ConfirmRecall, st.booleans()),
     st.builds(GetRings, counts, counts, counts),
 )
 

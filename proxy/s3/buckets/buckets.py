@@ -14,8 +14,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-import trio
-
 from proxy.audit.requests import Unchanged
 from proxy.http.message import HeaderList, Response
 from proxy.s3.acls import ACL_HEADERS, Acls
@@ -141,7 +139,8 @@ class Buckets:
             await self._store.create_container(call.account, call.bucket, metadata)
             await self._registry.claim(call.bucket, call.account)  # a deletion may have released it meanwhile
             if VERSIONING in metadata and known is not None:
-                await trio.sleep(self._settings.settle_s)  # some proxy may still know the bucket that was here before
+                # Some proxy may still know the bucket that was here before.
+                await self._store.catalogs.recall(call.account, call.bucket, self._settings.settle_s)
         else:
             # The caller's own already, by S3 or, whoever has claimed the name, by Swift.
             differs = any(
@@ -150,7 +149,8 @@ class Buckets:
             if differs or (OBJECT_LOCK in metadata and OBJECT_LOCK not in info.metadata):
                 raise S3Error("BucketAlreadyOwnedByYou", fields=(("BucketName", call.bucket_text),))
             if VERSIONING in metadata:
-                await trio.sleep(self._settings.settle_s)  # the first attempt may have ended before its wait did
+                # The first attempt may have ended before its recall did.
+                await self._store.catalogs.recall(call.account, call.bucket, self._settings.settle_s)
             return Unchanged(200, headers)
         return Response(200, headers)
 

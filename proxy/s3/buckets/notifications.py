@@ -8,8 +8,6 @@ from __future__ import annotations
 from typing import Final
 from xml.etree.ElementTree import Element
 
-import trio
-
 from proxy.http.message import Response
 from proxy.s3.buckets.shapes import Document, Shape, read
 from proxy.s3.buckets.stored_documents import check_upgraded, load, save, shown
@@ -70,7 +68,7 @@ class Notifications:
             check_devices(self._store, "Notifications can be sent")
         await save(self._store, call, NOTIFICATIONS, configuration)
         if rules:
-            await trio.sleep(self._settle_s)
+            await self._store.catalogs.recall(call.account, call.bucket, self._settle_s)
         return Response(200)
 
 

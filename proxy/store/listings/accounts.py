@@ -74,6 +74,7 @@ class Accounts:
         """The accounts' choices of quoted ETags, cached like `quotas`."""
         self.policy_quotas: dict[str, dict[str, Quota]] = {}
         """The cached quotas by storage policy (`policy_quotas_of`). Such an account is in `quotas` too."""
+        self._cluster.cached_settings.caches.add(self)
 
     async def head_account(self, account: str) -> AccountInfo:
         """An account's totals and metadata. Raises NoSuchAccount, Unavailable."""
@@ -125,6 +126,11 @@ class Accounts:
         if (seen := self._deleted_cache.get(account)) is not None:
             self._deleted_cache[account] = (-math.inf, seen[1])
 
+    def drop(self, key: bytes) -> None:
+        """Obey a recall: `expire` the account with this key; with b"", all."""
+        for account in [key[1:].decode(errors="replace")] if key else list(self._deleted_cache):
+            self.expire(account)
+
     async def ensure_account(self, account: str, *, stale: bool = False) -> None:
         """Raise AccountDeleted if the account was deleted more than a few seconds ago, Unavailable if no majority says.
 
@@ -135,7 +141,7 @@ class Accounts:
         expired = seen is None or began_s > seen[0] + CACHE_S
         if expired and not (stale and began_s < self._unconfirmed.get(account, began_s)):
             try:
-                seen = await self._confirm(account, began_s)
+                seen = await self._confirm(account)
             except Unavailable:
                 remember(self._unconfirmed, account, self._cluster.monotonic() + HOME_CACHE_S)
                 if not stale:
@@ -143,12 +149,13 @@ class Accounts:
         if seen is not None and seen[1]:
             raise AccountDeleted(f"account {account} was deleted")
 
-    async def _confirm(self, account: str, began_s: float) -> tuple[float, bool]:
+    async def _confirm(self, account: str) -> tuple[float, bool]:
         """Read an account's settings from a majority and cache them. Raises Unavailable."""
+        reading = self._cluster.cached_settings.begin_read(account_key(account))
         metadata = await self.account_metadata(account) or {}
         remember(self._had_acl, account, ACCOUNT_ACL in metadata)
         seen = self._deleted_cache.get(account)
-        if seen is None or seen[0] <= began_s:
+        if seen is None or seen[0] <= reading.began_s:
             self.quoted_etags.pop(account, None)
             if (quoted := quotes_etags(metadata)) is not None:
                 self.quoted_etags[account] = quoted
@@ -158,7 +165,7 @@ class Accounts:
                 self.policy_quotas[account] = by_policy
             if (quota := quota_of(metadata, ACCOUNT_QUOTA)) is not None or by_policy:
                 self.quotas[account] = quota or Quota()
-            seen = began_s, DELETED in metadata
+            seen = reading.began_s, DELETED in metadata
             remember(self._deleted_cache, account, seen)
         return seen
 

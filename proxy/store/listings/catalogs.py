@@ -45,7 +45,7 @@ from proxy.store.model import (
     NameInvalid,
     Unavailable,
 )
-from proxy.store.names import CONTAINER
+from proxy.store.names import CONTAINER, account_key, container_key
 from proxy.store.replicas.cluster import Cluster, Placement, Replica
 from proxy.store.replicas.quorum import ROW_SUCCESS as ROW_SUCCESS
 from proxy.store.replicas.quorum import (
@@ -58,6 +58,7 @@ from proxy.store.replicas.quorum import (
     write,
     write_newest,
 )
+from proxy.store.replicas.recalls import recall
 from storage_node.device.files.catalog import FIRST_CREATED
 from storage_node.wire.operations import (
     PENDING_PREFIX,
@@ -96,6 +97,14 @@ class Catalogs:
         self.pending = PendingReader(cluster)
         self.announce: Callable[[str, bytes], Awaitable[None]] = _tell_nobody
         """Tells nearby processes that a container's settings have changed; with b"", an account's. Never fails."""
+
+    async def recall(self, account: str, container: bytes, cache_s: float) -> None:
+        """Return once no process uses settings of the container (b"": of the account) that it read before this call.
+
+        That takes `cache_s`, the life of cached settings, only if a process or a device does not answer. Never fails.
+        """
+        key = container_key(account, container) if container else account_key(account)
+        await recall([replica.client for replica in self.cluster.place(key).primaries], key, cache_s)
 
     async def find_catalog(self, space: int, key: bytes) -> tuple[Catalog | None, Consistency]:
         found, degraded = await self._replicas_of(space, key)

@@ -22,7 +22,8 @@ exist.
 
 Invariants:
 - `cached_settings`, `settings` and `versioning` give only confirmed settings, unless the caller asks for `stale` ones.
-  They include every change that was acknowledged more than `CACHE_S` before the call.
+  They include every change that was acknowledged more than `CACHE_S` before the call, or recalled since
+  (proxy.store.replicas.recalls).
 - Where too few devices answer to tell which container an object belongs to, it is treated as existing.
 - Internal containers (proxy.store.names) have no row in their account, so that no listing or total shows them.
 """
@@ -33,6 +34,7 @@ import math
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 
 import trio
 
@@ -83,6 +85,8 @@ CACHE_S = 5.0
 """How long a read from a majority confirms a container and its settings. The devices check again with each row."""
 HOME_CACHE_S = 1.0
 """Like `CACHE_S`, for reads of its objects, which ask whether it is still the container that they were written to."""
+READS_MAX = 8
+"""Reads in a row that recalls may overtake. One change brings a recall from each primary."""
 SETTLE_S = (0.005, 0.02, 0.05, 0.1, 0.2, 0.4)
 """Waits between looks at a container that is empty by the newest rows, but not at every replica yet."""
 
@@ -101,13 +105,14 @@ class Containers:
         """The reads' cache: until when an entry counts; the creation, 0 if unknown; whether it has versions."""
         self.initial_metadata: Callable[[Metadata], Awaitable[Metadata]] | None = None
         """Adds the cluster's defaults to the metadata of a client's new container."""
+        self.cluster.cached_settings.caches.add(self)
 
     async def create_container(
         self, account: str, container: bytes, metadata: Metadata, *, only_if_new: bool = False
     ) -> bool:
         """Create a container, or merge metadata into it unless `only_if_new`; True if it is new."""
         key = container_key(account, container)
-        began_s = self.cluster.monotonic()
+        reading = self.cluster.cached_settings.begin_read(key)
         find = self.catalogs.find_settings if internal(container) else self.catalogs.find_created
         catalog, consistency = await find(CONTAINER, key)
         new = catalog is None or not is_live(catalog)
@@ -123,7 +128,7 @@ class Containers:
             await put(CONTAINER, key, metadata, create=True)
             if not new and not internal(container):
                 await self.catalogs.announce(account, container)
-            began_s = self.cluster.monotonic()
+            reading = self.cluster.cached_settings.begin_read(key)
             catalog, consistency = await self.catalogs.find_settings(CONTAINER, key)
             if catalog is None or not is_live(catalog):
                 raise Unavailable("the container was deleted by another client while it was created; retry")
@@ -132,7 +137,7 @@ class Containers:
         if not internal(container):
             policy = listed_policy(catalog.meta)
             await self._put_account_row(account, container, created, deleted=False, only_if_new=not new, policy=policy)
-        self._learn(account, container, _container_info(catalog, consistency), began_s)
+        self._learn(account, container, _container_info(catalog, consistency), reading.began_s)
         return new
 
     async def head_container(self, account: str, container: bytes, *, totals: bool = True) -> ContainerInfo:
@@ -140,12 +145,17 @@ class Containers:
 
         Without `totals` these are approximate, and no object is asked about its pending entry.
         """
-        began_s, key, catalogs = self.cluster.monotonic(), container_key(account, container), self.catalogs
-        catalog, consistency = await (catalogs.find_totals(key) if totals else catalogs.find_settings(CONTAINER, key))
+        key = container_key(account, container)
+        find = self.catalogs.find_totals if totals else partial(self.catalogs.find_settings, CONTAINER)
+        for _ in range(READS_MAX):
+            reading = self.cluster.cached_settings.begin_read(key)
+            catalog, consistency = await find(key)
+            if not reading.recalled:
+                break
         if catalog is not None and has_pending(key, (catalog,)):
             catalog = catalog._replace(row_count=catalog.object_count)
         info = _visible_container(catalog, consistency)
-        self._learn(account, container, info, began_s)
+        self._learn(account, container, info, reading.began_s)
         return info
 
     async def confirmed_container(self, account: str, container: bytes) -> ContainerInfo:
@@ -250,10 +260,14 @@ class Containers:
             return None
         return cached[1]
 
-    def confirmed_until_s(self, account: str, container: bytes) -> float:
-        """Until when `cached_settings` gives what it gives now, by the cluster's monotonic clock."""
+    def lease(self, account: str, container: bytes) -> tuple[float, int]:
+        """For `has_lapsed`: until when `cached_settings` gives what it gives now, and the number of recalls so far."""
         cached = self._cache.get((account, container))
-        return -math.inf if cached is None else cached[0] + CACHE_S
+        return -math.inf if cached is None else cached[0] + CACHE_S, self.cluster.cached_settings.recall_count
+
+    def has_lapsed(self, lease: tuple[float, int]) -> bool:
+        """Whether the settings of a `lease` have expired, or may have been recalled."""
+        return self.cluster.monotonic() > lease[0] or self.cluster.cached_settings.recall_count != lease[1]
 
     async def settings(self, account: str, container: bytes, *, stale: bool = False) -> ContainerSettings:
         """The settings of a container, read now from a majority. Raises NoSuchContainer, Unavailable.
@@ -399,6 +413,12 @@ class Containers:
         if place in self._cache:
             self._cache[place] = (-math.inf, self._cache[place][1])
         self._home_cache.pop(place, None)
+
+    def drop(self, key: bytes) -> None:
+        """Obey a recall: `expire` the container with this key; with b"", all."""
+        account, _, container = key[1:].partition(b"/")
+        for place in [(account.decode(errors="replace"), container)] if key else list(self._cache):
+            self.expire(*place)
 
     async def put_row(
         self,

@@ -33,6 +33,7 @@ from typing import Any, ClassVar
 import trio
 
 from proxy.store.replicas.majority import Tally, informed, votes_of
+from proxy.store.replicas.recalls import CachedSettings
 from ring.layouts import Groups
 from ring.ring import Ring
 from ring.topology import Device
@@ -277,6 +278,7 @@ class Cluster:
         """`now_us()` for dates, `reached_us()` for deleting by age."""
         self._cautious_s = cautious_s
         self.monotonic = monotonic
+        self.cached_settings = CachedSettings(lambda: self.monotonic())
         self.background: trio.Nursery | None = None
         self._cluster_key = cluster_key
         self._address_of = address_of
@@ -287,6 +289,7 @@ class Cluster:
         self._client_options = {
             "ring_epoch": lambda: self.rings[0].epoch,
             "on_change": self._note_change,
+            "on_recall": self.cached_settings.drop,
             **client_options,
         }
         self._placements: dict[int, tuple[Replica, ...]] = {}
@@ -346,9 +349,10 @@ class Cluster:
         self.connectivity.notify()
 
     def _new_replica(self, device: Device, path: Path | None, previous: Replica | None) -> Replica:
-        client = DeviceClient(
-            self._address_of(device), device.name, self._cluster_key, hub=self._hub, **self._client_options
-        )
+        options: dict[str, Any] = self._client_options
+        if path is not None:
+            options = {**options, "on_connect": partial(self.cached_settings.drop, b"")}
+        client = DeviceClient(self._address_of(device), device.name, self._cluster_key, hub=self._hub, **options)
         reader = self._open_reader(path) if path is not None else None
         if previous is not None and previous.device.place == device.place:
             # The directory has gone or returned. Keep the last known progress, to detect a restored copy.

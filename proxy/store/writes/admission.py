@@ -2,12 +2,13 @@
 
 Both dialects, the daemons and the services write through here, so none of them can forget either.
 
-A write begins under settings that are confirmed for a few seconds (proxy.store.listings.containers), and may take longer. It
-is then checked against the present settings before it is acknowledged, and fails if it missed a change. The client's retry
-obeys.
+A write begins under settings that are confirmed for a few seconds (proxy.store.listings.containers). If they expire or are
+recalled meanwhile, it is checked against the present settings before it is acknowledged, and fails if it missed a change.
+The client's retry obeys.
 
 Invariants:
-- No write is acknowledged that ignores versioning, encryption or retention set more than `CACHE_S` earlier.
+- No write is acknowledged that ignores versioning, encryption or retention that was set more than `CACHE_S` earlier, or
+  whose recall has returned.
 - A container without a quota or notifications pays a few dictionary look-ups.
 """
 
@@ -82,7 +83,7 @@ class Admission:
         if internal(bucket):
             return await self._writes.put_object(account, container, name, body, request)
         settings = self._containers.cached_settings(account, bucket) or await self._settings(account, bucket)
-        until_s = self._containers.confirmed_until_s(account, bucket)
+        lease = self._containers.lease(account, bucket)
         if settings.archive is not None and bucket == container and not request.conditions.archived:
             request = self.archives.keeping(ObjectName(account, container, name), settings.archive.container, request)
         if settings.quota is None and account not in self._accounts.quotas:
@@ -94,7 +95,7 @@ class Admission:
                 info = await self._writes.put_object(account, container, name, metered, request)
         if container in self._containers.watched and _is_news(request.conditions):
             await self._events.written(ObjectName(account, container, name), info, created=True)
-        if self._containers.cluster.monotonic() > until_s and bucket == container:
+        if self._containers.has_lapsed(lease) and bucket == container:
             await self._check_settings(settings, info)
         return info
 
@@ -111,7 +112,7 @@ class Admission:
         """Store an object that is made of others. The bytes of its own parts were admitted before."""
         target = ObjectName(account, container, name)
         settings = await self._settings(account, container)
-        until_s = self._containers.confirmed_until_s(account, container)
+        lease = self._containers.lease(account, container)
         if settings.archive is not None and not request.conditions.archived:
             request = self.archives.keeping(target, settings.archive.container, request)
         with closing(self._reservation(settings, target, request)) as reservation:
@@ -119,7 +120,7 @@ class Admission:
             info = await self._writes.put_manifest(*target, manifest, etag, size_bytes, request)
         if _is_news(request.conditions):
             await self._events.written(target, info, created=True)
-        if self._containers.cluster.monotonic() > until_s:
+        if self._containers.has_lapsed(lease):
             await self._check_settings(settings, info)
         return info
 
@@ -154,7 +155,7 @@ class Admission:
     ) -> ObjectInfo:
         """Delete an object or a version. A repeated deletion repeats the event, which the first may not have queued."""
         settings = None if internal(container) or version is not None else await self._settings(account, container)
-        until_s = self._containers.confirmed_until_s(account, container)
+        lease = self._containers.lease(account, container)
         stamp = self._containers.cluster.clock.stamp
         begun = stamp() if container in self._containers.watched else 0
         if version == NULL and not internal(container) and (await self._settings(account, container)).archive:
@@ -174,7 +175,7 @@ class Admission:
             marker = info.delete_marker and version is None
             timestamp = info.timestamp if marker else max(begun or stamp(), info.timestamp + 1)
             await self._events.removed(ObjectName(account, container, name), timestamp, info.version, marker=marker)
-        if settings is not None and self._containers.cluster.monotonic() > until_s:
+        if settings is not None and self._containers.has_lapsed(lease):
             await self._check_settings(settings, info, deletion=True)
         return info
 

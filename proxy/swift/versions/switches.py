@@ -15,8 +15,6 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 from urllib.parse import unquote_to_bytes
 
-import trio
-
 from proxy.access.authorization import Action
 from proxy.http.message import HeaderList
 from proxy.store.bucket_settings.object_lock import OBJECT_LOCK
@@ -61,12 +59,12 @@ class Switch(NamedTuple):
     predecessor: bool = False
     """A container of this name was deleted lately, and proxies may remember its settings."""
 
-    async def settle(self, service: Service, account: str, *, new: bool = False) -> None:
+    async def settle(self, service: Service, call: Call, *, new: bool = False) -> None:
         """After the changes are stored: wait until no proxy has older settings. `new`: the container was just created."""
         if self.changes.get(VERSIONING) == ENABLED:
-            await mark_account(service.store, account)
+            await mark_account(service.store, call.account)
         if (VERSIONING in self.changes or ARCHIVE in self.changes) and (self.predecessor or not new):
-            await trio.sleep(service.settings.settle_s)
+            await service.store.catalogs.recall(call.account, call.container, service.settings.settle_s)
 
 
 async def requested_switch(service: Service, call: Call) -> Switch:

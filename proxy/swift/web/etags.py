@@ -9,13 +9,11 @@ Source: Swift's middleware etag_quoter.
 
 from __future__ import annotations
 
-import trio
-
 from proxy.http.message import HeaderList, Response
 from proxy.store.bucket_settings.quoted_etags import QUOTED_ETAGS
 from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.model import Metadata
-from proxy.swift.call import Service
+from proxy.swift.call import Call, Service
 
 
 def wants_quotes(service: Service, settings: ContainerSettings | None) -> bool:
@@ -33,10 +31,10 @@ def quote_if_wanted(service: Service, settings: ContainerSettings, response: Res
         response.headers = quoted(response.headers)
 
 
-async def settle(service: Service, before: Metadata | None, changes: Metadata) -> None:
+async def settle(service: Service, call: Call, before: Metadata | None, changes: Metadata) -> None:
     """After a change of metadata: wait until no proxy has the earlier choice. `before` is None for what is new."""
     if before is not None and QUOTED_ETAGS in changes and changes[QUOTED_ETAGS] != before.get(QUOTED_ETAGS, ""):
-        await trio.sleep(service.settings.settle_s)
+        await service.store.catalogs.recall(call.account, call.container, service.settings.settle_s)
 
 
 def quoted(headers: HeaderList) -> HeaderList:

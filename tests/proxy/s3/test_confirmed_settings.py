@@ -9,12 +9,10 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-import proxy.s3.buckets.buckets
-import proxy.s3.buckets.changes
 from proxy.s3.settings import S3Settings
 from proxy.store.bucket_settings.object_lock import OBJECT_LOCK
 from proxy.store.bucket_settings.settings import ENABLED, POLICY, READ_ACL, SUSPENDED, VERSIONING
-from proxy.store.listings.catalogs import items_of
+from proxy.store.listings.catalogs import Catalogs, items_of
 from proxy.store.listings.containers import CACHE_S
 from proxy.store.model import PutObjectRequest, Unavailable
 from proxy.store.names import CONTAINER, ObjectName, account_key, container_key
@@ -235,31 +233,25 @@ async def test_a_write_that_outlasts_its_settings_is_checked_again():
     ids=lambda value: value if isinstance(value, str) else "",
 )
 async def test_a_repeated_change_waits_for_all_proxies(monkeypatch, method, query, document, waits):
-    """Each attempt waits until cached settings have expired. Only a first policy that just allows returns at once."""
-    slept = []
-
-    class Trio:
-        @staticmethod
-        async def sleep(seconds):
-            slept.append(seconds)
-
-    monkeypatch.setattr(proxy.s3.buckets.changes, "trio", Trio)
+    """Each attempt recalls the cached settings. Only a first policy that just allows returns at once."""
+    recall = AsyncMock()
+    monkeypatch.setattr(Catalogs, "recall", recall)
     async with s3_world(S3Settings()) as world:
         await world.store.update_container(ACCOUNT, b"bucket", {VERSIONING: ENABLED})
         for _ in range(2):
             assert (await world.main(method, "/bucket", document, query=query)).status in (200, 204)
-    assert slept == [CACHE_S] * waits
+    assert [call.args for call in recall.await_args_list if call.args[-1]] == [(ACCOUNT, b"bucket", CACHE_S)] * waits
 
 
 async def test_a_repeated_creation_with_object_lock_waits_for_all_proxies(monkeypatch):
     """Some proxy may still know the earlier bucket of that name, which had no lock."""
-    clock = AsyncMock()
-    monkeypatch.setattr(proxy.s3.buckets.buckets, "trio", clock)
+    recall = AsyncMock()
+    monkeypatch.setattr(Catalogs, "recall", recall)
     async with s3_world(S3Settings()) as world:
         assert (await world.main("DELETE", "/bucket")).status == 204
         for _ in range(2):
             assert (await world.main("PUT", "/bucket", b"", {"x-amz-bucket-object-lock-enabled": "true"})).status == 200
-    assert [call.args for call in clock.sleep.await_args_list] == [(CACHE_S,)] * 2
+    assert [call.args for call in recall.await_args_list] == [(ACCOUNT, b"bucket", CACHE_S)] * 2
 
 
 async def test_a_new_bucket_does_not_inherit_a_policy_that_was_stamped_in_the_future():

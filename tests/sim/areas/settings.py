@@ -33,6 +33,7 @@ from proxy.store.listings.containers import CACHE_S
 from proxy.store.model import CERTAIN
 from proxy.store.names import ACCOUNT as ACCOUNTS
 from proxy.store.names import account_key, container_key
+from proxy.store.replicas.recalls import CachedSettings
 from proxy.store.writes.admission import Admission
 from tests.proxy.s3.client import Answer
 from tests.sim.area import MILD, Area, Canary, small
@@ -354,6 +355,13 @@ AREA = Area(
             replaced=_repetition_returns_at_once,
             kinds=MILD,
             focus=_SLOW_WRITES,
+        ),
+        Canary(
+            "a proxy confirms a recall and keeps its settings",
+            (1,),
+            replaced=partial(patch.object, CachedSettings, "drop", lambda *_: None),
+            kinds=MILD,
+            focus={"writes": False, "rights": ["policy"]},
         ),
         Canary(
             "a slow write is not checked again",

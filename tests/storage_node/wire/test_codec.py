@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from storage_node.wire import codec, fields, operations
 from storage_node.wire.codec import (
     ROUTES,
+    Request,
     decode_answers,
     decode_message,
     decode_requests,
@@ -20,7 +21,7 @@ from storage_node.wire.codec import (
     pack,
     refusal,
 )
-from storage_node.wire.fields import DECODERS, OpenRead, Ping, PutBlobHeader
+from storage_node.wire.fields import DECODERS, OpenRead, PutBlobHeader
 from storage_node.wire.frames import BATCH_COUNT_MAX, MESSAGE_BYTES_MAX, FrameReader, ProtocolError, batch_frame
 from storage_node.wire.operations import (
     CommonPrefix,
@@ -132,7 +133,7 @@ def test_the_table_describes_every_type_of_the_vocabulary() -> None:
 
 def test_every_operation_has_a_route() -> None:
     """No operation of the vocabulary is forgotten on the wire, and no two share an opcode."""
-    assert set(ROUTES) == {*operations.Operation.__args__, Ping, operations.GetRings}
+    assert set(ROUTES) == set(Request.__args__)
     assert {route.answer for route in ROUTES.values()} == set(operations.Answer.__args__)
     assert len({route.opcode for route in ROUTES.values()}) == len(ROUTES)
     assert set(operations.ReadOperation.__args__) == codec.READS

@@ -266,6 +266,46 @@ async def test_pages_add_up_to_the_listing(cloud: Cloud, query: str) -> None:
         assert rows == whole
 
 
+@pytest.mark.parametrize("limit", [1, 2, 1000])
+async def test_a_reversed_listing_has_the_same_lines(cloud: Cloud, limit: int) -> None:
+    """Also where pages begin below a restored version, or below the deletion of the current one."""
+    await cloud.store.update_container(ACCOUNT, b"c", {VERSIONING: SUSPENDED})
+    await cloud.put("c/restored")
+    await cloud.store.update_container(ACCOUNT, b"c", {VERSIONING: ENABLED})
+    first, *_ = await put(cloud, b"1", b"2", b"3", name="restored")
+    assert (await cloud.ask("PUT", f"c/restored?version-id={first}", b"")).status < 300
+    await put(cloud, b"1")
+    await cloud.ask("DELETE", "c/o")
+    *_, last = await put(cloud, b"2", b"3", b"4", b"5")
+    await cloud.ask("DELETE", f"c/o?version-id={last}")
+    rows, markers = [], ""
+    while page := (await cloud.ask("GET", f"c?versions&reverse=true&limit={limit}{markers}")).json():
+        rows += page
+        markers = f"&marker={page[-1]['name']}&version_marker={page[-1]['version_id']}"
+    assert rows[::-1] == (await cloud.ask("GET", "c?versions")).json()
+
+
+async def test_a_reversed_page_costs_the_same_with_ten_times_the_versions(cloud: Cloud, monkeypatch) -> None:
+    """The first page and one behind a marker read no more rows."""
+    monkeypatch.setattr("proxy.swift.versions.totals._COUNTED_ROWS_MAX", 10)
+    list_objects, row_counts = cloud.store.containers.list_objects, []
+
+    async def counted(*arguments):
+        page = await list_objects(*arguments)
+        row_counts[-1] += len(page.items)
+        return page
+
+    written = []
+    for added in (15, 135):
+        written += await put(cloud, *[b"x"] * added)
+        row_counts.append(0)
+        with patch.object(cloud.store.containers, "list_objects", counted):
+            for start, markers in ((0, ""), (2, f"&marker=o&version_marker={written[1]}")):
+                page = (await cloud.ask("GET", f"c?versions&reverse=true&limit=2{markers}")).json()
+                assert [row["version_id"] for row in page] == written[start : start + 2]
+    assert row_counts[1] == row_counts[0]
+
+
 async def test_the_accounts_listing_counts_older_versions(cloud: Cloud) -> None:
     """As the container's own header does."""
     await put(cloud, b"1", b"22")
@@ -275,13 +315,7 @@ async def test_the_accounts_listing_counts_older_versions(cloud: Cloud) -> None:
 async def test_a_change_waits_for_other_proxies(cloud: Cloud) -> None:
     """Unless the container is new, and no earlier one of its name may be remembered."""
     cloud.app = SwiftApp(cloud.store, cloud.identity, replace(SETTINGS, settle_s=1234.0), cloud.time)
-    waits, sleep = [], trio.sleep
-
-    async def noted(seconds: float) -> None:
-        waits.append(seconds)
-        await sleep(0 if seconds == 1234.0 else seconds)
-
-    with patch.object(trio, "sleep", noted):
+    with patch.object(cloud.store.catalogs, "recall") as recall:
         for method, expected in (("PUT", 0), ("PUT", 1), ("POST", 2), ("DELETE", 2), ("PUT", 3)):
             assert (await cloud.ask(method, "new", x_versions_enabled="true")).status < 300
-            assert waits.count(1234.0) == expected
+            assert [call.args[1:] for call in recall.await_args_list] == [(b"new", 1234.0)] * expected
