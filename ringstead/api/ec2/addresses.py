@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import uuid
 from typing import Final
 
 from ringstead.api.core.call import Call, Json
@@ -10,6 +9,7 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.instances import INSTANCES
+from ringstead.api.ec2.interfaces import INTERFACES, association_id
 from ringstead.api.ec2.protocol import Actions
 from ringstead.api.ec2.resources import Kind, as_words, ec2_id, from_words, tag_set, wanted_tags
 from scheduler.networks.operations.notes import Notes
@@ -29,19 +29,13 @@ def _allocation(record: FloatingIpRecord) -> Json:
     return {"allocationId": ec2_id("eipalloc", record.id), "publicIp": record.name, "domain": "vpc"}
 
 
-def _association_id(record: FloatingIpRecord) -> str | None:
-    """Another one for each port, so that an old ID takes the address from nobody else."""
-    return (
-        ec2_id("eipassoc", uuid.uuid5(uuid.NAMESPACE_OID, record.id + record.port_id).hex) if record.port_id else None
-    )
-
-
 def _view(address: FloatingIpDetails) -> Json:
     return {
         **_allocation(address.record),
         "publicIpv4Pool": address.network,
-        "associationId": _association_id(address.record),
+        "associationId": association_id(address.record),
         "instanceId": ec2_id("i", address.server_id) or None,
+        "networkInterfaceId": ec2_id("eni", address.record.port_id) or None,
         "privateIpAddress": address.fixed_address or None,
         "tagSet": tag_set(from_words(address.record.tags)),
     }
@@ -52,6 +46,7 @@ _FILTERS: Final = {
     "association-id": "associationId",
     "domain": "domain",
     "instance-id": "instanceId",
+    "network-interface-id": "networkInterfaceId",
     "private-ip-address": "privateIpAddress",
     "public-ip": "publicIp",
 }
@@ -71,8 +66,19 @@ async def _describe(call: Call, given: Fields) -> Json:
     return await ADDRESSES.describe(call, given, "addressesSet", AllocationId="allocationId", PublicIp="publicIp")
 
 
-@actions.add("AllocateAddress", Rule.MEMBER, "Address PublicIpv4Pool TagSpecification", Domain="vpc")
+@actions.add("DescribeAddressesAttribute", Rule.READER, "AllocationId MaxResults NextToken", Attribute="domain-name")
+async def _describe_reverse_names(call: Call, given: Fields) -> Json:
+    """No address has a reverse DNS name. Terraform asks for each."""
+    found = await ADDRESSES.describe(call, given, "addressSet", AllocationId="allocationId")
+    return found | {
+        "addressSet": [{key: each[key] for key in ("allocationId", "publicIp")} for each in found["addressSet"]]
+    }
+
+
+@actions.add("AllocateAddress", Rule.MEMBER, "Address Domain PublicIpv4Pool TagSpecification")
 async def _allocate(call: Call, given: Fields) -> Json:
+    """Ansible asks for the domain `standard` by default. As at AWS, it gets `vpc`."""
+    given.choice("Domain", ("vpc", "standard"), "vpc")
     external = [each.record for each in await call.ask(ListNetworks(call.project)) if each.record.external]
     possible = [each for each in external if given.text("PublicIpv4Pool", each.id) in (each.id, each.name)]
     if len(possible) != 1:
@@ -83,16 +89,28 @@ async def _allocate(call: Call, given: Fields) -> Json:
     return _allocation(await call.ask(wanted))
 
 
-@actions.add("AssociateAddress", Rule.MEMBER, "AllocationId PublicIp InstanceId PrivateIpAddress AllowReassociation")
+@actions.add(
+    "AssociateAddress",
+    Rule.MEMBER,
+    "AllocationId PublicIp InstanceId NetworkInterfaceId PrivateIpAddress AllowReassociation",
+)
 async def _associate(call: Call, given: Fields) -> Json:
     record = await _named(call, given)
-    server, _ = await INSTANCES.find(call, given.text("InstanceId"))
+    instance_id, fixed = given.text("InstanceId", ""), given.text("PrivateIpAddress", "")
+    if "NetworkInterfaceId" in given:
+        _, nic = await INTERFACES.find(call, given.text("NetworkInterfaceId"))
+        holder, own = (
+            (nic["attachment"] or {}).get("instanceId"),
+            [each["privateIpAddress"] for each in nic["privateIpAddressesSet"]],
+        )
+        if not holder or not own or instance_id not in ("", holder) or fixed not in ("", *own):
+            raise given.wrong("NetworkInterfaceId", "must be attached to the instance, and have the private address")
+        instance_id, fixed = holder, fixed or own[0]
+    server, _ = await INSTANCES.find(call, instance_id or given.text("InstanceId"))
     if record.port_id and not given.flag("AllowReassociation", True):
         raise ApiError(400, f"{record.name} is associated already", "Resource.AlreadyAssociated")
-    await call.ask(
-        routers.AttachFloatingIp(record.id, call.project, server.record.id, given.text("PrivateIpAddress", ""))
-    )
-    return {"associationId": _association_id(await _named(call, given))}
+    await call.ask(routers.AttachFloatingIp(record.id, call.project, server.record.id, fixed))
+    return {"associationId": association_id(await _named(call, given))}
 
 
 @actions.add("DisassociateAddress", Rule.MEMBER, "AssociationId PublicIp")

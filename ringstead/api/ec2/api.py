@@ -14,6 +14,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from proxy.iam.call import caller_arn
 from proxy.identity.users import BadCredentials, UnknownUser, User
 from proxy.s3.errors import S3Error
 from proxy.s3.signature import sigv4
@@ -22,7 +23,17 @@ from ringstead.api.core.call import Call, Json, read_body
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import audit_entry, refusal_for
-from ringstead.api.ec2 import addresses, catalog, instances, key_pairs, launch, security_groups, tags, volumes
+from ringstead.api.ec2 import (
+    addresses,
+    catalog,
+    instances,
+    interfaces,
+    key_pairs,
+    launch,
+    security_groups,
+    tags,
+    volumes,
+)
 from ringstead.api.ec2.protocol import NAMESPACE, Action, parse_parameters, render
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.networks.errors import Unenforceable
@@ -31,7 +42,7 @@ from scheduler.transactions.operations import InUse
 
 ACTIONS: Final[dict[str, Action]] = {
     name: action
-    for module in (addresses, catalog, instances, key_pairs, launch, security_groups, tags, volumes)
+    for module in (addresses, catalog, instances, interfaces, key_pairs, launch, security_groups, tags, volumes)
     for name, action in module.actions.items()
 }
 _CODE_OF_STATUS: Final = {403: "UnauthorizedOperation", 409: "IncorrectState", 500: "InternalError", 503: "Unavailable"}
@@ -43,6 +54,7 @@ _DUPLICATES: Final = {
     "CreateKeyPair": "InvalidKeyPair.Duplicate",
     "CreateSecurityGroup": "InvalidGroup.Duplicate",
     "ImportKeyPair": "InvalidKeyPair.Duplicate",
+    "ModifySecurityGroupRules": "InvalidPermission.Duplicate",
 }
 
 
@@ -59,10 +71,15 @@ def ec2_routes(backend: Backend) -> list[Route]:
 async def _answer(call: Call, verifier: sigv4.Verifier) -> Response:
     name, status, given = "", 200, Fields({})
     try:
-        call.authenticated, body = await _signed_body(call, verifier)
+        service = "sts" if "/sts/aws4_request" in call.request.headers.get("authorization", "") else "ec2"
+        call.authenticated, body = await _signed_body(call, verifier, service)
         given = parse_parameters(call.request.scope["query_string"] + b"&" + body)
         name = given.text("Action")
-        document = render(f"{name}Response", {"requestId": call.request_id, **await _run(call, name, given)}, NAMESPACE)
+        if service == "sts":
+            document = _caller_identity(call, given)
+        else:
+            content = {"requestId": call.request_id, **await _run(call, name, given)}
+            document = render(f"{name}Response", content, NAMESPACE)
     except Exception as error:
         refusal = refusal_for(call, error, quota_status=400)
         status = 400 if refusal.status in (404, 409) else refusal.status
@@ -73,6 +90,14 @@ async def _answer(call: Call, verifier: sigv4.Verifier) -> Response:
         target = " ".join(str(value) for key, value in given.values.items() if key.endswith(("Id", "Name")))
         await call.backend.audit.record(replace(audit_entry(call, "", status), action=f"EC2 {name}", target=target))
     return Response(document, status, {"x-amzn-requestid": call.request_id, "cache-control": "no-store"}, "text/xml")
+
+
+def _caller_identity(call: Call, given: Fields) -> bytes:
+    """Ansible has one `endpoint_url` for all services, and its security groups ask STS for the account."""
+    given.only("Action", "Version").choice("Action", ("GetCallerIdentity",))
+    user = call.user
+    result = {"UserId": user.unique_id if user.iam else user.project, "Account": user.project, "Arn": caller_arn(user)}
+    return render("GetCallerIdentityResponse", {"GetCallerIdentityResult": result})
 
 
 async def _run(call: Call, name: str, given: Fields) -> Json:
@@ -88,16 +113,15 @@ async def _run(call: Call, name: str, given: Fields) -> Json:
     return await action.handler(call, given)
 
 
-async def _signed_body(call: Call, verifier: sigv4.Verifier) -> tuple[User, bytes]:
+async def _signed_body(call: Call, verifier: sigv4.Verifier, service: str) -> tuple[User, bytes]:
     """Who signed the request, and its body. The signature covers the body, which is read once the key is known."""
-    """The signature always covers the body."""
     scope = call.request.scope
     query, headers = scope["query_string"], dict(scope["headers"])
     if not sigv4.has_claim(query, headers):
         raise ApiError(401, "the request must be signed with Signature Version 4", "AuthFailure")
     token = headers.get(b"x-amz-security-token") or call.request.query_params.get("X-Amz-Security-Token", "").encode()
     try:
-        claim = sigv4.parse_claim(query, headers | {b"x-amz-content-sha256": sigv4.UNSIGNED.encode()}, "ec2")
+        claim = sigv4.parse_claim(query, headers | {b"x-amz-content-sha256": sigv4.UNSIGNED.encode()}, service)
         user, secret = await call.backend.identity.by_access_key(claim.access_key, token)
         body = await read_body(call.request)
         signed = replace(claim, payload=hashlib.sha256(body).hexdigest())
@@ -114,6 +138,8 @@ def _own_code(error: Exception, action: str) -> str | None:
         return _DUPLICATES.get(action)
     if isinstance(error.__cause__, InUse):
         return "DependencyViolation"
-    if isinstance(error.__cause__, Unenforceable) and action.startswith("AuthorizeSecurityGroup"):
+    if isinstance(error.__cause__, Unenforceable) and action.startswith(
+        ("AuthorizeSecurityGroup", "ModifySecurityGroup")
+    ):
         return "InvalidParameterValue"
     return _CODE_OF_KIND.get(error.kind) if isinstance(error, ServiceError) else None

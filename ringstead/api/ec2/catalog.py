@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
 from ringstead.api.core.call import Call, Json, time_z
 from ringstead.api.core.cloud import gibibytes, zone_label
+from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.protocol import DONE, Actions
 from ringstead.api.ec2.resources import LISTING, Kind, ec2_id, from_words, tag_set
 from scheduler.drivers.traits import Traits
-from scheduler.records.networks import SubnetRecord
+from scheduler.errors import ServiceError
+from scheduler.lifecycle.servers.server_networks import usual_networks
+from scheduler.records.networks import NetworkRecord, SubnetRecord
 from scheduler.records.types import ImageRecord, ImageState, Visibility
+from scheduler.requests.answers.networks import NetworkDetails
 from scheduler.requests.hosts import ListZones
 from scheduler.requests.images import DeleteImage, ListFlavors, ListImages
 from scheduler.requests.networks import ListNetworks, ListSubnets
@@ -73,6 +78,13 @@ async def _images(call: Call) -> list[tuple[ImageRecord, Json]]:
     return [(image, _image_view(image, traits)) for image in await call.ask(ListImages(call.project))]
 
 
+def image_tags(tags: Mapping[str, str]) -> dict[str, str]:
+    """New tags as an image's properties. Raises ApiError."""
+    if "description" in tags:
+        raise ApiError(400, "an image can't have the tag description: that property holds its description")
+    return dict(tags)
+
+
 def _image_view(image: ImageRecord, traits: Traits) -> Json:
     tags = dict(image.properties)
     return {
@@ -91,22 +103,36 @@ def _image_view(image: ImageRecord, traits: Traits) -> Json:
     }
 
 
-async def _vpcs(call: Call) -> list[tuple[None, Json]]:
-    views = [
-        {
-            "vpcId": ec2_id("vpc", each.record.id),
-            "ownerId": each.record.project,
-            "state": "pending" if each.task_id else "available",
-            "cidrBlock": next((one.record.cidr for one in each.subnets if "." in one.record.cidr), None),
-            "isDefault": False,
-            "tagSet": tag_set(from_words(each.record.tags), displayed(each.record)),
-        }
-        for each in await call.ask(ListNetworks(call.project))
+def _default_network(call: Call, networks: Sequence[NetworkDetails]) -> str:
+    """The id of the network that an instance joins if its launch names none; empty if there is no such one."""
+    try:
+        return next((each.id for each in usual_networks([each.record for each in networks], call.project)), "")
+    except ServiceError:
+        return ""
+
+
+async def _vpcs(call: Call) -> list[tuple[NetworkRecord, Json]]:
+    networks = await call.ask(ListNetworks(call.project))
+    default = _default_network(call, networks)
+    return [
+        (
+            each.record,
+            {
+                "vpcId": ec2_id("vpc", each.record.id),
+                "ownerId": each.record.project,
+                "state": "pending" if each.task_id else "available",
+                "cidrBlock": next((one.record.cidr for one in each.subnets if "." in one.record.cidr), None),
+                "isDefault": each.record.id == default,
+                "tagSet": tag_set(from_words(each.record.tags), displayed(each.record)),
+            },
+        )
+        for each in networks
     ]
-    return [(None, view) for view in views]
 
 
 async def _subnets(call: Call) -> list[tuple[SubnetRecord, Json]]:
+    """A subnet spans all zones. Ansible needs the field for its zone even so."""
+    default = _default_network(call, await call.ask(ListNetworks(call.project)))
     return [
         (
             each.record,
@@ -116,6 +142,9 @@ async def _subnets(call: Call) -> list[tuple[SubnetRecord, Json]]:
                 "ownerId": each.record.project,
                 "state": "available",
                 "cidrBlock": each.record.cidr,
+                "availabilityZone": "",
+                "defaultForAz": each.record.network_id == default,
+                "mapPublicIpOnLaunch": False,
                 "availableIpAddressCount": each.free_count,
                 "tagSet": tag_set(from_words(each.record.tags), displayed(each.record)),
             },
@@ -137,13 +166,24 @@ _IMAGE_FILTERS: Final = {
     "state": "imageState",
     "virtualization-type": "virtualizationType",
 }
-_NETWORK_FILTERS: Final = {"cidr": "cidrBlock", "cidr-block": "cidrBlock", "state": "state", "vpc-id": "vpcId"}
+_NETWORK_FILTERS: Final = {
+    **dict.fromkeys(("cidr", "cidr-block", "cidrBlock"), "cidrBlock"),
+    "owner-id": "ownerId",
+    "state": "state",
+    "vpc-id": "vpcId",
+}
+_VPC_FILTERS: Final = _NETWORK_FILTERS | dict.fromkeys(("is-default", "isDefault"), "isDefault")
+_SUBNET_FILTERS: Final = {
+    **_NETWORK_FILTERS,
+    **dict.fromkeys(("default-for-az", "defaultForAz"), "defaultForAz"),
+    "subnet-id": "subnetId",
+}
 REGIONS: Final = Kind("InvalidParameterValue", "regionName", {"region-name": "regionName"}, _regions)
 ZONES: Final = Kind("InvalidParameterValue", "zoneName", {"state": "zoneState", "zone-name": "zoneName"}, _zones)
 TYPES: Final = Kind("InvalidInstanceType", "instanceType", {"instance-type": "instanceType"}, _types)
 IMAGES: Final = Kind("InvalidAMIID.NotFound", "imageId", _IMAGE_FILTERS, _images)
-VPCS: Final = Kind("InvalidVpcID.NotFound", "vpcId", {**_NETWORK_FILTERS, "is-default": "isDefault"}, _vpcs)
-SUBNETS: Final = Kind("InvalidSubnetID.NotFound", "subnetId", {**_NETWORK_FILTERS, "subnet-id": "subnetId"}, _subnets)
+VPCS: Final = Kind("InvalidVpcID.NotFound", "vpcId", _VPC_FILTERS, _vpcs)
+SUBNETS: Final = Kind("InvalidSubnetID.NotFound", "subnetId", _SUBNET_FILTERS, _subnets)
 
 
 @actions.add("DescribeRegions", Rule.READER, "Filter RegionName AllRegions")

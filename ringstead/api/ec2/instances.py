@@ -15,24 +15,23 @@ from ringstead.api.core.cloud import finish, zone_label
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
-from ringstead.api.ec2.catalog import platform
-from ringstead.api.ec2.protocol import DONE, Actions
-from ringstead.api.ec2.resources import LISTING, Kind, ec2_id, page, tag_set, wanted_tags
+from ringstead.api.ec2 import interfaces
+from ringstead.api.ec2.catalog import image_tags, platform
+from ringstead.api.ec2.protocol import DONE, Actions, refuse_changes
+from ringstead.api.ec2.resources import LISTING, ROOT_TAG, Kind, ec2_id, page, tag_set, wanted_tags
 from ringstead.api.ec2.security_groups import GROUPS
 from ringstead.api.volume.volumes import device_path
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.lifecycle.servers.summaries import ServerSummary
 from scheduler.records.types import ServerState, VolumeRecord
-from scheduler.requests.answers.networks import PortDetails
 from scheduler.requests.answers.servers import ServerDetails
-from scheduler.requests.guests import ShowConsoleLog
+from scheduler.requests.guests import ShowConsoleLog, ShowUserData
 from scheduler.requests.images import CaptureImage
-from scheduler.requests.ports import ListPorts
 from scheduler.requests.projects import ShowUsage
 from scheduler.requests.security_groups import ChangeServerGroups
 from scheduler.requests.server_changes import ResizeServer
 from scheduler.requests.servers import DeleteServer, ListServers, SummarizeServers, SwitchServer
-from scheduler.requests.volumes import ListVolumes
+from scheduler.requests.volumes import ListVolumes, SetVolume
 from scheduler.service.compute.consoles import NoSerialPort
 from scheduler.transactions.display_names import displayed
 
@@ -53,8 +52,13 @@ _CHANGING: Final = {
     **{power.name: "stopping" for power in (PowerAction.SHUT_DOWN, PowerAction.CUT, PowerAction.SUSPEND)},
 }
 _FILTERS: Final = {
+    "architecture": "architecture",
     "availability-zone": "placement.availabilityZone",
+    "block-device-mapping.device-name": "blockDeviceMapping.deviceName",
     "block-device-mapping.volume-id": "blockDeviceMapping.ebs.volumeId",
+    "dns-name": "dnsName",
+    "group-id": "groupSet.groupId",
+    "group-name": "groupSet.groupName",
     "image-id": "imageId",
     "instance-id": "instanceId",
     "instance-state-code": "instanceState.code",
@@ -64,9 +68,13 @@ _FILTERS: Final = {
     "instance.group-name": "groupSet.groupName",
     "ip-address": "ipAddress",
     "key-name": "keyName",
+    "launch-time": "launchTime",
+    "private-dns-name": "privateDnsName",
     "private-ip-address": "privateIpAddress",
+    "root-device-type": "rootDeviceType",
     "subnet-id": "subnetId",
     "vpc-id": "vpcId",
+    **{f"network-interface.{name}": f"networkInterfaceSet.{path}" for name, path in interfaces.FILTERS.items()},
 }
 _STATUS_FILTERS: Final = {
     "availability-zone": "availabilityZone",
@@ -74,18 +82,22 @@ _STATUS_FILTERS: Final = {
     "instance-status.status": "instanceStatus.status",
     "system-status.status": "systemStatus.status",
 }
+_FIXED: Final = (
+    "DisableApiStop", "DisableApiTermination", "EbsOptimized", "InstanceInitiatedShutdownBehavior", "SourceDestCheck"
+)  # fmt: skip
+_ATTRIBUTES: Final = ("InstanceType", "GroupId", "BlockDeviceMapping", *_FIXED)
 
 actions = Actions()
 
 
 async def _load(call: Call) -> list[tuple[ServerSummary, Json]]:
     servers = await call.ask(SummarizeServers(call.project))
-    ports = {port.record.server_id: port for port in reversed(await call.ask(ListPorts(call.project)))}
-    groups = {view["groupName"]: view["groupId"] for _, view in await GROUPS.load(call)}
-    volumes = defaultdict(list)
+    nics, volumes = defaultdict(list), defaultdict(list)
+    for port, view in await interfaces.INTERFACES.load(call):
+        nics[port.record.server_id].append(view)
     for volume in await call.ask(ListVolumes(call.project)):
         volumes[volume.record.server_id].append(volume.record)
-    return [(each, _view(each, ports.get(each.record.id), groups, volumes[each.record.id])) for each in servers]
+    return [(each, _view(each, nics[each.record.id], volumes[each.record.id])) for each in servers]
 
 
 async def _load_with_terminated(call: Call) -> list[tuple[ServerSummary | None, Json]]:
@@ -103,9 +115,15 @@ def _state(name: str) -> Json:
     return {"code": _CODES[name], "name": name}
 
 
-def _view(server: ServerSummary, port: PortDetails | None, groups: dict[str, str], volumes: list[VolumeRecord]) -> Json:
+def _view(server: ServerSummary, nics: list[Json], volumes: list[VolumeRecord]) -> Json:
+    """Its DNS names are its addresses: Ansible's inventory skips an instance that has none."""
     record, instance_id = server.record, ec2_id("i", server.record.id)
     addresses = {each.floating: each.address for each in reversed(server.addresses) if "." in each.address}
+    first = next(iter(nics), {})
+    disks = [{"deviceName": device_name(each), "ebs": attachment(each)} for each in volumes]
+    if root_tags(server):
+        disks.insert(0, {"deviceName": server.traits.root_device, "ebs": root_attachment(server)})
+    tags = {key: value for key, value in record.metadata.items() if not key.startswith(ROOT_TAG)}
     return {
         "instanceId": instance_id,
         "imageId": ec2_id("ami", record.image_id),
@@ -116,20 +134,40 @@ def _view(server: ServerSummary, port: PortDetails | None, groups: dict[str, str
         "placement": {"availabilityZone": zone_label(server.zone), "tenancy": "default"},
         "keyName": next(iter(server.key_pairs), None),
         "privateIpAddress": addresses.get(False),
+        "privateDnsName": addresses.get(False, ""),
         "ipAddress": addresses.get(True),
-        "vpcId": ec2_id("vpc", port.network.id) if port else None,
-        "subnetId": ec2_id("subnet", port.addresses[0].subnet_id) if port and port.addresses else None,
-        "groupSet": [{"groupId": groups.get(name), "groupName": name} for name in server.security_groups],
-        "blockDeviceMapping": [{"deviceName": device_path(each), "ebs": attachment(each)} for each in volumes],
+        "dnsName": addresses.get(True, ""),
+        "vpcId": first.get("vpcId"),
+        "subnetId": first.get("subnetId"),
+        "sourceDestCheck": first.get("sourceDestCheck", True),
+        "networkInterfaceSet": [interfaces.in_instance(each) for each in nics],
+        "groupSet": list({group["groupId"]: group for each in nics for group in each["groupSet"]}.values()),
+        "blockDeviceMapping": disks,
+        "ebsOptimized": False,
         "monitoring": {"state": "disabled"},
-        "tagSet": tag_set(record.metadata, "" if record.name == instance_id else displayed(record)),
+        "tagSet": tag_set(tags, "" if record.name == instance_id else displayed(record)),
         **platform(server.traits),
     }
+
+
+def device_name(volume: VolumeRecord) -> str | None:
+    """What the client that attached it calls it, or else the guest."""
+    return volume.device_alias or device_path(volume)
 
 
 def attachment(volume: VolumeRecord, status: str = "attached") -> Json:
     """What both an instance and its volume say of it."""
     return {"volumeId": ec2_id("vol", volume.id), "status": status, "deleteOnTermination": volume.delete_with_server}
+
+
+def root_tags(server: ServerSummary) -> dict[str, str]:
+    """A root disk is no volume. It is shown as one while it has tags, which would else not read back."""
+    metadata = {} if server.record.boots_from_volume else server.record.metadata
+    return {key.removeprefix(ROOT_TAG): value for key, value in metadata.items() if key.startswith(ROOT_TAG)}
+
+
+def root_attachment(server: ServerSummary) -> Json:
+    return {"volumeId": ec2_id("vol", server.record.disk_id), "status": "attached", "deleteOnTermination": True}
 
 
 INSTANCES: Final = Kind("InvalidInstanceID.NotFound", "instanceId", _FILTERS, _load)
@@ -147,16 +185,22 @@ async def _describe(call: Call, given: Fields) -> Json:
     return {**found, "reservationSet": [reservation(call, [view]) for view in found["reservationSet"]]}
 
 
+def _fixed_attributes(server: ServerSummary, view: Json) -> Json:
+    """Those that this API can't change."""
+    return {
+        **dict.fromkeys(("disableApiTermination", "disableApiStop"), bool(server.record.locked_by)),
+        **{name: view[name] for name in ("ebsOptimized", "sourceDestCheck")},
+        "instanceInitiatedShutdownBehavior": "stop",
+    }
+
+
 @actions.add("DescribeInstanceAttribute", Rule.READER, "InstanceId Attribute")
 async def _describe_attribute(call: Call, given: Fields) -> Json:
     server, view = await INSTANCES.find(call, given.text("InstanceId"))
-    values = {
-        **{name: view[name] for name in ("instanceType", "rootDeviceName")},
-        **dict.fromkeys(("disableApiTermination", "disableApiStop"), bool(server.record.locked_by)),
-        "ebsOptimized": False,
-        "instanceInitiatedShutdownBehavior": "stop",
-    }
-    name = given.choice("Attribute", (*values, "groupSet", "blockDeviceMapping"))
+    values = _fixed_attributes(server, view) | {name: view[name] for name in ("instanceType", "rootDeviceName")}
+    name = given.choice("Attribute", (*values, "groupSet", "blockDeviceMapping", "userData"))
+    if name == "userData":
+        values[name] = base64.b64encode(await call.ask(ShowUserData(server.record.id, call.project))).decode() or None
     return {"instanceId": view["instanceId"], name: {"value": values[name]} if name in values else view[name]}
 
 
@@ -257,26 +301,44 @@ async def _terminate(call: Call, given: Fields) -> Json:
     return {"instancesSet": changes}
 
 
-@actions.add("ModifyInstanceAttribute", Rule.MEMBER, "InstanceId InstanceType GroupId Attribute Value")
+@actions.add("ModifyInstanceAttribute", Rule.MEMBER, " ".join(("InstanceId Attribute Value", *_ATTRIBUTES)))
 async def _modify(call: Call, given: Fields) -> Json:
+    named = [name for name in _ATTRIBUTES if name in given]
     if "Attribute" in given or "Value" in given:
-        given.choice("Attribute", ("instanceType",))
-        if "InstanceType" in given:
-            raise ApiError(400, "name either Attribute or InstanceType", "InvalidParameterCombination")
-        given = Fields({**given.values, "InstanceType": {"Value": given.text("Value")}})
+        word = given.choice("Attribute", tuple(name[0].lower() + name[1:] for name in ("InstanceType", *_FIXED)))
+        named.append(word[0].upper() + word[1:])
+        given = Fields({**given.values, named[-1]: {"Value": given.text("Value")}})
     server, view = await INSTANCES.find(call, given.text("InstanceId"))
-    if ("InstanceType" in given) == ("GroupId" in given):
-        raise ApiError(400, "name either InstanceType or the groups", "InvalidParameterCombination")
+    if len(named) != 1:
+        raise ApiError(400, f"name one of {', '.join(_ATTRIBUTES)}", "InvalidParameterCombination")
+    refuse_changes(given, **{key[0].upper() + key[1:]: each for key, each in _fixed_attributes(server, view).items()})
     if "GroupId" in given:
         wanted = tuple(group.record.name for group, _ in GROUPS.chosen(await GROUPS.load(call), given.texts("GroupId")))
         others = tuple(name for name in server.security_groups if name not in wanted)
         await call.ask(ChangeServerGroups(server.record.id, call.project, wanted, others))
-    elif server.record.state is not ServerState.STOPPED:
-        raise ApiError(400, f"{view['instanceId']} must be stopped to change its type", "IncorrectInstanceState")
-    elif (flavor := given.part("InstanceType").text("Value")) != server.record.flavor:
-        work = await call.ask(ResizeServer(server.record.id, call.project, flavor))
-        await finish(call, work.task_id, call.project)
+    elif "BlockDeviceMapping" in given:
+        await _modify_mappings(call, given, server)
+    elif "InstanceType" in given:
+        if server.record.state is not ServerState.STOPPED:
+            raise ApiError(400, f"{view['instanceId']} must be stopped to change its type", "IncorrectInstanceState")
+        if (flavor := given.part("InstanceType").text("Value")) != server.record.flavor:
+            work = await call.ask(ResizeServer(server.record.id, call.project, flavor))
+            await finish(call, work.task_id, call.project)
     return {}
+
+
+async def _modify_mappings(call: Call, given: Fields, server: ServerSummary) -> None:
+    volumes = (each.record for each in await call.ask(ListVolumes(call.project)))
+    by_device = {device_name(each): each for each in volumes if each.server_id == server.record.id}
+    changes = []
+    for entry in given.parts("BlockDeviceMapping"):
+        volume = by_device.get(entry.only("DeviceName", "Ebs").text("DeviceName"))
+        if volume is None:
+            raise entry.wrong("DeviceName", "must name an attached volume; a root disk always goes with its instance")
+        ebs = entry.part("Ebs").only("DeleteOnTermination", VolumeId=ec2_id("vol", volume.id))
+        changes.append(SetVolume(volume.id, call.project, delete_with_server=ebs.flag("DeleteOnTermination")))
+    for change in changes:
+        await call.ask(change)
 
 
 @actions.add("CreateImage", Rule.MEMBER, "InstanceId Name Description NoReboot TagSpecification")
@@ -285,6 +347,7 @@ async def _create_image(call: Call, given: Fields) -> Json:
     if server.record.state is ServerState.ACTIVE and not given.flag("NoReboot", False):
         message = f"{view['instanceId']} is not rebooted for an image: stop it first, or set NoReboot"
         raise ApiError(400, message, "IncorrectInstanceState")
-    tags = wanted_tags(given, "image") | ({"description": given.text("Description")} if "Description" in given else {})
+    tags = image_tags(wanted_tags(given, "image"))
+    tags |= {"description": given.text("Description")} if "Description" in given else {}
     work = await call.ask(CaptureImage(given.text("Name"), call.project, server.record.id, "vhd", tags))
     return {"imageId": ec2_id("ami", work.image.id)}

@@ -11,7 +11,7 @@ from ringstead.api.core.call import Call, Json, time_z
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.protocol import DONE, Actions
-from ringstead.api.ec2.resources import Kind, ec2_id
+from ringstead.api.ec2.resources import Kind, ec2_id, tag_set, wanted_tags
 from scheduler.first_boot.keys import generate
 from scheduler.records.first_boot import KeyPairRecord
 from scheduler.requests.guests import CreateKeyPair, DeleteKeyPair, ListKeyPairs
@@ -22,7 +22,12 @@ actions = Actions()
 
 
 def _names(record: KeyPairRecord) -> Json:
-    return {"keyPairId": ec2_id("key", record.id), "keyName": record.name, "keyFingerprint": record.fingerprint}
+    return {
+        "keyPairId": ec2_id("key", record.id),
+        "keyName": record.name,
+        "keyFingerprint": record.fingerprint,
+        "tagSet": tag_set(record.metadata),
+    }
 
 
 def _view(record: KeyPairRecord) -> Json:
@@ -39,7 +44,12 @@ async def _load(call: Call) -> list[tuple[KeyPairRecord, Json]]:
     return [(record, _view(record)) for record in await call.ask(ListKeyPairs(call.project))]
 
 
-_FILTERS: Final = {"fingerprint": "keyFingerprint", "key-name": "keyName", "key-pair-id": "keyPairId"}
+_FILTERS: Final = {
+    "fingerprint": "keyFingerprint",
+    "key-name": "keyName",
+    "key-pair-id": "keyPairId",
+    "key-type": "keyType",
+}
 KEY_PAIRS: Final = Kind("InvalidKeyPair.NotFound", "keyPairId", _FILTERS, _load)
 
 
@@ -48,18 +58,24 @@ async def _describe(call: Call, given: Fields) -> Json:
     return await KEY_PAIRS.describe(call, given, "keySet", KeyName="keyName", KeyPairId="keyPairId")
 
 
-@actions.add("CreateKeyPair", Rule.MEMBER, "KeyName KeyType", KeyFormat="pem")
+@actions.add("CreateKeyPair", Rule.MEMBER, "KeyName KeyType TagSpecification", KeyFormat="pem")
 async def _create(call: Call, given: Fields) -> Json:
     rsa = given.choice("KeyType", ("ed25519", "rsa"), "ed25519") == "rsa"
     public, private = await trio.to_thread.run_sync(partial(generate, given.text("KeyName"), rsa=rsa))
-    record = await call.ask(CreateKeyPair(given.text("KeyName"), call.project, public.line))
+    record = await call.ask(
+        CreateKeyPair(given.text("KeyName"), call.project, public.line, metadata=wanted_tags(given, "key-pair"))
+    )
     return {**_names(record), "keyMaterial": private}
 
 
-@actions.add("ImportKeyPair", Rule.MEMBER, "KeyName PublicKeyMaterial")
+@actions.add("ImportKeyPair", Rule.MEMBER, "KeyName PublicKeyMaterial TagSpecification")
 async def _import(call: Call, given: Fields) -> Json:
     text = given.binary("PublicKeyMaterial", KEY_CHARS_MAX).decode("utf-8-sig", "replace")
-    return _names(await call.ask(CreateKeyPair(given.text("KeyName"), call.project, text)))
+    return _names(
+        await call.ask(
+            CreateKeyPair(given.text("KeyName"), call.project, text, metadata=wanted_tags(given, "key-pair"))
+        )
+    )
 
 
 @actions.add("DeleteKeyPair", Rule.MEMBER, "KeyName KeyPairId")

@@ -15,7 +15,7 @@ from ringstead.api.ec2.catalog import IMAGES, ROOT_DEVICE, SUBNETS
 from ringstead.api.ec2.instances import INSTANCES, reservation
 from ringstead.api.ec2.key_pairs import KEY_PAIRS
 from ringstead.api.ec2.protocol import Actions
-from ringstead.api.ec2.resources import ec2_id, repeatable_id, wanted_tags
+from ringstead.api.ec2.resources import ec2_id, for_root_disk, repeatable_id, wanted_tags
 from ringstead.api.ec2.security_groups import GROUPS
 from ringstead.api.ec2.volumes import PLAIN_TYPE, wanted_snapshot, wanted_type
 from scheduler.drivers.replication import RING
@@ -37,6 +37,7 @@ actions = Actions()
     "SecurityGroupId NetworkInterface BlockDeviceMapping TagSpecification ClientToken",
     Monitoring={"Enabled": "false"},
     EbsOptimized="false",
+    HibernationOptions={"Configured": "false"},
     DisableApiTermination="false",
     DisableApiStop="false",
     InstanceInitiatedShutdownBehavior="stop",
@@ -72,7 +73,7 @@ async def _new_server(call: Call, given: Fields) -> NewServer:
     groups = GROUPS.chosen(known, given.texts("SecurityGroupId"))
     groups += GROUPS.chosen(known, given.texts("SecurityGroup"), "groupName")
     placement = given.part("Placement", required=False).only("AvailabilityZone", Tenancy="default")
-    tags = wanted_tags(given, "instance")
+    tags = wanted_tags(given, "instance", "volume")
     return NewServer(
         tags.get("Name", ""),
         call.project,
@@ -80,7 +81,7 @@ async def _new_server(call: Call, given: Fields) -> NewServer:
         image=image.id,
         zone=placement.text("AvailabilityZone", ""),
         first_boot=FirstBoot(key_pairs=tuple(keys), user_data=given.binary("UserData", USER_DATA_CHARS_MAX)),
-        labels=Labels(metadata=tags),
+        labels=Labels(metadata=tags | for_root_disk(wanted_tags(given, "volume", "instance"))),
         cards=await _nics(call, given),
         default_network=DefaultNetwork.PROJECT,
         security_groups=[group.record.id for group, _ in groups],
@@ -100,6 +101,7 @@ async def _nics(call: Call, given: Fields) -> list[NewNic]:
 
 
 async def _with_disks(call: Call, given: Fields, wanted: NewServer) -> NewServer:
+    tags = wanted_tags(given, "volume", "instance")
     for entry in given.parts("BlockDeviceMapping"):
         ebs = entry.only("DeviceName", "Ebs").part("Ebs")
         size_bytes = ebs.integer("VolumeSize", 0, minimum=1) * GIB
@@ -114,6 +116,9 @@ async def _with_disks(call: Call, given: Fields, wanted: NewServer) -> NewServer
                 size_bytes=size_bytes,
                 type=await wanted_type(call, ebs),
                 delete_with_server=ebs.flag("DeleteOnTermination", True),
+                device_alias=entry.text("DeviceName"),
+                display_name=tags.get("Name", ""),
+                metadata=tags,
             )
             wanted = replace(wanted, block_devices=[*wanted.block_devices, device])
     return wanted

@@ -72,15 +72,23 @@ def _with_lists(node: Any) -> Any:
     return {key: _with_lists(value) for key, value in node.items()}
 
 
+def refuse_changes(given: Fields, **present: object) -> None:
+    """Attributes that can't be changed pass with the value that they have. Terraform sends those."""
+    for name, value in present.items():
+        if name in given and given.part(name).only("Value").text("Value") != as_text(value):
+            raise given.wrong(name, f"can't be changed; it is {as_text(value)}")
+
+
 def render(root: str, content: Json, namespace: str = "") -> bytes:
-    """Lists become `item` elements, and None is left out."""
+    """Lists become `item` elements, and None is left out. So is a name that begins with `_`, which is for filters."""
     attribute = f' xmlns="{namespace}"' if namespace else ""
     return f"{DECLARATION}<{root}{attribute}>{_content(content)}</{root}>".encode()
 
 
 def _content(value: object) -> str:
     if isinstance(value, dict):
-        return "".join(f"<{name}>{_content(one)}</{name}>" for name, one in value.items() if one is not None)
+        shown = ((name, one) for name, one in value.items() if one is not None and not name.startswith("_"))
+        return "".join(f"<{name}>{_content(one)}</{name}>" for name, one in shown)
     if isinstance(value, list):
         return "".join(f"<item>{_content(one)}</item>" for one in value)
     return escape(as_text(value))

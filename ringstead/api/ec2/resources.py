@@ -24,6 +24,8 @@ LISTING: Final = "Filter MaxResults NextToken"
 PAGE_ITEMS_MAX: Final = 1000
 FILTER_VALUES_MAX: Final = 200
 """In one request, as at AWS."""
+ROOT_TAG: Final = "aws:root-disk:"
+"""Begins the keys of a server's metadata that are tags of its root disk. EC2 reserves `aws:` for itself."""
 _TAG_FILTERS: Final = {"tag-key": "tagSet.key", "tag-value": "tagSet.value"}
 
 
@@ -75,7 +77,7 @@ def page(given: Fields, name: str, views: Mapping[str, Json], filters: Mapping[s
 
 
 def _test(entry: Fields, filters: Mapping[str, str]) -> Callable[[Json], bool]:
-    name = entry.text("Name", chars_max=300)
+    name = entry.only("Name", "Value").text("Name", chars_max=300)
     if name not in filters and not name.startswith("tag:"):
         raise ApiError(400, f"the filter {name!r} is not supported; there are {', '.join(filters)} and tag:KEY")
     patterns = [re.compile(translate(_as_glob(value))) for value in entry.texts("Value")]
@@ -114,19 +116,31 @@ def tag_set(tags: Mapping[str, str], name: str = "") -> list[Json]:
     return [{"key": key, "value": value} for key, value in {**({"Name": name} if name else {}), **tags}.items()]
 
 
-def wanted_tags(given: Fields, resource_type: str) -> dict[str, str]:
-    """The tags that a request gives to what it creates."""
+def wanted_tags(given: Fields, resource_type: str, *other_types: str) -> dict[str, str]:
+    """The tags that a request gives to what it creates. It may also have tags for `other_types`."""
     tags: dict[str, str] = {}
     for entry in given.parts("TagSpecification"):
-        entry.choice("ResourceType", (resource_type,))
-        tags |= {tag.text("Key"): tag.text("Value", "") for tag in entry.parts("Tag")}
+        if entry.only("ResourceType", "Tag").choice("ResourceType", (resource_type, *other_types)) == resource_type:
+            tags |= named_tags(entry)
     return tags
+
+
+def named_tags(given: Fields) -> dict[str, str]:
+    tags = {tag.only("Key", "Value").text("Key"): tag.text("Value", "") for tag in given.parts("Tag")}
+    if any(not key or key.startswith(ROOT_TAG) for key in tags):
+        raise given.wrong("Tag", f"needs a key, which can't begin with {ROOT_TAG}")
+    return tags
+
+
+def for_root_disk(tags: Mapping[str, str]) -> dict[str, str]:
+    """As its server's metadata have them."""
+    return {ROOT_TAG + key: value for key, value in tags.items()}
 
 
 def as_words(tags: Mapping[str, str]) -> tuple[str, ...]:
     """Network resources have plain tags, so theirs are KEY=VALUE."""
     if any("=" in key for key in tags):
-        raise ApiError(400, "the tag keys of security groups and addresses can't contain =")
+        raise ApiError(400, "the tag keys of network resources can't contain =")
     return tuple(f"{key}={value}" if value else key for key, value in tags.items())
 
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
-from typing import Final
+from typing import Final, NoReturn
 
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
@@ -18,6 +19,7 @@ from scheduler.records.networks import Direction, RuleRecord
 from scheduler.requests.answers.networks import SecurityGroupDetails
 from scheduler.requests.security_groups import (
     AddRules,
+    AnnotateRule,
     CreateSecurityGroup,
     DeleteSecurityGroup,
     ListSecurityGroups,
@@ -26,6 +28,9 @@ from scheduler.requests.security_groups import (
 
 _PROTOCOLS: Final = {"-1": "any", "all": "any", "0": "hopopt"}
 _PERMISSIONS: Final = "GroupId GroupName IpPermissions IpProtocol FromPort ToPort CidrIp"
+_DESCRIPTIONS: Final = "GroupId GroupName IpPermissions SecurityGroupRuleDescription"
+_REMOTES: Final = ("CidrIpv4", "CidrIpv6", "ReferencedGroupId")
+_ALL_EGRESS: Final = NewRule(Direction.EGRESS, "any", remote_cidr="0.0.0.0/0", host_bits=True)
 
 Groups = list[tuple[SecurityGroupDetails, Json]]
 actions = Actions()
@@ -33,18 +38,29 @@ actions = Actions()
 
 async def _load(call: Call) -> Groups:
     found = await call.ask(ListSecurityGroups(call.project, default_of=call.project, with_servers=False))
-    return [(group, _view(group)) for group in found]
+    vpcs = sorted(await VPCS.load(call), key=lambda each: (not each[1]["isDefault"], each[0].project != call.project))
+    return [(group, _view(group, [view["vpcId"] for _, view in vpcs])) for group in found]
 
 
-def _view(group: SecurityGroupDetails) -> Json:
+def _view(group: SecurityGroupDetails, vpcs: list[str]) -> Json:
+    """A group that was not made for one VPC passes the filter for each of `vpcs`.
+
+    Clients expect a new group with a VPC to allow all egress, and Ansible waits for that without end. So such a group
+    shows the first of `vpcs` only where that holds, and one that must show its VPC has at least a permission for nobody.
+    """
     record, rules = group.record, [each.record for each in group.rules]
+    own = [each for each in vpcs if each == ec2_id("vpc", record.network_id)]
+    shown = {way: [_permission(rule, record.project) for rule in rules if rule.direction is way] for way in Direction}
+    nobody = [{"ipProtocol": "-1", "ipRanges": [], "groups": []}] if own and not group.stateful else []
     return {
         "groupId": ec2_id("sg", record.id),
         "groupName": record.name,
         "groupDescription": record.description,
         "ownerId": record.project,
-        "ipPermissions": [_permission(rule) for rule in rules if rule.direction is Direction.INGRESS],
-        "ipPermissionsEgress": [_permission(rule) for rule in rules if rule.direction is Direction.EGRESS],
+        "vpcId": next(iter(own or (vpcs if group.stateful else ())), None),
+        "_vpcs": own or vpcs,
+        "ipPermissions": shown[Direction.INGRESS],
+        "ipPermissionsEgress": shown[Direction.EGRESS] or nobody,
         "tagSet": tag_set(from_words(record.tags)),
     }
 
@@ -55,9 +71,10 @@ def _traffic(rule: RuleRecord) -> Json:
     if rule.protocol == "icmp":
         name = "icmpv6" if rule.ip_version == 6 else "icmp"
         return {"ipProtocol": name, "fromPort": rule.icmp_type, "toPort": rule.icmp_code}
+    first = 0 if rule.from_port_zero else rule.port_min
     if rule.protocol in ("tcp", "udp"):
-        return {"ipProtocol": rule.protocol, "fromPort": rule.port_min, "toPort": rule.port_max or ALL_PORTS[1]}
-    ports = {"fromPort": rule.port_min, "toPort": rule.port_max} if rule.port_min else {}
+        return {"ipProtocol": rule.protocol, "fromPort": first, "toPort": rule.port_max or ALL_PORTS[1]}
+    ports = {"fromPort": first, "toPort": rule.port_max} if rule.port_min else {}
     return {"ipProtocol": str(protocol_number(rule)), **ports}
 
 
@@ -65,45 +82,63 @@ def _cidr_of(rule: RuleRecord, version: int) -> str | None:
     return rule.remote_cidr if rule.remote_cidr and rule.ip_version == version else None
 
 
-def _permission(rule: RuleRecord) -> Json:
+def _permission(rule: RuleRecord, project: str) -> Json:
     note = {"description": rule.description or None}
     return {
         **_traffic(rule),
         "ipRanges": [{"cidrIp": rule.remote_cidr, **note}] if _cidr_of(rule, 4) else [],
         "ipv6Ranges": [{"cidrIpv6": rule.remote_cidr, **note}] if _cidr_of(rule, 6) else None,
-        "groups": [{"groupId": ec2_id("sg", rule.remote_group_id), **note}] if rule.remote_group_id else [],
+        "groups": [{"groupId": ec2_id("sg", rule.remote_group_id), "userId": project, **note}]
+        if rule.remote_group_id
+        else [],
     }
 
 
-def _rule_view(rule: RuleRecord) -> Json:
+def _rule_view(rule: RuleRecord, project: str) -> Json:
     return {
+        "fromPort": -1,
+        "toPort": -1,
         **_traffic(rule),
         "securityGroupRuleId": ec2_id("sgr", rule.id),
         "groupId": ec2_id("sg", rule.group_id),
+        "groupOwnerId": project,
         "isEgress": rule.direction is Direction.EGRESS,
         "cidrIpv4": _cidr_of(rule, 4),
         "cidrIpv6": _cidr_of(rule, 6),
         "referencedGroupInfo": {"groupId": ec2_id("sg", rule.remote_group_id)} if rule.remote_group_id else None,
         "description": rule.description or None,
+        "tagSet": tag_set(from_words(rule.tags)),
     }
 
 
+def _rules_of(group: SecurityGroupDetails) -> list[tuple[RuleRecord, Json]]:
+    return [(each.record, _rule_view(each.record, group.record.project)) for each in group.rules]
+
+
 async def _load_rules(call: Call) -> list[tuple[RuleRecord, Json]]:
-    return [(rule.record, _rule_view(rule.record)) for group, _ in await _load(call) for rule in group.rules]
+    return [rule for group, _ in await _load(call) for rule in _rules_of(group)]
 
 
+_PERMISSION_FILTERS: Final = {
+    "cidr": "ipRanges.cidrIp",
+    "from-port": "fromPort",
+    "group-id": "groups.groupId",
+    "ipv6-cidr": "ipv6Ranges.cidrIpv6",
+    "protocol": "ipProtocol",
+    "to-port": "toPort",
+}
 _FILTERS: Final = {
     "description": "groupDescription",
     "group-id": "groupId",
     "group-name": "groupName",
-    "ip-permission.cidr": "ipPermissions.ipRanges.cidrIp",
-    "ip-permission.from-port": "ipPermissions.fromPort",
-    "ip-permission.ipv6-cidr": "ipPermissions.ipv6Ranges.cidrIpv6",
-    "ip-permission.protocol": "ipPermissions.ipProtocol",
-    "ip-permission.to-port": "ipPermissions.toPort",
+    "owner-id": "ownerId",
+    "vpc-id": "_vpcs",
+    **{f"ip-permission.{name}": f"ipPermissions.{path}" for name, path in _PERMISSION_FILTERS.items()},
+    **{f"egress.ip-permission.{name}": f"ipPermissionsEgress.{path}" for name, path in _PERMISSION_FILTERS.items()},
 }
+_RULE_FILTERS: Final = {"group-id": "groupId", "security-group-rule-id": "securityGroupRuleId"}
 GROUPS: Final = Kind("InvalidGroup.NotFound", "groupId", _FILTERS, _load)
-RULES: Final = Kind("InvalidSecurityGroupRuleId.NotFound", "securityGroupRuleId", {"group-id": "groupId"}, _load_rules)
+RULES: Final = Kind("InvalidSecurityGroupRuleId.NotFound", "securityGroupRuleId", _RULE_FILTERS, _load_rules)
 
 
 @actions.add("DescribeSecurityGroups", Rule.READER, f"{LISTING} GroupId GroupName")
@@ -118,10 +153,9 @@ async def _describe_rules(call: Call, given: Fields) -> Json:
 
 @actions.add("CreateSecurityGroup", Rule.MEMBER, "GroupName GroupDescription VpcId TagSpecification")
 async def _create(call: Call, given: Fields) -> Json:
-    if "VpcId" in given:
-        await VPCS.find(call, given.text("VpcId"))
+    network = (await VPCS.find(call, given.text("VpcId")))[0].id if "VpcId" in given else ""
     notes = Notes(given.text("GroupDescription"), as_words(wanted_tags(given, "security-group")))
-    record = await call.ask(CreateSecurityGroup(given.text("GroupName"), call.project, notes))
+    record = await call.ask(CreateSecurityGroup(given.text("GroupName"), call.project, notes, network=network))
     return {"groupId": ec2_id("sg", record.id), "tagSet": tag_set(from_words(record.tags))}
 
 
@@ -131,33 +165,84 @@ async def _delete(call: Call, given: Fields) -> Json:
     return DONE
 
 
-@actions.add("AuthorizeSecurityGroupIngress", Rule.MEMBER, _PERMISSIONS)
-@actions.add("AuthorizeSecurityGroupEgress", Rule.MEMBER, _PERMISSIONS)
+@actions.add("AuthorizeSecurityGroupIngress", Rule.MEMBER, f"{_PERMISSIONS} TagSpecification")
+@actions.add("AuthorizeSecurityGroupEgress", Rule.MEMBER, f"{_PERMISSIONS} TagSpecification")
 async def _authorize(call: Call, given: Fields) -> Json:
-    groups = await _load(call)
-    added = await call.ask(AddRules(_named(groups, given).record.id, call.project, _wanted_rules(groups, given)))
-    return {**DONE, "securityGroupRuleSet": [_rule_view(rule) for rule in added]}
+    groups, tags = await _load(call), as_words(wanted_tags(given, "security-group-rule"))
+    wanted = tuple(replace(each, tags=tags) for each in _wanted_rules(groups, given))
+    added = await call.ask(AddRules(_named(groups, given).record.id, call.project, wanted))
+    return {**DONE, "securityGroupRuleSet": [_rule_view(rule, call.project) for rule in added]}
 
 
 @actions.add("RevokeSecurityGroupIngress", Rule.MEMBER, f"{_PERMISSIONS} SecurityGroupRuleId")
 @actions.add("RevokeSecurityGroupEgress", Rule.MEMBER, f"{_PERMISSIONS} SecurityGroupRuleId")
 async def _revoke(call: Call, given: Fields) -> Json:
+    """Terraform revokes the egress rule of every new group, and fails if there is none. With XCP-ng there never is."""
     groups = await _load(call)
     group = _named(groups, given)
-    rules = [each.record for each in group.rules]
-    by_id = RULES.chosen([(rule, _rule_view(rule)) for rule in rules], given.texts("SecurityGroupRuleId"))
-    ids = {rule.id for rule, _ in by_id}
+    ids = {rule.id for rule in _with_ids(group, given.texts("SecurityGroupRuleId"))}
     if not ids or "IpPermissions" in given or "IpProtocol" in given:
-        for wanted in _wanted_rules(groups, given):
-            # EC2's rules for a group have no IP version, and the default group has one for each.
-            forms = [wanted, replace(wanted, ip_version=6)] if wanted.remote_group else [wanted]
-            meant = {meaning(new_rule("", "", each, each.remote_group)) for each in forms}
-            ids |= {rule.id for rule in rules if meaning(rule) in meant} or {""}
-    if "" in ids:
-        raise ApiError(400, "the security group has no such rule; none was revoked", "InvalidPermission.NotFound")
+        wanted = _wanted_rules(groups, given)
+        if not group.stateful and not ids and wanted == (_ALL_EGRESS,) and not _meant_by(group, _ALL_EGRESS):
+            unknown = _permission(new_rule("", "", _ALL_EGRESS), call.project)
+            return {**DONE, "unknownIpPermissionSet": [unknown]}
+        ids |= {rule.id for each in wanted for rule in _meant_by(group, each) or _no_such_rule()}
     for rule_id in sorted(ids):
         await call.ask(RemoveRule(group.record.id, call.project, rule_id))
     return DONE
+
+
+@actions.add("UpdateSecurityGroupRuleDescriptionsIngress", Rule.MEMBER, _DESCRIPTIONS)
+@actions.add("UpdateSecurityGroupRuleDescriptionsEgress", Rule.MEMBER, _DESCRIPTIONS)
+async def _set_descriptions(call: Call, given: Fields) -> Json:
+    groups = await _load(call)
+    group, texts = _named(groups, given), {}
+    for entry in given.parts("SecurityGroupRuleDescription"):
+        [rule] = _with_ids(group, [entry.only("SecurityGroupRuleId", "Description").text("SecurityGroupRuleId")])
+        texts[rule.id] = entry.text("Description", "")
+    if not texts or "IpPermissions" in given:
+        for wanted in _wanted_rules(groups, given):
+            texts |= {rule.id: wanted.description for rule in _meant_by(group, wanted) or _no_such_rule()}
+    for rule_id, text in texts.items():
+        await call.ask(AnnotateRule(group.record.id, call.project, rule_id, Notes(text)))
+    return DONE
+
+
+@actions.add("ModifySecurityGroupRules", Rule.MEMBER, "GroupId SecurityGroupRule")
+async def _modify_rules(call: Call, given: Fields) -> Json:
+    """The rules keep their IDs, directions and tags."""
+    groups = await _load(call)
+    group, wanted = _named(groups, given), {}
+    for entry in given.parts("SecurityGroupRule"):
+        [old] = _with_ids(group, [entry.only("SecurityGroupRuleId", "SecurityGroupRule").text("SecurityGroupRuleId")])
+        new = entry.part("SecurityGroupRule").only("IpProtocol", "FromPort", "ToPort", "Description", *_REMOTES)
+        named = [name for name in _REMOTES if name in new]
+        if len(named) != 1:
+            raise entry.wrong("SecurityGroupRule", f"needs one of {', '.join(_REMOTES)}")
+        rule = replace(_wanted_traffic(new, old.direction), description=new.text("Description", ""), tags=old.tags)
+        if "ReferencedGroupId" in new:
+            [(remote, _)] = GROUPS.chosen(groups, [new.text("ReferencedGroupId")])
+            version = old.ip_version if old.remote_group_id else 0
+            wanted[old.id] = replace(rule, remote_group=remote.record.id, ip_version=version)
+        else:
+            wanted[old.id] = replace(rule, remote_cidr=_cidr(new, named[0]))
+    await call.ask(AddRules(group.record.id, call.project, (*wanted.values(),), removed=(*wanted,), in_place=True))
+    return DONE
+
+
+def _with_ids(group: SecurityGroupDetails, ids: Iterable[str]) -> list[RuleRecord]:
+    return [rule for rule, _ in RULES.chosen(_rules_of(group), ids)]
+
+
+def _meant_by(group: SecurityGroupDetails, wanted: NewRule) -> list[RuleRecord]:
+    """EC2's rules for a group have no IP version, and the default group has one for each."""
+    forms = [wanted, replace(wanted, ip_version=6)] if wanted.remote_group else [wanted]
+    meant = {meaning(new_rule("", "", each, each.remote_group)) for each in forms}
+    return [each.record for each in group.rules if meaning(each.record) in meant]
+
+
+def _no_such_rule() -> NoReturn:
+    raise ApiError(400, "the security group has no such rule; nothing was changed", "InvalidPermission.NotFound")
 
 
 def _named(groups: Groups, given: Fields) -> SecurityGroupDetails:
@@ -173,14 +258,22 @@ def _wanted_rules(groups: Groups, given: Fields) -> tuple[NewRule, ...]:
     for entry in given.parts("IpPermissions"):
         entry.only("IpProtocol", "FromPort", "ToPort", "IpRanges", "Ipv6Ranges", "Groups")
         rule = _wanted_traffic(entry, direction)
-        remotes = [(each, _cidr(each), "") for each in entry.parts("IpRanges")]
-        remotes += [(each, _cidr(each, "CidrIpv6"), "") for each in entry.parts("Ipv6Ranges")]
-        remotes += [(each, "", _named(groups, each).record.id) for each in entry.parts("Groups")]
+        remotes = [(each.only("CidrIp", "Description"), _cidr(each), "") for each in entry.parts("IpRanges")]
+        remotes += [
+            (each.only("CidrIpv6", "Description"), _cidr(each, "CidrIpv6"), "") for each in entry.parts("Ipv6Ranges")
+        ]
+        remotes += [(each, "", _source_group(groups, each)) for each in entry.parts("Groups")]
         if not remotes:
             raise entry.wrong("IpRanges", "or a source group is required")
         for each, cidr, group in remotes:
             rules.append(replace(rule, remote_cidr=cidr, remote_group=group, description=each.text("Description", "")))
     return tuple(rules)
+
+
+def _source_group(groups: Groups, given: Fields) -> str:
+    record = _named(groups, given).record
+    given.only("GroupId", "GroupName", "Description", UserId=record.project)
+    return record.id
 
 
 def _cidr(given: Fields, name: str = "CidrIp") -> str:
@@ -199,4 +292,4 @@ def _wanted_traffic(given: Fields, direction: Direction) -> NewRule:
         return replace(rule, icmp_type=first, icmp_code=last)
     if not has_ports(rule.protocol) or (first, last) in ((-1, -1), (0, ALL_PORTS[1])):
         return rule
-    return replace(rule, ports=(first or 1, last))
+    return replace(rule, ports=(first or 1, last), from_port_zero=first == 0)

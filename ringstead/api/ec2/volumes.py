@@ -9,29 +9,59 @@ from ringstead.api.core.cloud import GIB, finish, gibibytes, zone_label
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
-from ringstead.api.ec2.instances import INSTANCES, attachment
+from ringstead.api.ec2.instances import INSTANCES, attachment, device_name, root_attachment, root_tags
 from ringstead.api.ec2.protocol import Actions
 from ringstead.api.ec2.resources import LISTING, Kind, ec2_id, repeatable_id, tag_set, wanted_tags
 from ringstead.api.volume.storage import find_type, stored_type
-from ringstead.api.volume.volumes import device_path
+from scheduler.drivers.replication import RING
 from scheduler.lifecycle.servers.labels import Labels
+from scheduler.lifecycle.servers.summaries import ServerSummary
 from scheduler.lifecycle.volumes.volume_operations import Notes
 from scheduler.records.types import SnapshotRecord, VolumeRecord, VolumeState
 from scheduler.requests import volumes
 from scheduler.requests.answers.storage import VolumeDetails
+from scheduler.requests.servers import SummarizeServers
 from scheduler.tasks.task_data.common import Uses
 from scheduler.tasks.task_data.storage import SnapshotData
 from scheduler.transactions.display_names import displayed
 
 PLAIN_TYPE: Final = "standard"
 """The type name of volumes without a type."""
+_ALIKE: Final = {"encrypted": False, "multiAttachEnabled": False}
 _ATTACHMENTS: Final = {"attach": "attaching", "detach": "detaching"}
 
 actions = Actions()
 
 
-async def _load(call: Call) -> list[tuple[VolumeRecord, Json]]:
-    return [(each.record, _view(each)) for each in await call.ask(volumes.ListVolumes(call.project))]
+async def _load(call: Call) -> list[tuple[VolumeRecord | ServerSummary, Json]]:
+    """A root disk with tags comes as its server."""
+    roots = [(each, _root_view(each)) for each in await call.ask(SummarizeServers(call.project)) if root_tags(each)]
+    return [*roots, *((each.record, _view(each)) for each in await call.ask(volumes.ListVolumes(call.project)))]
+
+
+async def _named(call: Call, given: Fields) -> tuple[VolumeRecord, Json]:
+    record, view = await VOLUMES.find(call, given.text("VolumeId"))
+    if isinstance(record, ServerSummary):
+        message = f"{view['volumeId']} is a root disk: only its tags can be changed; CreateImage copies it"
+        raise ApiError(400, message, "UnsupportedOperation")
+    return record, view
+
+
+def _root_view(server: ServerSummary) -> Json:
+    record = server.record
+    place = {"instanceId": ec2_id("i", record.id), "device": server.traits.root_device}
+    return {
+        **_ALIKE,
+        "volumeId": ec2_id("vol", record.disk_id),
+        "size": gibibytes(record.disk_bytes),
+        "status": "in-use",
+        "availabilityZone": zone_label(server.zone),
+        "createTime": time_z(record.created_s),
+        "volumeType": RING if record.options.storage == RING else PLAIN_TYPE,
+        "snapshotId": "",
+        "attachmentSet": [root_attachment(server) | place],
+        "tagSet": tag_set(root_tags(server)),
+    }
 
 
 def _view(volume: VolumeDetails) -> Json:
@@ -45,15 +75,14 @@ def _view(volume: VolumeDetails) -> Json:
         "createTime": time_z(record.created_s),
         "volumeType": record.type or PLAIN_TYPE,
         "snapshotId": ec2_id("snap", record.source_snapshot_id),
-        "encrypted": False,
-        "multiAttachEnabled": False,
+        **_ALIKE,
         "attachmentSet": [_attachment(record, _ATTACHMENTS.get(work, "attached"))] if record.server_id else [],
         "tagSet": tag_set(record.metadata, displayed(record)),
     }
 
 
 def _attachment(record: VolumeRecord, status: str) -> Json:
-    return {**attachment(record, status), "instanceId": ec2_id("i", record.server_id), "device": device_path(record)}
+    return {**attachment(record, status), "instanceId": ec2_id("i", record.server_id), "device": device_name(record)}
 
 
 async def _load_snapshots(call: Call) -> list[tuple[SnapshotRecord, Json]]:
@@ -76,9 +105,15 @@ def _snapshot_view(volume: VolumeDetails, record: SnapshotRecord) -> Json:
     }
 
 
-_SHARED_FILTERS: Final = {"snapshot-id": "snapshotId", "status": "status", "volume-id": "volumeId"}
+_SHARED_FILTERS: Final = {
+    "encrypted": "encrypted",
+    "snapshot-id": "snapshotId",
+    "status": "status",
+    "volume-id": "volumeId",
+}
 _FILTERS: Final = {
     **_SHARED_FILTERS,
+    "attachment.delete-on-termination": "attachmentSet.deleteOnTermination",
     "attachment.device": "attachmentSet.device",
     "attachment.instance-id": "attachmentSet.instanceId",
     "attachment.status": "attachmentSet.status",
@@ -140,7 +175,7 @@ async def _create(call: Call, given: Fields) -> Json:
 @actions.add("DeleteVolume", Rule.MEMBER, "VolumeId")
 async def _delete(call: Call, given: Fields) -> Json:
     """At AWS snapshots outlive their volume. Here they can't, so a volume that has some stays."""
-    record, view = await VOLUMES.find(call, given.text("VolumeId"))
+    record, view = await _named(call, given)
     if record.server_id:
         raise ApiError(400, f"{view['volumeId']} is attached; detach it first", "VolumeInUse")
     await call.ask(volumes.DeleteVolume(record.id, call.project, with_snapshots=False))
@@ -149,10 +184,13 @@ async def _delete(call: Call, given: Fields) -> Json:
 
 @actions.add("AttachVolume", Rule.MEMBER, "VolumeId InstanceId Device")
 async def _attach(call: Call, given: Fields) -> Json:
-    """The pool chooses the device; the answer has it."""
-    record, _ = await VOLUMES.find(call, given.text("VolumeId"))
+    record, _ = await _named(call, given)
     server, view = await INSTANCES.find(call, given.text("InstanceId"))
-    work = await call.ask(volumes.AttachVolume(record.id, call.project, server.record.id, bring=True))
+    work = await call.ask(
+        volumes.AttachVolume(
+            record.id, call.project, server.record.id, bring=True, device_alias=given.text("Device", "")
+        )
+    )
     await finish(call, work.task_id, call.project)
     record = (await call.ask(volumes.ShowVolume(record.id, call.project))).record
     status = "attached" if record.state is VolumeState.IN_USE else "attaching"
@@ -161,29 +199,31 @@ async def _attach(call: Call, given: Fields) -> Json:
 
 @actions.add("DetachVolume", Rule.MEMBER, "VolumeId InstanceId Device", Force="false")
 async def _detach(call: Call, given: Fields) -> Json:
-    record, _ = await VOLUMES.find(call, given.text("VolumeId"))
+    record, _ = await _named(call, given)
     answer = _attachment(record, "detaching")
     if given.text("InstanceId", answer["instanceId"]) != answer["instanceId"]:
         raise ApiError(400, "the volume is not attached to that instance", "InvalidAttachment.NotFound")
+    if record.server_id and given.text("Device", "") not in ("", answer["device"]):
+        raise ApiError(400, f"the volume is attached as {answer['device']}", "InvalidAttachment.NotFound")
     await finish(call, (await call.ask(volumes.DetachVolume(record.id, call.project))).task_id, call.project)
     return answer
 
 
 @actions.add("ModifyVolume", Rule.MEMBER, "VolumeId Size")
 async def _modify(call: Call, given: Fields) -> Json:
-    record, before = await VOLUMES.find(call, given.text("VolumeId"))
+    record, before = await _named(call, given)
     size = given.integer("Size", minimum=1)
     await finish(
         call, (await call.ask(volumes.ExtendVolume(record.id, call.project, size * GIB))).task_id, call.project
     )
     state = "modifying" if (await call.ask(volumes.ShowVolume(record.id, call.project))).task else "completed"
-    sizes = {"originalSize": before["size"], "targetSize": size}
+    sizes = {"originalSize": before["size"], "targetSize": size, "targetVolumeType": before["volumeType"]}
     return {"volumeModification": {"volumeId": before["volumeId"], "modificationState": state, **sizes}}
 
 
 @actions.add("CreateSnapshot", Rule.MEMBER, "VolumeId Description TagSpecification")
 async def _create_snapshot(call: Call, given: Fields) -> Json:
-    record, _ = await VOLUMES.find(call, given.text("VolumeId"))
+    record, _ = await _named(call, given)
     work = await call.ask(volumes.SnapshotVolume(record.id, call.project, "", _notes(given, "snapshot")))
     await finish(call, work.task_id, call.project)
     assert work.volume.task is not None
