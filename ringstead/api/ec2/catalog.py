@@ -206,6 +206,19 @@ async def _describe_vpcs(call: Call, given: Fields) -> Json:
     return await VPCS.describe(call, given, "vpcSet", VpcId="vpcId")
 
 
+@actions.add("DescribeVpcAttribute", Rule.READER, "VpcId Attribute")
+async def _describe_vpc_attribute(call: Call, given: Fields) -> Json:
+    network, view = await VPCS.find(call, given.text("VpcId"))
+    subnets = [each for each in await call.ask(ListSubnets(call.project)) if each.record.network_id == network.id]
+    values = {
+        "enableDnsSupport": any(each.service_address for each in subnets),
+        "enableDnsHostnames": False,
+        "enableNetworkAddressUsageMetrics": False,
+    }
+    name = given.choice("Attribute", tuple(values))
+    return {"vpcId": view["vpcId"], name: {"value": values[name]}}
+
+
 @actions.add("DescribeSubnets", Rule.READER, f"{LISTING} SubnetId")
 async def _describe_subnets(call: Call, given: Fields) -> Json:
     return await SUBNETS.describe(call, given, "subnetSet", SubnetId="subnetId")

@@ -86,11 +86,18 @@ async def ec2_of(api, project="demo", name="alice", **more):
     return Ec2(api.url, made.access_key, made.secret_key)
 
 
+async def routed_network(api):
+    """Give `demo` the network `lan`, with a router to 192.0.2.0/24."""
+    cloud = api.cloud
+    cloud.controller.self_service = SelfService(range(100, 103))
+    await cloud.do(CreateProjectNetwork("lan", "demo", NewSubnet("10.1.0.0/24")))
+    await cloud.do(CreateProjectNetwork("wan", "ops", NewSubnet("192.0.2.0/24"), protected=False, external=True))
+    await cloud.do(CreateRouter("gate", "demo", "wan", "small", "debian", ("lan",)))
+
+
 @pytest.fixture
 async def api(tmp_path):
-    """With VLANs for projects."""
     async with served_api(tmp_path) as served:
-        served.cloud.controller.self_service = SelfService(range(100, 103))
         yield served
 
 
@@ -170,10 +177,8 @@ async def test_volumes_and_snapshots(api):
 
 async def test_security_groups_and_addresses(api):
     """Rules come back as they were given, and an address follows its instance."""
-    ec2, cloud = await ec2_of(api), api.cloud
-    await cloud.do(CreateProjectNetwork("lan", "demo", NewSubnet("10.1.0.0/24")))
-    await cloud.do(CreateProjectNetwork("wan", "ops", NewSubnet("192.0.2.0/24"), protected=False, external=True))
-    await cloud.do(CreateRouter("gate", "demo", "wan", "small", "debian", ("lan",)))
+    ec2 = await ec2_of(api)
+    await routed_network(api)
     group = (await ec2("CreateSecurityGroup", GroupName="web", Description="Web"))["GroupId"]
     ssh = {"IpProtocol": "tcp", "FromPort": 22, "ToPort": 22, "IpRanges": [{"CidrIp": "10.0.0.0/8"}]}
     peers = {"IpProtocol": "-1", "UserIdGroupPairs": [{"GroupId": group}]}

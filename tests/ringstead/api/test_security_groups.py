@@ -302,7 +302,7 @@ async def test_ec2_has_the_same_rules(api):
         {"IpProtocol": "tcp", "FromPort": 0, "ToPort": 65535, **six},
         {"IpProtocol": "icmp", "FromPort": 8, "ToPort": -1, **four},
         {"IpProtocol": "icmpv6", "FromPort": -1, "ToPort": -1, **six},
-        {"IpProtocol": "50", "UserIdGroupPairs": [{"GroupId": group}]},
+        {"IpProtocol": "50", "UserIdGroupPairs": [{"GroupId": group, "UserId": "demo"}]},
     ):
         await ec2("AuthorizeSecurityGroupIngress", GroupId=group, IpPermissions=[rule])
         assert await shown("web") == [rule]
