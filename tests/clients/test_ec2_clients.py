@@ -83,14 +83,17 @@ class User:
     async def play(self, arguments: str | Path, changed: int) -> None:
         """Run a playbook, in which so many tasks change something."""
         said = await self.run(f"ansible-playbook {arguments}")
-        assert f" changed={changed} " in said and "Ran out of time" not in said, said
+        assert f" changed={changed} " in said, said
+        assert "Ran out of time" not in said, said
 
     async def owns_nothing(self) -> None:
         await self.api.cloud.idle()
         assert {each["State"]["Name"] for each in await self.ec2.instances()} == {"terminated"}
         for kind in ("Volumes", "Addresses", "KeyPairs"):
             assert (await self.ec2(f"Describe{kind}"))[kind] == []
-        assert [each["GroupName"] for each in (await self.ec2("DescribeSecurityGroups"))["SecurityGroups"]] == ["default"]
+        assert [each["GroupName"] for each in (await self.ec2("DescribeSecurityGroups"))["SecurityGroups"]] == [
+            "default"
+        ]
 
 
 @pytest.fixture
@@ -117,7 +120,9 @@ async def test_terraform(user: User) -> None:
     """The plan is empty after each apply, changes replace nothing, and all is destroyed."""
     await user.api.cloud.ask(CreateFlavor("large", 512, 2, 1 << 30))
     shutil.copy(FILES / "more.tf", user.folder)
-    await user.run(f"export TF_VAR_stage=1\n{commands_of('ec2-clients', 'Terraform')}\nterraform plan -detailed-exitcode")
+    await user.run(
+        f"export TF_VAR_stage=1\n{commands_of('ec2-clients', 'Terraform')}\nterraform plan -detailed-exitcode"
+    )
     said = await user.run("export TF_VAR_stage=2; terraform apply; terraform plan -detailed-exitcode")
     assert "0 added, 7 changed, 0 destroyed" in said, said
     await user.run("TF_VAR_stage=2 terraform destroy")

@@ -12,7 +12,7 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.protocol import DONE, Actions
 from ringstead.api.ec2.resources import Kind, ec2_id, tag_set, wanted_tags
-from scheduler.first_boot.keys import generate
+from scheduler.first_boot.keys import generate, public_keys
 from scheduler.records.first_boot import KeyPairRecord
 from scheduler.requests.guests import CreateKeyPair, DeleteKeyPair, ListKeyPairs
 
@@ -31,7 +31,7 @@ def _names(record: KeyPairRecord) -> Json:
 
 
 def _view(record: KeyPairRecord) -> Json:
-    key_type = record.public_key.split()[0].removeprefix("ssh-")
+    key_type = public_keys(record.public_key)[0].line.split()[0].removeprefix("ssh-")
     return {
         **_names(record),
         "keyType": key_type,
@@ -71,10 +71,9 @@ async def _create(call: Call, given: Fields) -> Json:
 @actions.add("ImportKeyPair", Rule.MEMBER, "KeyName PublicKeyMaterial TagSpecification")
 async def _import(call: Call, given: Fields) -> Json:
     text = given.binary("PublicKeyMaterial", KEY_CHARS_MAX).decode("utf-8-sig", "replace")
+    tags = wanted_tags(given, "key-pair")
     return _names(
-        await call.ask(
-            CreateKeyPair(given.text("KeyName"), call.project, text, metadata=wanted_tags(given, "key-pair"))
-        )
+        await call.ask(CreateKeyPair(given.text("KeyName"), call.project, text, verbatim=True, metadata=tags))
     )
 
 

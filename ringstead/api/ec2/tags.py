@@ -119,8 +119,17 @@ _FILTERS: Final = {"key": "key", "resource-id": "resourceId", "resource-type": "
 
 @actions.add("DescribeTags", Rule.READER, LISTING)
 async def _describe(call: Call, given: Fields) -> Json:
+    """Clients ask for the tags of one resource at a time, so only the kinds that `resource-id` can mean are read."""
     views: Json = {}
-    for tagged in _BY_PREFIX.values():
+    ids = [
+        value
+        for each in given.parts("Filter")
+        if each.text("Name", chars_max=300) == "resource-id"
+        for value in each.texts("Value")
+    ]
+    prefixes = dict.fromkeys(each.partition("-")[0] for each in ids)
+    for prefix in prefixes if prefixes and prefixes.keys() <= _BY_PREFIX.keys() else _BY_PREFIX:
+        tagged = _BY_PREFIX[prefix]
         for _, view in await tagged.kind.load(call):
             owner = {"resourceId": view[tagged.kind.key], "resourceType": tagged.type}
             views |= {

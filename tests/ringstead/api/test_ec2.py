@@ -108,6 +108,9 @@ async def test_instances_from_launch_to_termination(api):
     assert "RSA PRIVATE KEY" in (await ec2("CreateKeyPair", KeyName="old", KeyType="rsa"))["KeyMaterial"]
     public = (await ec2("DescribeKeyPairs", KeyNames=["me"]))["KeyPairs"][0]["PublicKey"]
     assert await ec2.refusal("ImportKeyPair", KeyName="me", PublicKeyMaterial=public) == "InvalidKeyPair.Duplicate"
+    await ec2("ImportKeyPair", KeyName="noted", PublicKeyMaterial=f"# mine\n{public}\n")
+    [noted] = (await ec2("DescribeKeyPairs", KeyNames=["noted"]))["KeyPairs"]
+    assert (noted["PublicKey"], noted["KeyType"]) == (f"# mine\n{public}\n", "ed25519")
     tags = [{"ResourceType": "instance", "Tags": [{"Key": "Name", "Value": "<wéb> [1]"}]}]
     wanted = {"MaxCount": 2, "KeyName": "me", "UserData": "#!/bin/sh\n", "ClientToken": "t", "TagSpecifications": tags}
     ids = await ec2.launch(**wanted)

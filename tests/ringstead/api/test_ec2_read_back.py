@@ -90,7 +90,10 @@ async def test_an_attachment_keeps_its_device_name(api):
     await ec2("ModifyInstanceAttribute", InstanceId=instance, DisableApiTermination={"Value": False})
     for change in ({"DisableApiTermination": {"Value": True}}, {"SourceDestCheck": {"Value": False}}):
         assert await ec2.refusal("ModifyInstanceAttribute", InstanceId=instance, **change) == "InvalidParameterValue"
-    asked, reader = {"InstanceId": instance, "Attribute": "userData"}, await ec2_of(api, name="bob", role=ProjectRole.READER)
+    asked, reader = (
+        {"InstanceId": instance, "Attribute": "userData"},
+        await ec2_of(api, name="bob", role=ProjectRole.READER),
+    )
     assert base64.b64decode((await ec2("DescribeInstanceAttribute", **asked))["UserData"]["Value"]) == b"#!/bin/sh\n"
     assert await reader.refusal("DescribeInstanceAttribute", **asked) == "UnauthorizedOperation"
 
