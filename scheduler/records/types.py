@@ -50,7 +50,7 @@ LEAVE_ZONE: Final = "ringstead:leave_zone"
 
 
 MARKED_FAILED: Final = "an administrator has reset its state to error"
-"""The fault of a server that only shows as failed; see `scheduler.service.resets`. A change of its power state ends it."""
+"""The fault of a server that only shows as failed; see `scheduler.service.resets`. Its next task replaces it."""
 
 
 class Firmware(StrEnum):

@@ -101,6 +101,13 @@ class AttachVolume(InProject["VolumeWork"], action="volume.attach"):
     """See `VolumeRecord`."""
 
 
+class SetAttachment(InProject[None], action="volume.attachment-set"):
+    """Whether the volume is deleted with `server`, to which it must be attached."""
+
+    server: str
+    delete_with_server: bool
+
+
 class DetachVolume(InProject["VolumeWork"], action="volume.detach"):
     """Out of the server that has it."""
 

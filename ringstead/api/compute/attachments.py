@@ -18,7 +18,7 @@ from scheduler.errors import ErrorKind, ServiceError
 from scheduler.records.types import (
     ServerRecord,
 )
-from scheduler.requests.volumes import AttachVolume, DetachVolume, ShowVolume
+from scheduler.requests.volumes import AttachVolume, DetachVolume, SetAttachment, ShowVolume
 
 routes = Routes(PREFIX + "/servers/{server}/os-volume_attachments")
 
@@ -75,9 +75,18 @@ async def _show(call: Call) -> Json:
 
 
 @routes.put("/{volume}", Rule.MEMBER, 202)
-async def _swap(call: Call) -> None:
-    await _holder(call)
-    raise ApiError(501, "swapping a volume is not supported: detach it, and attach the other one")
+async def _update(call: Call) -> None:
+    """Nova takes `delete_on_termination` here from 2.85 on, which is beyond our highest microversion."""
+    server, body, volume_id = await _holder(call), await call.body("volumeAttachment"), call.path("volume")
+    if body.text("volumeId") != volume_id:
+        raise ApiError(501, "swapping a volume is not supported: detach it, and attach the other one")
+    fixed = {
+        key: value for key, value in (await _view(call, server, volume_id)).items() if key != "delete_on_termination"
+    }
+    if "delete_on_termination" in body.only(*offered(call, body, delete_on_termination=79), **fixed):
+        await ask_when_idle(
+            call, SetAttachment(volume_id, server.project, server.id, body.flag("delete_on_termination"))
+        )
 
 
 @routes.delete("/{volume}", Rule.MEMBER, 202)

@@ -103,11 +103,21 @@ async def _list_zones(call: Call) -> Json:
     return {"availabilityZoneInfo": await availability_zones(call)}
 
 
+def service_host(pool: str, zone: str) -> str:
+    """Cinder's HOST@BACKEND. Clients find a service by it, so it is unique."""
+    return f"{pool}@{zone_label(zone)}"
+
+
+def _is_on(host: str, wanted: str) -> bool:
+    """A pool's name stands for all its services."""
+    return wanted in (host, host.rpartition("@")[0])
+
+
 async def _services(call: Call) -> list[Json]:
     services = {
         (host.pool, host.zone): {
             "binary": "cinder-volume",
-            "host": host.pool,
+            "host": service_host(host.pool, host.zone),
             "zone": zone_label(host.zone),
             "status": "enabled",
             "state": "down" if host.state == "pool down" else "up",
@@ -126,7 +136,10 @@ async def _services(call: Call) -> list[Json]:
 
 @routes.get("/os-services", Rule.ADMIN)
 async def _list_services(call: Call) -> Json:
-    return {"services": filtered(call, await _services(call), "host", "binary")}
+    found = [
+        each for each in await _services(call) if _is_on(each["host"], call.query.text("host", "") or each["host"])
+    ]
+    return {"services": filtered(call, found, "binary")}
 
 
 @routes.get("/os-hosts", Rule.ADMIN)
@@ -148,11 +161,10 @@ async def _list_hosts(call: Call) -> Json:
 @routes.get("/os-hosts/{host}", Rule.ADMIN)
 async def _show_host(call: Call) -> Json:
     """What a pool holds, in all and by project. Cinder writes the numbers as text."""
-    if (pool := call.path("host").removesuffix("@ringstead")) not in {
-        service["host"] for service in await _services(call)
-    }:
-        raise ApiError(404, f"there is no host {pool!r}; each pool is one")
-    volumes = [each for each in await call.ask(ListVolumes()) if each.pool == pool]
+    host = call.path("host")
+    if not any(_is_on(service["host"], host) for service in await _services(call)):
+        raise ApiError(404, f"there is no host {host!r}; name a pool, or POOL@ZONE")
+    volumes = [each for each in await call.ask(ListVolumes()) if _is_on(service_host(each.pool, each.zone), host)]
 
     def resource(project: str, held: list[VolumeDetails]) -> Json:
         snapshots = [snapshot for each in held for snapshot in each.snapshots]
@@ -162,7 +174,7 @@ async def _show_host(call: Call) -> Json:
             "snapshot_count": len(snapshots),
             "total_snapshot_gb": sum(gibibytes(each.size_bytes) for each in snapshots),
         }
-        return {"resource": {"host": pool, "project": project} | {key: str(each) for key, each in numbers.items()}}
+        return {"resource": {"host": host, "project": project} | {key: str(each) for key, each in numbers.items()}}
 
     by_project: dict[str, list[VolumeDetails]] = {}
     for each in volumes:

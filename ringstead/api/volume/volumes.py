@@ -36,7 +36,7 @@ from ringstead.api.volume.forms import (
     require_version,
     since,
 )
-from ringstead.api.volume.storage import DEFAULT_TYPE, find_type, stored_type
+from ringstead.api.volume.storage import DEFAULT_TYPE, find_type, service_host, stored_type
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.images.image_catalog import image_metadata
 from scheduler.lifecycle.servers.labels import Labels
@@ -129,7 +129,9 @@ def _read_view(call: Call, volume: VolumeDetails) -> Json:
     if described := image_metadata(record):
         view["volume_image_metadata"] = described
     if call.admin:
-        view["os-vol-host-attr:host"] = f"{volume.pool}@ringstead#{record.sr_id}" if volume.pool else None
+        view["os-vol-host-attr:host"] = (
+            f"{service_host(volume.pool, volume.zone)}#{record.sr_id}" if volume.pool else None
+        )
         view |= dict.fromkeys(("os-vol-mig-status-attr:migstat", "os-vol-mig-status-attr:name_id"))
     return view
 

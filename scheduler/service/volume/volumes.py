@@ -36,6 +36,7 @@ from scheduler.requests.volumes import (
     MoveVolume,
     ReserveVolume,
     RevertVolume,
+    SetAttachment,
     SetVolume,
     SetVolumeSnapshot,
     ShowVolume,
@@ -48,7 +49,13 @@ from scheduler.service.service import Context, handles
 from scheduler.service.tasks import await_adoption, await_claim
 from scheduler.tasks import tasks
 from scheduler.tasks.task_data.storage import NewSnapshotData, VolumeRevertData
-from scheduler.transactions.operations import TransactionContext, WrongStateForThis, check_unmarked, known_zone
+from scheduler.transactions.operations import (
+    TransactionContext,
+    WrongStateForThis,
+    check_unmarked,
+    idle_server,
+    known_zone,
+)
 
 EXTEND_S_MAX: Final = 1.0
 """How long an answer waits for the additional bytes to be claimed."""
@@ -261,6 +268,20 @@ async def attach_volume(request: AttachVolume, context: Context) -> VolumeWork:
             device_alias=request.device_alias,
         ),
     )
+
+
+@handles(SetAttachment)
+async def set_attachment(request: SetAttachment, context: Context) -> None:
+    context.require("server", request.server, request.project)
+
+    def work(transaction: TransactionContext) -> None:
+        server = idle_server(transaction, request.server, request.project)
+        volume = volume_operations.idle_volume(transaction, request.name, request.project, VolumeState.IN_USE)
+        if volume.server_id != server.id:
+            raise WrongStateForThis(f"volume {volume.name} is not attached to server {server.name}")
+        store.change(transaction.connection, VolumeRecord, volume.id, delete_with_server=request.delete_with_server)
+
+    await context.request(work)
 
 
 @handles(DetachVolume)

@@ -233,5 +233,7 @@ async def test_the_host_of_a_volume_has_cinders_three_parts(cinder):
     """Clients split it as HOST@BACKEND#POOL."""
     root = Cinder(cinder.api, await cinder.api.user(name="root", admin=True))
     host = (await root("GET", f"/volumes/{await cinder.volume('data')}"))["os-vol-host-attr:host"]
-    assert re.fullmatch(r"p1@ringstead#[\w-]+", host)
-    await root("GET", f"/os-hosts/{host.partition('#')[0]}")
+    assert re.fullmatch(r"p1@z1#[\w-]+", host)
+    for name in ("p1", "p1@z1"):
+        assert [each["host"] for each in await root("GET", f"/os-services?host={name}")] == ["p1@z1"]
+        assert (await root("GET", f"/os-hosts/{name}"))[0]["resource"]["volume_count"] == "1"

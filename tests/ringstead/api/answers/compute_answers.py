@@ -226,7 +226,7 @@ SERVERS = {
     f"GET {SERVER_PATH}/os-volume_attachments": ok({"volumeAttachments": [ATTACHMENT]}),
     f"POST {SERVER_PATH}/os-volume_attachments": ok({"volumeAttachment": ATTACHMENT}),
     f"GET {SERVER_PATH}/os-volume_attachments/{{volume}}": ok({"volumeAttachment": ATTACHMENT}),
-    f"PUT {SERVER_PATH}/os-volume_attachments/{{volume}}": Answer(501, NOT_IMPLEMENTED),
+    f"PUT {SERVER_PATH}/os-volume_attachments/{{volume}}": ACCEPTED,
     f"DELETE {SERVER_PATH}/os-volume_attachments/{{volume}}": ACCEPTED,
 }
 

@@ -59,12 +59,17 @@ async def test_lists_of_servers(demo: Demo) -> None:
 
 @pytest.mark.slow
 async def test_refusals_have_novas_statuses(demo: Demo) -> None:
-    """For a volume in use, too many metadata, and a server in rescue."""
+    """For a volume in use, a swap, too many metadata, and a server in rescue. An attachment's flag can change."""
     server, volume = await demo.server(), (await demo.api.cloud.do(CreateVolume("data", "demo", 1 << 20, "z1"))).subject
     for status in (200, 400):
         await demo.call(
             "POST", f"{server}/os-volume_attachments", {"volumeAttachment": {"volumeId": volume}}, status=status
         )
+    attachment = f"{server}/os-volume_attachments/{volume}"
+    await demo.call("PUT", attachment, {"volumeAttachment": {"volumeId": "another"}}, status=501)
+    await demo.call("PUT", attachment, {"volumeAttachment": {"volumeId": volume, "device": "/dev/sdz"}}, status=400)
+    await demo.call("PUT", attachment, {"volumeAttachment": {"volumeId": volume, "delete_on_termination": True}})
+    assert (await demo.call("GET", attachment))["volumeAttachment"]["delete_on_termination"]
     await demo.call("PUT", f"{server}/metadata", {"metadata": {str(each): "" for each in range(129)}}, status=403)
     await demo.call("POST", f"{server}/action", {"rescue": {}})
     await demo.settle()
