@@ -62,7 +62,10 @@ class BackupVerbs(Protocol):
         ...
 
     async def replace_disk(self, disk_id: str, scratch_id: str) -> None:
-        """The scratch disk becomes that disk, at its place in its halted VM; the old one, if there is one, is deleted."""
+        """The scratch disk becomes that disk, at its place in its halted VM; the old one, if there is one, is deleted.
+
+        The snapshots of both belong to the result. If the scratch disk is a snapshot, it stays one.
+        """
         ...
 
     async def discard(self, disk_id: str) -> None:

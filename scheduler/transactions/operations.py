@@ -38,6 +38,7 @@ from scheduler.records.types import (
     ImageState,
     ServerRecord,
     ServerState,
+    SnapshotRecord,
     TaskData,
     TaskRecord,
     TaskState,
@@ -265,6 +266,13 @@ def check_unmarked(noun: str, name: str, marked_status: str) -> None:
         raise WrongStateForThis(
             f"an administrator has reset the status of {noun} {name} to {marked_status}; have it reset again first"
         )
+
+
+def check_readable(connection: Connection, snapshot: SnapshotRecord) -> None:
+    """For a copy or backup of a volume's snapshot. WrongStateForThis, Busy."""
+    check_unmarked("snapshot", snapshot.name, snapshot.marked_status)
+    if (task := tasks.open_task(connection, snapshot.volume_id)) and task.kind == "volume-move":
+        raise Busy(f"snapshot {snapshot.name} is moving with its volume; wait for task {task.id}")
 
 
 def check_not_offloaded(server: ServerRecord) -> None:

@@ -3,7 +3,11 @@
 XenAPI moves a disk between pools only inside a VM. So the controller streams it from one pool's export into a scratch disk
 in the other, reads that back, and deletes the original only when both are the same. Both places are claimed meanwhile.
 
+Snapshots go along. The scratch disk gets the content of each in turn, and a temporary snapshot is taken of it. These take
+the real ids only when everything has arrived, so a snapshot never exists as a temporary disk alone.
+
 Rejected: a helper VM for `VM.migrate_send`. It needs a network between the pools and versions that fit each other.
+Leaving snapshots behind: nothing would tell the operator that the old storage still holds them.
 """
 
 from __future__ import annotations
@@ -18,10 +22,10 @@ from old_imports import renamed_in
 from scheduler.backups.repository import digest_of
 from scheduler.backups.vhd import ZEROS, Blocks, VhdImage, exported
 from scheduler.drivers.capabilities import backup_verbs
-from scheduler.drivers.hypervisor import DiskSpec, Refused, WrongState
+from scheduler.drivers.hypervisor import DiskSpec, Hypervisor, Progress, Refused, WrongState
 from scheduler.drivers.replication import RING, RING_SR
 from scheduler.errors import NoValidSr
-from scheduler.lifecycle.actions.backups import assert_content, room_by_sr
+from scheduler.lifecycle.actions.backups import assert_content, part_of, room_by_sr
 from scheduler.lifecycle.actions.volumes import read_volume
 from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.placement import reasons
@@ -31,11 +35,18 @@ from scheduler.placement.resources import Sr, zone_name
 from scheduler.pools.placement_requests import volume_request_of
 from scheduler.pools.zones import RecordedZones, preferred_zone
 from scheduler.records import store
-from scheduler.records.types import VolumeRecord
+from scheduler.records.types import SnapshotRecord, VolumeRecord
 from scheduler.tasks.machine import DONE, FAILED, Event, claiming, step, until_done
 from scheduler.tasks.task_data.storage import VolumeMoveData
 from scheduler.tasks.task_kinds import TaskKind
 from scheduler.tasks.tools import Job, Outcome
+
+_NEW, _STAGED, _FIRST_SNAPSHOT = range(3)
+"""Indexes of scratch disks: the future volume, what is copied into it next, and the future snapshots."""
+
+
+async def _snapshots(job: Job) -> list[SnapshotRecord]:
+    return await job.tools.database.transact(lambda c: store.all_of(c, SnapshotRecord, volume_id=job.task.subject))
 
 
 def _suits(job: Job, sr: Sr) -> bool:
@@ -104,40 +115,60 @@ async def _best_sr(job: Job, volume: VolumeRecord, suitable: list[Sr], size_byte
     allowing = [sr for sr in suitable if sr.allows(size_bytes)]
     if suitable and not allowing:
         raise NoValidSr(f"volume {volume.name} cannot move there: {reasons.advice([reasons.DISK_SIZE])}", {})
-    fitting = [sr for sr in allowing if room.get(sr.sr_id, 0) >= size_bytes]
+    snapshots_bytes = sum(each.size_bytes for each in await _snapshots(job))
+    fitting = [sr for sr in allowing if room.get(sr.sr_id, 0) >= size_bytes + snapshots_bytes]
     if not fitting:
         kind = f" of type {data.volume_type}" if data.volume_type else ""
         unable = [sr for sr in job.tools.chooser.srs() if data.volume_type in sr.unenforced_types]
         if not suitable and any(_suits(job, replace(sr, volume_types=sr.unenforced_types)) for sr in unable):
             raise NoValidSr(f"the pool there cannot enforce the limits of type {data.volume_type}", {})
-        raise NoValidSr(f"no SR{kind} there has room for it; see `ringstead volume storage`", {})
+        what = "it and a full copy of each snapshot" if snapshots_bytes else "it"
+        raise NoValidSr(f"no SR{kind} there has room for {what}; see `ringstead volume storage`", {})
     return max(fitting, key=lambda sr: (sr.pool_id == volume.pool_id, sr.shared, room[sr.sr_id]))
 
 
 async def copy_volume(job: Job) -> Outcome:
-    """Copy the volume, and compare the copy."""
-    volume, data = await read_volume(job), job.data(VolumeMoveData)
-    source, target = (job.tools.pools.hypervisor(pool_id) for pool_id in (volume.pool_id, data.pool))
+    """Copy the snapshots and the volume, and compare each copy."""
+    volume, data, snapshots = await read_volume(job), job.data(VolumeMoveData), await _snapshots(job)
+    target, new = job.tools.pools.hypervisor(data.pool), scratch_id(job.task, _NEW)
     await _assert_detached(job, volume)
-    async with exported(source, volume.id) as table:  # an import has to say its length first
+    _, claim = await job.holds(volume.id)
+    spec = DiskSpec(new, volume.name, volume.size_bytes, data.sr, copies=claim.disks[0].copies if claim else ())
+    frozen = [scratch_id(job.task, _FIRST_SNAPSHOT + index) for index in range(len(snapshots))]
+    for disk_id in (*frozen, new):  # of an earlier attempt
+        await target.delete_disk(disk_id)
+    originals: list[SnapshotRecord | VolumeRecord] = [*snapshots, volume]
+    for index, original in enumerate(originals):
+        source, progress = job.tools.pools.hypervisor(original.pool_id), part_of(job.progress, index, len(originals))
+        if index == 0:
+            await _copy_disk(source, original.id, target, spec, progress)
+        else:
+            staged = scratch_id(job.task, _STAGED)
+            await target.delete_disk(staged)
+            await _copy_disk(source, original.id, target, replace(spec, disk_id=staged), progress)
+            await backup_verbs(target).replace_disk(new, staged)
+        if original is not volume:
+            await target.snapshot_disk(new, frozen[index], original.name)
+    await _assert_detached(job, volume)
+    return Outcome(data=replace(data, snapshots=tuple(each.id for each in snapshots)))
+
+
+async def _copy_disk(source: Hypervisor, disk_id: str, target: Hypervisor, spec: DiskSpec, progress: Progress) -> None:
+    async with exported(source, disk_id) as table:  # an import has to say its length first
         size_bytes, indexes = table.size_bytes, list(table.offsets)
     digests: dict[int, bytes] = {}
 
     async def blocks() -> Blocks:
-        async with exported(source, volume.id) as vhd, aclosing(vhd.blocks()) as read:
+        async with exported(source, disk_id) as vhd, aclosing(vhd.blocks()) as read:
             async for index, block in read:
                 if block != ZEROS:
                     digests[index] = await digest_of(block)
                 yield index, block
 
-    spec = DiskSpec(scratch_id(job.task, 0), volume.name, size_bytes, data.sr, VhdImage(size_bytes, indexes, blocks))
-    _, claim = await job.holds(volume.id)
-    spec = replace(spec, copies=claim.disks[0].copies if claim else ())
-    await target.delete_disk(spec.disk_id)
-    await target.create_disk(spec, job.progress)
+    await target.create_disk(
+        replace(spec, size_bytes=size_bytes, image=VhdImage(size_bytes, indexes, blocks)), progress
+    )
     await assert_content(target, spec.disk_id, digests)
-    await _assert_detached(job, volume)
-    return Outcome()
 
 
 async def _assert_detached(job: Job, volume: VolumeRecord) -> None:
@@ -147,13 +178,28 @@ async def _assert_detached(job: Job, volume: VolumeRecord) -> None:
 
 
 async def settle_volume_move(job: Job) -> Outcome:
-    """The copy is the volume from now on."""
+    """The copies are the volume and its snapshots from now on. No other pool deletes anything before all have their ids."""
     volume, data = await read_volume(job), job.data(VolumeMoveData)
-    await backup_verbs(job.tools.pools.hypervisor(data.pool)).replace_disk(volume.id, scratch_id(job.task, 0))
-    if volume.pool_id != data.pool:
-        await job.tools.pools.hypervisor(volume.pool_id).delete_disk(volume.id)
+    verbs = backup_verbs(job.tools.pools.hypervisor(data.pool))
+    for index, snapshot_id in enumerate(data.snapshots):
+        await verbs.replace_disk(snapshot_id, scratch_id(job.task, _FIRST_SNAPSHOT + index))
+    await verbs.replace_disk(volume.id, scratch_id(job.task, _NEW))
+    originals: list[SnapshotRecord | VolumeRecord] = [
+        each for each in await _snapshots(job) if each.id in data.snapshots
+    ]
+    for original in (*originals, volume):
+        if original.pool_id != data.pool:
+            await job.tools.pools.hypervisor(original.pool_id).delete_disk(original.id)
+    disks = (await job.tools.pools.poll(data.pool, fresh=True)).disks if data.snapshots else ()
     await job.tools.database.block(lambda: job.tools.claims.finish_move([volume.id], guard=job.fenced))
-    return _arrived(job, volume, data.sr)
+
+    def note(connection: Connection) -> None:
+        uuids = {disk.disk_id: disk.uuid for disk in disks}
+        for key in data.snapshots:
+            store.change(connection, SnapshotRecord, key, pool_id=data.pool, disk_uuid=uuids.get(key, ""))
+
+    arrived = _arrived(job, volume, data.sr)
+    return replace(arrived, changes=[*arrived.changes, note])
 
 
 async def abort_volume_move(job: Job) -> Outcome:

@@ -151,8 +151,7 @@ async def delete_disk(job: Job) -> Outcome:
                     if disk.uuid == volume.disk_uuid and disk.unnamed and disk.copy_of == volume.id:
                         await hypervisor.adopt_disk(disk.uuid, volume.id)
             for snapshot in snapshots:
-                if snapshot.pool_id == pool_id:
-                    await hypervisor.delete_disk(snapshot.id)
+                await hypervisor.delete_disk(snapshot.id)  # in every pool: its move may have been cancelled
             await hypervisor.delete_disk(subject)
     return Outcome()
 

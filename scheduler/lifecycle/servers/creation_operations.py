@@ -49,6 +49,7 @@ from scheduler.transactions.operations import (
     WrongStateForThis,
     check_id,
     check_name,
+    check_readable,
     check_unmarked,
     check_zone,
     ready_image,
@@ -249,7 +250,7 @@ def new_volume(transaction: TransactionContext, name: str, project: str, device:
     image = ready_image(connection, device.image, project) if device.image else None
     snapshot, parent = volume_snapshot(connection, device.snapshot, project) if device.snapshot else (None, None)
     if snapshot:
-        check_unmarked("snapshot", snapshot.name, snapshot.marked_status)
+        check_readable(connection, snapshot)
     if image and image.is_iso:
         raise RequestError(f"image {image.name} is an ISO: create the server from it without a new volume")
     needed = max(image.disk_bytes, image.min_disk_bytes) if image else snapshot.size_bytes if snapshot else 0

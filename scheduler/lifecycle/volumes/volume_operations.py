@@ -73,6 +73,7 @@ from scheduler.transactions.operations import (
     WrongStateForThis,
     check_name,
     check_not_cloned,
+    check_readable,
     check_unmarked,
     check_zone,
     idle_server,
@@ -135,8 +136,8 @@ def create_volume(
         original = parent = idle_volume(transaction, copied, project, VolumeState.AVAILABLE, VolumeState.IN_USE)
     elif snapshot:
         original, parent = volume_snapshot(transaction.connection, snapshot, project)
+        check_readable(transaction.connection, original)
     if original is not None:
-        check_unmarked(store.NOUNS[type(original)], original.name, original.marked_status)
         size_bytes = size_bytes or original.size_bytes
         if size_bytes < original.size_bytes:
             noun = store.NOUNS[type(original)]
@@ -367,7 +368,7 @@ def move_volume(
     volume_type: str | None,
     storage: str = "",
 ) -> tuple[VolumeRecord, TaskRecord]:
-    """A detached one without snapshots, to an SR that meets all that is named. `volume_type` None: it keeps its type.
+    """A detached one with its snapshots, to an SR that meets all that is named. `volume_type` None: it keeps its type.
 
     An attached one can only be converted to another kind of `storage`. Its server's migration does that.
     """
@@ -390,8 +391,8 @@ def move_volume(
         return volume, migrate_server(transaction, volume.server_id, project, (), zone, storage, volume.id)[1]
     if volume.server_id:
         raise InUse(f"volume {volume.name} is attached and moves with its server: migrate that, or detach the volume")
-    if store.count_of(connection, SnapshotRecord, volume_id=volume.id):
-        raise InUse(f"volume {volume.name} has snapshots, which cannot move with it; delete them first")
+    for snapshot in store.all_of(connection, SnapshotRecord, volume_id=volume.id):
+        _check_unread(transaction, volume, snapshot)
     kind = type_on(storage, volume.type) if volume_type is None else volume_type
     data = VolumeMoveData(
         to_zone=check_zone(transaction, zone) or (volume.zone if storage and not (pool or sr or near) else ""),
@@ -439,6 +440,15 @@ def newest_snapshot(transaction: TransactionContext, volume: VolumeRecord) -> Sn
     return max(snapshots, key=lambda each: (task_ids.get(each.id, 0), each.created_s), default=None)
 
 
+def _check_unread(transaction: TransactionContext, volume: VolumeRecord, snapshot: SnapshotRecord) -> None:
+    """InUse while the snapshot is copied or backed up. Neither keeps its volume busy."""
+    if store.count_of(transaction.connection, VolumeRecord, source_snapshot_id=snapshot.id, state=VolumeState.CREATING):
+        raise InUse(f"snapshot {snapshot.name} is being copied to a new volume; wait until that is done")
+    running = store.all_of(transaction.connection, TaskRecord, project=volume.project, state=TaskState.OPEN)
+    if any(task.kind == "snapshot-backup" and Uses.of(task.data).snapshot == snapshot.id for task in running):
+        raise InUse(f"snapshot {snapshot.name} is being backed up; wait until that is done")
+
+
 def delete_snapshot(
     transaction: TransactionContext, name: str, project: str, snapshot: str
 ) -> tuple[VolumeRecord, TaskRecord]:
@@ -446,13 +456,7 @@ def delete_snapshot(
     volume = idle_volume(transaction, name, project, VolumeState.AVAILABLE, VolumeState.IN_USE, marked_too=True)
     for known in store.all_of(transaction.connection, SnapshotRecord, volume_id=volume.id):
         if snapshot in (known.name, known.id):
-            if store.count_of(
-                transaction.connection, VolumeRecord, source_snapshot_id=known.id, state=VolumeState.CREATING
-            ):
-                raise InUse(f"snapshot {known.name} is being copied to a new volume; wait until that is done")
-            running = store.all_of(transaction.connection, TaskRecord, project=volume.project, state=TaskState.OPEN)
-            if any(task.kind == "snapshot-backup" and Uses.of(task.data).snapshot == known.id for task in running):
-                raise InUse(f"snapshot {known.name} is being backed up; wait until that is done")
+            _check_unread(transaction, volume, known)
             return volume, transaction.submit(
                 "snapshot-delete", volume.id, volume.project, **SnapshotData(snapshot=known.id)
             )

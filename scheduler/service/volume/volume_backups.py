@@ -36,7 +36,13 @@ from scheduler.service.volume.volumes import volume_details
 from scheduler.tasks import tasks
 from scheduler.tasks.task_data.common import Uses
 from scheduler.transactions.display_names import DISPLAY_CHARACTERS_MAX
-from scheduler.transactions.operations import TransactionContext, WrongStateForThis, check_name, check_zone
+from scheduler.transactions.operations import (
+    TransactionContext,
+    WrongStateForThis,
+    check_name,
+    check_readable,
+    check_zone,
+)
 
 
 def _restoring(connection: Connection) -> set[str]:
@@ -114,6 +120,7 @@ def _snapshot(request: BackUpVolume, transaction: TransactionContext, volume: Vo
     snapshot, _ = references.volume_snapshot(transaction.connection, request.snapshot, request.project)
     if snapshot.volume_id != volume.id:
         raise RequestError(f"snapshot {snapshot.name} is not one of volume {volume.name}")
+    check_readable(transaction.connection, snapshot)
     task = tasks.open_task(transaction.connection, volume.id)
     if task is not None and task.kind == "snapshot-delete" and Uses.of(task.data).snapshot == snapshot.id:
         raise WrongStateForThis(f"snapshot {snapshot.name} is being deleted")

@@ -125,3 +125,5 @@ class VolumeMoveData(ScratchData):
     to_attach: bool = False
     """An `attach` waits for this move."""
     sr: str = ""
+    snapshots: tuple[str, ...] = field(default=(), metadata=OMIT_DEFAULT)
+    """The ids of those that were copied, in the order of their scratch disks."""

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import trio
 
-from scheduler.drivers.capabilities import ReadAt
+from scheduler.drivers.capabilities import ReadAt, is_temporary
 from scheduler.drivers.hypervisor import HypervisorError, Refused, TryAgain, Unreachable, WrongState
 from scheduler.drivers.nbd import NbdClient
 from scheduler.xen.pool import tags
@@ -163,6 +163,13 @@ class Backups:
             if cache.record("VM", vbd["VM"]) is not None and not joins(cache, vbd["VM"], ref):
                 await context.call("VBD.create", {**vbd, "VDI": ref})
         marks = {**tags.for_vbd(context.cluster, disk_id, place["owner"]), tags.UUID: text(scratch, "uuid")}
+        if origin := tags.origin_of(scratch, context.cluster):
+            marks[tags.SNAPSHOT_OF] = origin
+        for snapshot, vdi in list(cache.table("VDI").items()):
+            own = tags.disk_of(vdi, context.cluster)
+            if own and tags.origin_of(vdi, context.cluster) == scratch_id:  # in one write, or it would lose its id
+                renamed = {**mapping(vdi, "other_config"), tags.SNAPSHOT_OF: disk_id}
+                await context.call("VDI.set_other_config", snapshot, renamed)
         await context.call("VDI.set_other_config", ref, marks)
 
     async def discard(self, disk_id: str) -> None:
@@ -170,7 +177,8 @@ class Backups:
         cache = await context.now()
         found = context.find_disk(cache, disk_id)
         place = json.loads(mapping(found[1] if found else None, "other_config").get(REPLACES, "{}"))
-        if place and not place["owner"] and context.find_disk(cache, place["disk"]) is None:
+        is_volume = place and not place["owner"] and not is_temporary(place["disk"])
+        if is_volume and context.find_disk(cache, place["disk"]) is None:
             await self.replace_disk(place["disk"], disk_id)  # its task was cancelled, dropped or forgotten half-way
         else:
             await self._volumes.delete(disk_id)

@@ -191,6 +191,27 @@ async def test_a_volume_moves_between_storages_and_pools(site: Site) -> None:
 
 
 @full_size_only
+async def test_snapshots_move_with_their_volume(site: Site) -> None:
+    """To a host, to another host, and back to XCP-ng. Each keeps its content, and belongs to the volume."""
+    await site.volume("data")
+    for value in (1, 2):
+        site.write("data", 3 * MIB, bytes([value]))
+        await site.do(volumes.SnapshotVolume("data", "demo", str(value)))
+    site.write("data", 3 * MIB, b"\3")
+    await site.do(volumes.MoveVolume("data", "demo", zone="z3"))
+    (volume,), snapshots = site.records(VolumeRecord), site.records(SnapshotRecord)
+    other = next(sr.uuid for sr in site.tools.pools.seen("hosts").srs if sr.uuid != volume.sr_id)
+    await site.do(volumes.MoveVolume("data", "demo", sr=other))
+    found = sorted((disk.disk_id, disk.snapshot_of, disk.sr) for disk in pool_of(site).hosts.view.copies)
+    assert found == sorted([(volume.id, "", other), *((each.id, volume.id, other) for each in snapshots)])
+    await site.do(volumes.MoveVolume("data", "demo", zone="z2"))
+    assert (await holds(site, "data"), pool_of(site).hosts.view.copies) == ({3: 3}, [])
+    for each in snapshots:
+        await site.do(volumes.CreateVolume(each.name, "demo", snapshot=each.id))
+        assert await holds(site, each.name) == {3: int(each.name)}
+
+
+@full_size_only
 async def test_a_guest_is_frozen_for_its_backup_and_boots_in_the_test(
     site: Site, hosts: TestHosts, tmp_path: Path
 ) -> None:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from scheduler.records.types import TaskState, VolumeRecord
+from scheduler.records import store
+from scheduler.records.types import SnapshotRecord, TaskState, VolumeRecord
 from scheduler.requests import servers, storage, volumes
 from tests.scheduler.site import Site
 from tests.support.sizes import full_size_only
@@ -48,5 +49,53 @@ async def test_a_move_that_breaks_loses_nothing(site: Site) -> None:
     site.sim.fault("VDI.destroy", cut="before", count=1)
     await site.do(volumes.MoveVolume("data", "demo", zone="z2"))
     assert (site.records(VolumeRecord)[0].pool_id, site.read("data"), await site.leftovers()) == ("p2", content, [])
-    await site.do(volumes.SnapshotVolume("data", "demo", "before"))
-    assert "snapshots" in await site.refused(volumes.MoveVolume("data", "demo", zone="z1"))
+
+
+async def with_two_snapshots(site: Site) -> dict[str, int]:
+    """The volume `data` in z1. Returns the content of each snapshot by its id, and last that of the volume."""
+    contents, content = {}, await site.volume("data")
+    for name in ("older", "newer"):
+        await site.do(volumes.SnapshotVolume("data", "demo", name))
+        contents[site.records(SnapshotRecord, name=name)[0].id] = content
+        content = site.write("data", 0, name.encode())
+    return contents | {site.records(VolumeRecord)[0].id: content}
+
+
+async def assert_whole(site: Site, contents: dict[str, int], pool_id: str) -> None:
+    """The pool has the volume and its snapshots with these contents, and nothing else is left anywhere."""
+    *snapshots, volume = contents
+    assert await site.leftovers() == []
+    disks = [(key, disk) for key in ("p1", "p2") for disk in (await site.tools.pools.poll(key, fresh=True)).disks]
+    found = {(key, disk.disk_id, disk.snapshot_of) for key, disk in disks if disk.disk_id in contents}
+    assert found == {(pool_id, volume, ""), *((pool_id, each, volume) for each in snapshots)}
+    assert site.read("data") == contents[volume]
+    for key in snapshots:
+        await site.do(volumes.CreateVolume(key, "demo", snapshot=key))
+        assert site.read(key) == contents[key]
+
+
+async def test_attaching_brings_a_volume_with_its_snapshots(site: Site) -> None:
+    """Into another pool, although replies get lost. They can be reverted to afterwards."""
+    contents = await with_two_snapshots(site)
+    await site.controller.request(lambda t: store.change(t.connection, VolumeRecord, [*contents][-1], zone=""))
+    await site.server("web", zone="z2")
+    site.sim.fault("VDI.snapshot", 1, cut="after", count=1)
+    site.sim.fault("VDI.set_other_config", 1, cut="after", count=2)
+    site.sim.fault("VDI.destroy", cut="after", count=1)
+    await site.do(volumes.AttachVolume("data", "demo", "web", bring=True))
+    await site.do(volumes.DetachVolume("data", "demo"))
+    await assert_whole(site, contents, "p2")
+    await site.do(volumes.RevertVolume("data", "demo", newer := [*contents][1]))
+    assert site.read("data") == contents[newer]
+
+
+async def test_snapshots_move_within_a_pool_and_stay_if_the_move_fails(site: Site) -> None:
+    """The first move fails when one snapshot has arrived."""
+    contents = await with_two_snapshots(site)
+    here = site.records(VolumeRecord)[0].sr_id
+    other = next(sr.id for sr in await site.ask(storage.ListStorage()) if sr.pool == "p1" and sr.id != here)
+    site.sim.fault("VDI.destroy", error=["SR_FULL", "1", "0"], count=1)
+    assert (await site.attempt(volumes.MoveVolume("data", "demo", sr=other))).state is TaskState.FAILED
+    await site.do(volumes.MoveVolume("data", "demo", sr=other))
+    await assert_whole(site, contents, "p1")
+    assert {disk.sr for disk in site.tools.pools.seen("p1").disks if disk.disk_id in contents} == {other}

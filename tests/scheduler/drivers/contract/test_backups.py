@@ -53,6 +53,20 @@ async def test_a_restored_disk_takes_the_place_of_the_old_one(rig: Rig) -> None:
     assert [disk.disk_id for disk in sorted(vm.disks, key=lambda disk: disk.device)] == ["s1-root", "d2"]
 
 
+async def test_a_volume_and_its_snapshot_are_replaced_from_other_storage(rig: Rig) -> None:
+    """The scratch disk's snapshot takes the old one's id, and belongs to the volume. Each step can be repeated."""
+    backups, (new, staged, frozen) = backup_verbs(rig.pool), (f"{SCRATCH_DISK}{index}" for index in range(3))
+    await rig.volume("v1", b"original", rig.local[rig.here])
+    await rig.pool.snapshot_disk("v1", "snap", "kept")
+    await rig.volume(new, b"earlier", rig.shared)
+    await rig.pool.snapshot_disk(new, frozen, "kept")
+    await rig.volume(staged, b"later", rig.shared)
+    for disk_id, scratch in ((new, staged), *[("snap", frozen), ("v1", new)] * 2):
+        await backups.replace_disk(disk_id, scratch)
+    found = {key: (disk.sr, disk.snapshot_of, await rig.holds(key)) for key, disk in (await rig.disks()).items()}
+    assert found == {"v1": (rig.shared, "", b"later"), "snap": (rig.shared, "v1", b"earlier")}
+
+
 async def test_boot_settings_carry_over_to_another_server(rig: Rig) -> None:
     """They survive JSON, in which a backup keeps them."""
     backups = backup_verbs(rig.pool)
