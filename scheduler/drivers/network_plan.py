@@ -14,10 +14,10 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from functools import lru_cache
-from ipaddress import IPv6Address, ip_interface
+from ipaddress import IPv6Address, ip_address, ip_interface
 from typing import Any, Final, Literal, TypeAlias
 
 from ring.messages import short
@@ -391,6 +391,13 @@ class Router:
     def interfaces(self) -> tuple[Interface, ...]:
         """The outside one comes first."""
         return self.inside if self.outside is None else (self.outside, *self.inside)
+
+
+def outer_hops(interfaces: Sequence[Interface], routes: Iterable[Route]) -> list[str]:
+    """The next hops that are in none of the interfaces' subnets. They are on the link of the first interface."""
+    subnets = [ip_interface(each).network for interface in interfaces for each in interface.addresses]
+    hops = dict.fromkeys(route.next_hop for route in routes) if interfaces else ()
+    return [hop for hop in hops if not any(ip_address(hop) in subnet for subnet in subnets)]
 
 
 @dataclass(frozen=True, slots=True)

@@ -135,7 +135,8 @@ def _network_data(cards: Sequence[GuestInterface]) -> dict[str, Any]:
 
 def _static_network(given: GuestAddress) -> dict[str, Any]:
     anywhere = ip_network("0.0.0.0/0" if given.address.version == 4 else "::/0")
-    routes = [(anywhere, given.gateway), *given.routes] if given.gateway else given.routes
+    routes = [(anywhere, given.gateway), *given.routes] if given.gateway else [*given.routes]
+    routes.sort(key=lambda route: not route[1].is_unspecified)  # a gateway outside the subnet needs its own route first
     return {
         "type": f"ipv{given.address.version}",
         "ip_address": str(given.address.ip),

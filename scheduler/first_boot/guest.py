@@ -23,7 +23,7 @@ _LABEL: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 class GuestAddress:
     """A static address with its prefix length. With a `gateway`, the default route of its family goes there.
 
-    `routes` are the destination and next hop of each other route.
+    `routes` are the destination and next hop of each other route. The next hop 0.0.0.0 or :: means the link itself.
     """
 
     address: IPv4Interface | IPv6Interface

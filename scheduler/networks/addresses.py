@@ -40,15 +40,15 @@ def parse_address(text: str) -> Address:
     raise RequestError(f"{short(text)!r} is not an IP address; write it like 10.0.0.5")
 
 
-def parse_cidr(text: str) -> Block:
-    """A block of addresses; a single address is a block of one. RequestError."""
+def parse_cidr(text: str, *, host_bits: bool = False) -> Block:
+    """A block of addresses; a single address is a block of one. With `host_bits`, the enclosing block. RequestError."""
     try:
         given = None if "%" in text else ip_interface(text.strip())
     except ValueError:
         given = None
     if given is None:
         raise RequestError(f"{short(text)!r} is not a CIDR; write it like 10.0.0.0/24")
-    if given.ip != given.network.network_address:
+    if given.ip != given.network.network_address and not host_bits:
         raise RequestError(f"{given} has host bits set; write {given.network} for the whole block")
     return given.network
 
@@ -64,6 +64,23 @@ def host_address(text: str, block: Block) -> Address:
     if address not in block or not int(first) <= int(address) <= int(last):
         raise RequestError(f"{address} is not a host address of {block}; those are {first} to {last}")
     return address
+
+
+def gateway_address(text: str, block: Block) -> Address:
+    """A host address of the block, or one outside it on the same link, as hosters assign them. RequestError."""
+    address = parse_address(text)
+    if address in block:
+        return host_address(text, block)
+    if address.version != block.version:
+        raise RequestError(f"the gateway {address} is not an IPv{block.version} address, as {block} needs")
+    if address.is_loopback or address.is_multicast or address.is_reserved or not address.packed[0]:
+        raise RequestError(f"{address} can't be a gateway; give the address of a router")
+    return address
+
+
+def has_outer_gateway(subnet: SubnetRecord) -> bool:
+    """Whether its gateway lies outside its block."""
+    return bool(subnet.gateway) and ip_address(subnet.gateway) not in ip_network(subnet.cidr)
 
 
 def first_free(subnet: SubnetRecord, taken: Collection[str]) -> str | None:

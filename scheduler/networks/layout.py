@@ -10,13 +10,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address, ip_interface, ip_network
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from sqlalchemy import Connection
 
 from scheduler.drivers.networking import WantedNic
 from scheduler.first_boot.guest import GuestAddress, GuestInterface
-from scheduler.networks.addresses import link_local
+from scheduler.networks.addresses import has_outer_gateway, link_local
 from scheduler.networks.flows import Member, compile_flows, enforceable_rules
 from scheduler.networks.guest_services import GuestServices
 from scheduler.networks.ports import lock, ports_of
@@ -37,6 +37,7 @@ from scheduler.records.networks import (
 )
 
 T = TypeVar("T")
+_ALWAYS_ON_LINK: Final = ip_network("fe80::/10")
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +87,8 @@ class Port:
                 if metadata and own.version == 4 and ip_address(metadata) not in own.network:
                     routes.setdefault(ip_network(metadata), service)
             others = tuple((to, ip_address(by)) for to, by in routes.items() if by != each.address)
+            if has_outer_gateway(subnet) and (hop := ip_address(subnet.gateway)) not in _ALWAYS_ON_LINK:
+                others = ((ip_network(hop), type(hop)(0)), *(each for each in others if each[0] != ip_network(hop)))
             if any(earlier.address.version == own.version and earlier.gateway for earlier in addresses):
                 gateway = ""  # one default route for each IP version
             if any(earlier.address.network == own.network for earlier in addresses):

@@ -102,9 +102,11 @@ def lock(connection: Connection) -> None:
 
 
 def network_of(connection: Connection, nic: NewNic, project: str) -> NetworkRecord:
-    """The network that a NIC would be on. As `joinable_network`."""
-    name = references.owned(connection, PortRecord, nic.port, project).network_id if nic.port else nic.network
-    return joinable_network(connection, name, project)
+    """The network that a NIC would be on. As `joinable_network`; a port of the project is a place on its network."""
+    if nic.port:
+        port = references.owned(connection, PortRecord, nic.port, project)
+        return references.owned(connection, NetworkRecord, port.network_id, "")
+    return joinable_network(connection, nic.network, project)
 
 
 def wanted_nics(connection: Connection, project: str, network: str, nics: Sequence[NewNic]) -> tuple[NewNic, ...]:
@@ -182,13 +184,16 @@ def default_groups(network: NetworkRecord) -> tuple[str, ...]:
 def find_group(connection: Connection, name: str, project: str) -> SecurityGroupRecord:
     """A security group. The default group is made at its first use, and lets its members reach each other. NoSuchRecord."""
     if name == DEFAULT_GROUP:
-        lock(connection)
-        if not store.count_of(connection, SecurityGroupRecord, name=name, project=project):
-            _add_default_group(connection, project)
+        ensure_default_group(connection, project)
     return references.find_security_group(connection, name, project)
 
 
-def _add_default_group(connection: Connection, project: str) -> None:
+def ensure_default_group(connection: Connection, project: str) -> None:
+    """Make the project's default group, unless it has one."""
+    lock(connection)
+    if store.count_of(connection, SecurityGroupRecord, name=DEFAULT_GROUP, project=project):
+        return
+
     def id_of(kind: str) -> str:
         made = str(uuid.uuid5(uuid.NAMESPACE_OID, f"{kind}/{project}"))
         while references.is_in_use(connection, SecurityGroupRecord, made, project):
@@ -315,7 +320,7 @@ def choose(connection: Connection, network: NetworkRecord, wanted: WantedAddress
         raise RequestError(f"network {network.name} has no subnet {short(wanted.subnet_id)!r}")
     if wanted.address:
         return str(host_address(wanted.address, ip_network(subnets[0].cidr)))
-    return _free(connection, network, subnets, owner_id)[1]
+    return free_address(connection, network, subnets, owner_id)[1]
 
 
 def check_addresses(connection: Connection, network_name: str, project: str, addresses: Iterable[str]) -> None:
@@ -353,7 +358,7 @@ def allocate(
     for version in sorted({version_of(subnet) for subnet in subnets} - named):
         own = {each: _own_address(connection, each, owner_id) for each in subnets if version_of(each) == version}
         if managed := [subnet for subnet, address in own.items() if not address]:
-            chosen.append(_free(connection, network, managed, owner_id))
+            chosen.append(free_address(connection, network, managed, owner_id))
         chosen += [(subnet, address) for subnet, address in own.items() if address][: ADDRESSES_MAX - len(chosen)]
     return [take(connection, subnet, address, owner_id) for subnet, address in chosen]
 
@@ -366,8 +371,9 @@ def _fixed(
     if subnet is None:
         known = ", ".join(each.cidr for each in subnets) or "none"
         raise RequestError(f"{address} is in no subnet of network {network.name}; it has {known}")
-    if str(host_address(written, ip_network(subnet.cidr))) == subnet.gateway:
-        raise AddressTaken(f"{address} is the gateway of subnet {subnet.name}; choose another address")
+    host_address(written, ip_network(subnet.cidr))
+    if routed := next((each for each in subnets if each.gateway == str(address)), None):
+        raise AddressTaken(f"{address} is the gateway of subnet {routed.name}; choose another address")
     if str(address) == read_settings(connection).metadata_address:
         raise AddressTaken(f"{address} is the address of the metadata service; choose another address")
     if _own_address(connection, subnet, owner_id) not in ("", str(address)):
@@ -381,10 +387,12 @@ def _own_address(connection: Connection, subnet: SubnetRecord, owner_id: str) ->
     return autoconfigured(subnet.cidr, port.mac) if port else ""
 
 
-def _free(
+def free_address(
     connection: Connection, network: NetworkRecord, subnets: Sequence[SubnetRecord], owner_id: str = ""
 ) -> tuple[SubnetRecord, str]:
+    """The lowest one of the first subnet that has any. SubnetExhausted."""
     reserved = {read_settings(connection).metadata_address, *nodes.addresses_on(connection, network)}
+    reserved |= {each.gateway for each in store.all_of(connection, SubnetRecord, network_id=network.id)}
     for subnet in subnets:
         if own := _own_address(connection, subnet, owner_id):
             return subnet, own

@@ -111,7 +111,7 @@ class Agent:
             if nic["mac"] in links:
                 set_addresses(links[nic["mac"]], nic["addresses"])
         if config["gateway"]:
-            run("ip", "route", "replace", "default", "via", config["gateway"], "dev", names[0])
+            run("ip", "route", "replace", "default", "via", config["gateway"], "dev", names[0], "onlink")
         Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
         for nic in config["cards"]:
             if nic["mac"] not in links:

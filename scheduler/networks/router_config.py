@@ -42,7 +42,7 @@ WantedBy=multi-user.target
 
 @dataclass(frozen=True, slots=True)
 class Leg:
-    """A NIC of a router, and its address with the prefix length."""
+    """A NIC of a router, and its address with the prefix length. That is empty on a network without a subnet."""
 
     mac: str
     address: str
@@ -64,11 +64,12 @@ def plan_of(layout: Layout, router_id: str) -> RouterPlan:
     up = layout.routers[router_id].up
     if outside is None:
         return RouterPlan(None, "", inside, {}, up)
-    return RouterPlan(_leg(outside), outside.fixed[0].subnet.gateway, inside, layout.translations(router_id), up)
+    gateway = outside.fixed[0].subnet.gateway if outside.fixed else ""
+    return RouterPlan(_leg(outside), gateway, inside, layout.translations(router_id), up)
 
 
 def _leg(port: Port) -> Leg:
-    return Leg(port.record.mac, port.fixed[0].with_prefix)
+    return Leg(port.record.mac, port.fixed[0].with_prefix if port.fixed else "")
 
 
 def ruleset(plan: RouterPlan) -> str:
@@ -100,7 +101,7 @@ def ruleset(plan: RouterPlan) -> str:
     }
     if not plan.up:
         chains = {"input": chains["input"][:2], "forward": chains["forward"][:1]}
-    elif plan.outside:
+    elif plan.outside and plan.outside.address:
         own = IPv4Interface(plan.outside.address).ip
         chains |= {
             "prerouting": [
@@ -124,7 +125,8 @@ def ruleset(plan: RouterPlan) -> str:
 def guest_data(plan: RouterPlan) -> dict[str, str]:
     """The configuration as XenStore values: `config` is its digest and the number of parts."""
     floating = [f"{each}/32" for each in sorted(plan.floating)]
-    nics = [{"mac": plan.outside.mac, "addresses": [plan.outside.address, *floating]}] if plan.outside else []
+    outside = plan.outside
+    nics = [{"mac": outside.mac, "addresses": [*filter(None, [outside.address]), *floating]}] if outside else []
     nics += [{"mac": leg.mac, "addresses": [leg.address]} for leg in plan.inside]
     document = json.dumps({"version": 1, "cards": nics, "gateway": plan.gateway, "ruleset": ruleset(plan)}).encode()
     packed = base64.b64encode(zlib.compress(document)).decode()

@@ -98,6 +98,8 @@ class SubnetRecord(Stamped):
     ipv6_ra_mode: str = ""
     more_ranges: tuple[tuple[str, str], ...] = ()
     subnet_pool_id: str = ""
+    exact_ranges: bool = False
+    """A client has sent the ranges as Neutron's allocation pools, and gets them back unchanged."""
 
     @property
     def ranges(self) -> tuple[tuple[str, str], ...]:

@@ -145,7 +145,12 @@ def find(connection: Connection, kind: type[R], record_id: str | int, *, lock: b
 
 def find_all(connection: Connection, kind: type[R], ids: Collection[str | int]) -> list[R]:
     """The records of those ids that exist, in any order."""
-    queries = _lookup(TABLES[kind]).queries(ids)
+    return find_by(connection, kind, "id", ids)
+
+
+def find_by(connection: Connection, kind: type[R], column: str, wanted: Collection[str | int]) -> list[R]:
+    """The records that have one of these values in the column, in any order."""
+    queries = _lookup(TABLES[kind], key=column).queries(wanted)
     return [record for query, values in queries for record in _records(connection, kind, query, values)]
 
 
@@ -242,8 +247,8 @@ def _whole_row_reader(kind: Any, is_sqlite: bool) -> Callable[..., Any]:
 
 
 @cache
-def _lookup(table: Table, *columns: str) -> statements.Lookup:
-    return statements.Lookup(select(*table.c[columns]) if columns else select(table), table.c.id)
+def _lookup(table: Table, *columns: str, key: str = "id") -> statements.Lookup:
+    return statements.Lookup(select(*table.c[columns]) if columns else select(table), table.c[key])
 
 
 @cache

@@ -95,9 +95,9 @@ async def show_extension(call: Call) -> Json:
     return {"extension": offered[alias]}
 
 
-@routes.get("/v2.0/agents", Rule.ADMIN)
+@routes.get("/v2.0/agents", Rule.READER)
 async def list_agents(call: Call) -> Json:
-    """None: the controller configures hosts through XenAPI."""
+    """None: the controller configures the hosts itself."""
     return {"agents": []}
 
 

@@ -1,4 +1,4 @@
-"""Subnets. An allocation range of the records may hold the gateway; Neutron shows the parts around it."""
+"""Subnets. Allocation pools read back as they were sent. Other ranges are shown without the gateway, as in Neutron."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from ringstead.api.network.networks import NETWORKS
 from ringstead.api.network.released import released_status
 from ringstead.api.network.subnet_pools import SUBNET_POOLS
 from scheduler.networks.addresses import parse_cidr
-from scheduler.networks.operations.subnets import NewSubnet, SubnetChange
+from scheduler.networks.operations.subnets import NewSubnet, SubnetChange, with_ranges
 from scheduler.requests import networks
 from scheduler.requests.answers.neutron import SUBNET_FIXED, owned_by, subnet_view
 from scheduler.requests.network_batches import CreateSubnets
@@ -31,8 +31,10 @@ _MODES: Final = ("ipv6_address_mode", "ipv6_ra_mode")
 _FROM_POOL: Final = ("subnetpool_id", "use_default_subnetpool", "prefixlen")
 
 
-def _ranges(body: Fields) -> list[tuple[str, str]]:
-    return [(each.text("start"), each.text("end")) for each in body.parts("allocation_pools")]
+def _ranges(body: Fields) -> list[tuple[str, str]] | None:
+    parts = (each.only("start", "end") for each in body.parts("allocation_pools"))
+    ranges = [(each.text("start"), each.text("end")) for each in parts]
+    return None if body.values.get("allocation_pools") is None else ranges
 
 
 def _routes(body: Fields) -> tuple[tuple[str, str], ...]:
@@ -66,29 +68,28 @@ async def _new_subnet(call: Call, body: Fields) -> networks.CreateSubnet:
     pool_id, by_default = body.text("subnetpool_id", ""), body.flag("use_default_subnetpool", False)
     cidr = body.text("cidr", "" if pool_id or by_default else None)
     if cidr or not (pool_id or by_default):
-        version = parse_cidr(cidr).version
+        block = parse_cidr(cidr, host_bits=True)
+        cidr, version = str(block), block.version
     elif pool_id:
         version = (await SUBNET_POOLS.find(call, pool_id))["ip_version"]
     else:
         version = 6 if body.integer("ip_version", 4) == 6 else 4
     if body.integer("ip_version", version) != version:
         raise body.wrong("ip_version", f"must be {version} for {cidr or 'this subnet pool'}")
-    first, *more = _ranges(body) or [("", "")]
     wanted = NewSubnet(
         cidr,
         given_text(body, "gateway_ip"),
-        *first,
         dns=body.texts("dns_nameservers"),
         dhcp_asked=body.flag("enable_dhcp", True),
         routes=_routes(body),
         ipv6_address_mode=body.text("ipv6_address_mode", ""),
         ipv6_ra_mode=body.text("ipv6_ra_mode", ""),
         any_next_hop=True,
-        more_ranges=tuple(more),
         subnet_pool=pool_id,
         default_pool=version if by_default else 0,
         prefix_length=body.integer("prefixlen", 0, minimum=1, maximum=128),
     )
+    wanted = with_ranges(wanted, _ranges(body))
     return networks.CreateSubnet(body.text("name", ""), project, network_id, wanted, notes_of(body), any_name=True)
 
 
@@ -104,7 +105,7 @@ async def update_subnet(call: Call) -> Json:
         any_next_hop=True,
     )
     if body.values.get("allocation_pools") not in (None, item["allocation_pools"]):
-        change = change.with_ranges(_ranges(body))
+        change = with_ranges(change, _ranges(body))
     await call.ask(networks.UpdateSubnet(*key_of(item), given_text(body, "name"), change, update_notes(call, body)))
     return await SUBNETS.answer(call)
 

@@ -138,7 +138,11 @@ def _options(network: Network, subnet: Subnet, metadata: str) -> Iterator[str]:
 def _classless_routes(subnet: Subnet, metadata: str) -> dict[str, str]:
     """Next hops by destination. A client that gets any ignores the router option (RFC 3442), so the default is included."""
     routes = {route.destination: route.next_hop for route in subnet.routes}
-    if metadata and ip_address(metadata) not in ip_network(subnet.cidr, strict=False):
+    block = ip_network(subnet.cidr, strict=False)
+    if subnet.gateway and ip_address(subnet.gateway) not in block:
+        on_link = {f"{subnet.gateway}/32": "0.0.0.0"}
+        routes = on_link | routes | on_link  # first, because clients add the routes in order
+    if metadata and ip_address(metadata) not in block:
         routes.setdefault(f"{metadata}/32", subnet.service_address)
     if routes and subnet.gateway:
         routes.setdefault("0.0.0.0/0", subnet.gateway)

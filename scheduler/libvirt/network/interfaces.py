@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from ipaddress import ip_interface, ip_network
 
-from scheduler.drivers.network_plan import Interface, Route, version_of
+from scheduler.drivers.network_plan import Interface, Route, outer_hops, version_of
 from scheduler.libvirt.network import neighbours
 from scheduler.libvirt.network.devices import GROUP
 from scheduler.libvirt.network.local import port_device
@@ -55,9 +55,10 @@ async def announce(place: Place, interfaces: Sequence[Interface]) -> None:
         await place.namespace.batch("ip", *lines, *restoring, check=False)
 
 
-async def set_routes(namespace: Namespace, routes: Sequence[Route]) -> None:
+async def set_routes(namespace: Namespace, interfaces: Sequence[Interface], routes: Sequence[Route]) -> None:
     """Of several routes to one destination, the last counts. A route that is refused does not hold up the others."""
     lines: list[str] = []
+    on_link = {hop: f" dev {port_device(interfaces[0].mac)} onlink" for hop in outer_hops(interfaces, routes)}
     for version, anywhere in ((4, "0.0.0.0/0"), (6, "::/0")):
         wanted = {ip_network(r.destination, False): r.next_hop for r in routes if version_of(r.destination) == version}
         present = {
@@ -67,9 +68,9 @@ async def set_routes(namespace: Namespace, routes: Sequence[Route]) -> None:
         lines += [f"route delete {each} proto static metric 100" for each in present if each not in wanted]
         # With a metric, it can't replace the route of an interface's own subnet.
         lines += [
-            f"route replace {each} via {next_hop} proto static metric 100"
+            f"route replace {each} via {next_hop}{on_link.get(next_hop, '')} proto static metric 100"
             for each, next_hop in wanted.items()
-            if present.get(each) != next_hop
+            if present.get(each) != next_hop or next_hop in on_link
         ]
     await _try_all(namespace, lines)
 

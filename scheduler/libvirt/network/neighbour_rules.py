@@ -21,7 +21,16 @@ from ipaddress import collapse_addresses, ip_address, ip_interface
 from itertools import islice
 from typing import Any, Final, TypeAlias
 
-from scheduler.drivers.network_plan import Balancer, Interface, Network, Port, Router, link_local, version_of
+from scheduler.drivers.network_plan import (
+    Balancer,
+    Interface,
+    Network,
+    Port,
+    Router,
+    link_local,
+    outer_hops,
+    version_of,
+)
 from scheduler.libvirt.network.firewall.groups import IP
 from scheduler.libvirt.network.firewall.tables import Table, hook, named_set
 from scheduler.libvirt.network.local import port_device
@@ -80,6 +89,7 @@ def known_neighbours(around: Surroundings) -> list[Neighbour]:
 
 def _candidates(around: Surroundings) -> Iterator[Neighbour]:
     thing = around.thing
+    yield from ((port_device(thing.interfaces[0].mac), hop) for hop in outer_hops(thing.interfaces, thing.routes))
     named = [route.next_hop for route in thing.routes]
     if isinstance(thing, Balancer):
         members = [member for pool in thing.pools for member in pool.members]

@@ -149,7 +149,7 @@ async def set_up_leased(site: Site[Any], wanted: Leased) -> None:
     await _try_all(
         partial(interfaces.set_addresses, site.namespace, wanted.interfaces),
         site.part(Neighbours).set_entries,
-        partial(interfaces.set_routes, site.namespace, wanted.routes),
+        partial(interfaces.set_routes, site.namespace, wanted.interfaces, wanted.routes),
         partial(site.apply_parts, wanted),
     )
 

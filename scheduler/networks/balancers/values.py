@@ -23,7 +23,9 @@ def _choice(words: str | tuple[str, ...]) -> Any:
 def routes_of(subnet: SubnetRecord) -> tuple[plan.Route, ...]:
     """The routes that the subnet's servers have."""
     default = {"::/0" if ":" in subnet.cidr else "0.0.0.0/0": subnet.gateway} if subnet.gateway else {}
-    reachable = {to: hop for to, hop in subnet.routes if ip_address(hop) in ip_network(subnet.cidr)}
+    reachable = {
+        to: hop for to, hop in subnet.routes if hop == subnet.gateway or ip_address(hop) in ip_network(subnet.cidr)
+    }
     return tuple(plan.Route(*each) for each in (default | reachable).items())
 
 

@@ -9,6 +9,7 @@ Invariant: hosts serve a subnet exactly while it has a service address. That is 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from ipaddress import ip_network
 from typing import Final
 
@@ -18,7 +19,7 @@ from ring.messages import short
 from scheduler.drivers.network_plan import DHCP6_PREFIX_MIN
 from scheduler.errors import RequestError
 from scheduler.networks import ports
-from scheduler.networks.addresses import Block, host_address, parse_address, parse_cidr
+from scheduler.networks.addresses import Block, has_ranges, host_address, host_range, parse_address, parse_cidr
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.operations.plain_bridges import is_plain_bridge
 from scheduler.networks.xcp_limits import pool_kinds
@@ -62,13 +63,19 @@ def set_service_address(connection: Connection, subnet: SubnetRecord, *, require
         ports.release_addresses(connection, subnet.id)
     elif store.count_of(connection, AddressRecord, owner_id=subnet.id):
         return
-    elif not (reason := obstacle(connection, network, block)):
-        address = ports.choose(connection, network, ports.WantedAddress(subnet.id))
-        ports.take(connection, subnet, address, subnet.id)
+    elif not (reason := obstacle(connection, network, block) or _lack_of_address(network, subnet)):
+        first, last = map(str, host_range(block))
+        offered = subnet if has_ranges(subnet) else replace(subnet, range_start=first, range_end=last)
+        ports.take(connection, subnet, ports.free_address(connection, network, [offered])[1], subnet.id)
     elif has_modes:
         raise Unenforceable(f"{reason}: leave out the subnet's IPv6 modes, and switch DHCP off")
     elif required or network.vni:
         raise Unenforceable(f"{reason}: switch DHCP off for this subnet")
+
+
+def _lack_of_address(network: NetworkRecord, subnet: SubnetRecord) -> str:
+    """Outside the ranges of a provider network, any address may be that of an unknown machine."""
+    return "" if network.vni or has_ranges(subnet) else "DHCP needs an address from an allocation range"
 
 
 def check_ipv6_modes(block: Block, address_mode: str, ra_mode: str) -> None:

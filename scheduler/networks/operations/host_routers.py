@@ -80,7 +80,7 @@ def set_gateway(
     )
     network = routers.external_network(connection, external, router.project) if external else None
     if old and network and old.network.id == network.id:
-        if wanted:
+        if wanted or not old.fixed:
             ports.release_addresses(connection, old.record.id)
             ports.assign(connection, network, old.record.id, wanted)
         return
@@ -88,8 +88,6 @@ def set_gateway(
         routers.check_no_floating(connection, router)
         ports.remove_port(connection, old.record.id)
     if network:
-        if not store.count_of(connection, SubnetRecord, network_id=network.id):
-            raise RequestError(f"network {network.name} has no subnet; create a subnet on it first")
         ports.assign(connection, network, _new_port(transaction, router, network).id, wanted)
     # The operator has switched source NAT off for one network only.
     store.change(connection, RouterRecord, router.id, network_id=network.id if network else "", snat=True)
@@ -101,6 +99,7 @@ def add_subnet(transaction: TransactionContext, router: RouterRecord, name: str,
     subnet = references.find_subnet(connection, name, router.project)
     if not subnet.gateway:
         raise RequestError(f"subnet {subnet.name} has no gateway address: give it one, or connect the router by a port")
+    routers.check_routable(subnet)
     port = _new_port(transaction, router, routers.inner_network(connection, router, subnet.network_id), id_=id_)
     try:
         ports.take(connection, subnet, subnet.gateway, port.id)
@@ -176,6 +175,7 @@ def check(connection: Connection, router_id: str) -> None:
             raise InterfacesOverlap(
                 f"subnet {other.name} overlaps {one.name} ({one.cidr}), which the router has already"
             )
+    routers.check_gateways(connection, router_id)
     own = [each for port in layout.all_ports() for each in port.fixed]
     for destination, hop in router.routes:
         if (near := _next_to(own, hop)) is None or near.address == hop:

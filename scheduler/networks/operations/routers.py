@@ -8,8 +8,9 @@ other port holds the gateway address of a subnet. That address can be taken once
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_network
 from typing import Final
 
 from sqlalchemy import Connection
@@ -17,9 +18,9 @@ from sqlalchemy import Connection
 from scheduler import quotas, references
 from scheduler.errors import RequestError
 from scheduler.networks import ports, xcp_limits
-from scheduler.networks.addresses import parse_address, version_of
-from scheduler.networks.errors import AddressTaken, PortInUse
-from scheduler.networks.layout import Layout, Port, read_layout
+from scheduler.networks.addresses import has_outer_gateway, parse_address, version_of
+from scheduler.networks.errors import AddressTaken, PortInUse, SubnetExhausted
+from scheduler.networks.layout import Layout, Port, read_layout, read_own_layout
 from scheduler.networks.operations.errors import InterfacesOverlap, NoRouter
 from scheduler.records import store
 from scheduler.records.networks import (
@@ -81,10 +82,57 @@ def add_gateway(
     if layout.outside(server.id):
         raise InUse(f"router {server.name} has an external gateway already; remove that first")
     port = ports.add_port(connection, transaction.new_id(), server, network)
-    subnet_id = _allocate(connection, network, port.id, address).subnet_id
-    _check_apart(store.get(connection, SubnetRecord, subnet_id), layout.inside(server.id))
+    if address != ports.WantedAddress() or store.count_of(connection, SubnetRecord, network_id=network.id):
+        subnet = store.get(connection, SubnetRecord, _allocate(connection, network, port.id, address).subnet_id)
+        _check_apart(subnet, layout.inside(server.id))
+        check_gateway_apart(subnet, layout.inside(server.id))
     store.change(connection, RouterRecord, server.id, network_id=network.id)
     return port
+
+
+def address_gateways(connection: Connection, subnet: SubnetRecord) -> None:
+    """Give an address of an external subnet to the routers that wait for one.
+
+    A router waits while it has no address there, or the network has no other IPv4 subnet. One that the subnet does not
+    fit keeps waiting: a project's choice of addresses must not block the operator.
+    """
+    network, version = store.get(connection, NetworkRecord, subnet.network_id), version_of(subnet)
+    versions = [version_of(each) for each in store.all_of(connection, SubnetRecord, network_id=network.id)]
+    for router in store.all_of(connection, RouterRecord, network_id=network.id) if network.external else ():
+        layout = read_own_layout(connection, router.id)
+        port, inside = layout.outside(router.id), layout.inside(router.id)
+        if port is None or port.ipv4 or (port.fixed and (version == 6 or versions.count(4) > 1)):
+            continue
+        if version == 4 or router.on_hosts:
+            with suppress(InterfacesOverlap, SubnetExhausted):
+                _check_apart(subnet, inside)
+                check_gateway_apart(subnet, inside)
+                ports.assign(connection, network, port.id, [ports.WantedAddress(subnet.id)])
+
+
+def check_gateway_apart(external: SubnetRecord, inside: Sequence[Port]) -> None:
+    """InterfacesOverlap if the next hop outside has an address of one of the router's inner subnets."""
+    for subnet in (each.subnet for port in inside for each in port.fixed) if external.gateway else ():
+        if ip_address(external.gateway) in ip_network(subnet.cidr):
+            raise InterfacesOverlap(
+                f"{external.gateway} is the gateway of {external.name}, and lies in a router's subnet {subnet.name}"
+                f" ({subnet.cidr}); use another block or gateway"
+            )
+
+
+def check_gateways(connection: Connection, router_id: str) -> None:
+    """`check_gateway_apart` for the router as it is recorded."""
+    layout = read_own_layout(connection, router_id)
+    for each in outside.fixed if (outside := layout.outside(router_id)) else ():
+        check_gateway_apart(each.subnet, layout.inside(router_id))
+
+
+def check_routable(subnet: SubnetRecord) -> None:
+    """RequestError if a router can't take the subnet's gateway address because it lies outside."""
+    if has_outer_gateway(subnet):
+        raise RequestError(
+            f"the gateway {subnet.gateway} is outside subnet {subnet.name}: change it, or connect the router by a port"
+        )
 
 
 def removable_gateway(connection: Connection, router: RouterRecord) -> PortRecord:
@@ -103,7 +151,7 @@ def check_no_floating(connection: Connection, router: RouterRecord) -> None:
 
 
 def _check_apart(subnet: SubnetRecord, own: Sequence[Port]) -> None:
-    for other in (port.fixed[0].subnet for port in own):
+    for other in (each.subnet for port in own for each in port.fixed):
         if other.network_id == subnet.network_id:
             raise InterfacesOverlap(f"the router is on that network already, with subnet {other.name}")
         if ip_network(other.cidr).overlaps(ip_network(subnet.cidr)):
@@ -119,6 +167,7 @@ def add_subnet(transaction: TransactionContext, server: ServerRecord, name: str,
     subnet = references.owned(connection, SubnetRecord, name, server.project)
     if version_of(subnet) != 4 or not subnet.gateway:
         raise RequestError(f"a router needs an IPv4 subnet with a gateway, and {subnet.name} is not one")
+    check_routable(subnet)
     _check_apart(subnet, own)
     network = store.get(connection, NetworkRecord, subnet.network_id)
     if network.external:
@@ -130,6 +179,7 @@ def add_subnet(transaction: TransactionContext, server: ServerRecord, name: str,
         if not store.count_of(connection, AddressRecord, subnet_id=subnet.id, address=subnet.gateway):
             raise  # a node is the gateway
         raise InUse(f"subnet {subnet.name} has a router already") from None
+    check_gateways(connection, server.id)
     return port
 
 
@@ -172,6 +222,7 @@ def add_port(connection: Connection, router: RouterRecord, port: PortRecord) -> 
         _check_apart(subnet, own)
         xcp_limits.check_ports(connection, [replace(port, server_id=router.id)])
     take_port(connection, router, port)
+    check_gateways(connection, router.id)
 
 
 def removable_port(connection: Connection, router: RouterRecord, subnet_name: str) -> PortRecord:

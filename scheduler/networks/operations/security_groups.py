@@ -49,7 +49,7 @@ def rename(connection: Connection, group: SecurityGroupRecord, name: str) -> Sec
     if name == displayed(group):
         return group
     if DEFAULT_GROUP in (group.name, name):
-        raise RequestError("the default security group keeps its name, and no other can have it")
+        raise store.NameTaken("the default security group keeps its name, and no other can have it")
     names = names_for(connection, SecurityGroupRecord, group.id, name, project=group.project)
     with suppress(RequestError):  # a name that earlier releases took stays the one that commands use
         if not store.count_of(connection, SecurityGroupRecord, name=check_name("group", name), project=group.project):

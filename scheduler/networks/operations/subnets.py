@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
 from ipaddress import ip_network
 from itertools import pairwise
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from sqlalchemy import Connection
 
@@ -19,7 +19,15 @@ from ring.messages import short
 from scheduler import quotas, references
 from scheduler.drivers.network_plan import VNI_MAX
 from scheduler.errors import RequestError
-from scheduler.networks.addresses import Block, has_ranges, host_address, host_range, parse_address, parse_cidr
+from scheduler.networks.addresses import (
+    Block,
+    gateway_address,
+    has_ranges,
+    host_address,
+    host_range,
+    parse_address,
+    parse_cidr,
+)
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.operations import dhcp, subnet_pools
 from scheduler.networks.operations.errors import GatewayInUse, RangesOverlap, SubnetsOverlap
@@ -82,6 +90,8 @@ class NewSubnet:
     more_ranges     the first and last address of each further allocation range
     subnet_pool     the id of the pool that has `cidr`. With an empty `cidr`, the pool chooses a block of `prefix_length`
     default_pool    instead, the cloud's default pool for this IP version; 0 is none
+    no_ranges       the subnet gives out only the addresses that requests name
+    exact_ranges    see `SubnetRecord`
     """
 
     cidr: str
@@ -99,6 +109,8 @@ class NewSubnet:
     subnet_pool: str = ""
     default_pool: int = 0
     prefix_length: int = 0
+    no_ranges: bool = False
+    exact_ranges: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,13 +127,22 @@ class SubnetChange:
     any_next_hop: bool = False
     more_ranges: tuple[tuple[str, str], ...] | None = None
     no_ranges: bool = False
-    """The subnet then gives out only the addresses that requests name."""
+    exact_ranges: bool | None = None
 
-    def with_ranges(self, ranges: Sequence[tuple[str, str]]) -> SubnetChange:
-        """The change with exactly these allocation ranges."""
-        if not ranges:
-            return replace(self, no_ranges=True)
-        return replace(self, range_start=ranges[0][0], range_end=ranges[0][1], more_ranges=tuple(ranges[1:]))
+
+S = TypeVar("S", NewSubnet, SubnetChange)
+
+
+def with_ranges(wanted: S, ranges: Sequence[tuple[str, str]] | None) -> S:
+    """With exactly these allocation ranges; None is the whole block. RequestError."""
+    if ranges is None:
+        return replace(wanted, range_start="", range_end="", more_ranges=(), exact_ranges=False)
+    if not ranges:
+        return replace(wanted, no_ranges=True)
+    if not all(start and end for start, end in ranges):
+        raise RequestError("an allocation range needs its first and its last address")
+    (start, end), *more = ranges
+    return replace(wanted, range_start=start, range_end=end, more_ranges=tuple(more), exact_ranges=True)
 
 
 def check_network_name(name: str) -> None:
@@ -289,34 +310,31 @@ def change_subnet(connection: Connection, subnet: SubnetRecord, change: SubnetCh
         for address in filter(None, (subnet.gateway, values["gateway"])):
             if store.count_of(connection, AddressRecord, subnet_id=subnet.id, address=address):
                 raise GatewayInUse(f"{address} is in use in subnet {subnet.name}, so its gateway cannot change")
+    gets_ranges = not has_ranges(subnet) and values["range_start"] != subnet.range_start
     subnet = changed(connection, subnet, **values)
     is_in_the_way = store.count_of(connection, AddressRecord, owner_id=subnet.id, address=subnet.gateway)
     if not is_in_use and (is_in_the_way or has_ranges(subnet)):  # the service address follows the range
         release_addresses(connection, subnet.id)
-    if was_served or change.dhcp_asked is not None:  # release 0.2 stored `dhcp_asked` and took no address
+    # Release 0.2 stored `dhcp_asked` and took no address.
+    if was_served or gets_ranges or change.dhcp_asked is not None:
         dhcp.set_service_address(connection, subnet, required=change.dhcp_required)
     return subnet
 
 
 def _changed_values(subnet: SubnetRecord, change: SubnetChange) -> dict[str, Any]:
-    block = ip_network(subnet.cidr)
     merged = {key: getattr(subnet, key) if value is None else value for key, value in asdict(change).items()}
     merged["any_next_hop"] |= change.routes is None
-    # Earlier releases need a first range, and allocate nothing from one that ends just before it starts.
-    empty = {"range_start": str(block[2]), "range_end": str(block[1]), "more_ranges": ()}
-    if merged.pop("no_ranges") or (not has_ranges(subnet) and empty.items() <= merged.items()):
-        whole = replace(NewSubnet(subnet.cidr, **merged), range_start="", range_end="", more_ranges=())
-        return checked_values(block, whole) | empty
-    return checked_values(block, NewSubnet(subnet.cidr, **merged))
+    merged["no_ranges"] |= not has_ranges(subnet) and (merged["range_start"], merged["range_end"]) == subnet.ranges[0]
+    return checked_values(ip_network(subnet.cidr), NewSubnet(subnet.cidr, **merged))
 
 
 def checked_values(block: Block, wanted: NewSubnet) -> dict[str, Any]:
     """The fields of a subnet's record that can change. RequestError."""
     first, last = host_range(block)
-    gateway = str(first) if wanted.gateway is None else wanted.gateway and str(host_address(wanted.gateway, block))
-    (start, end), *more = _checked_ranges(
-        block, [(wanted.range_start or str(first), wanted.range_end or str(last)), *wanted.more_ranges]
-    )
+    gateway = str(first) if wanted.gateway is None else wanted.gateway and str(gateway_address(wanted.gateway, block))
+    written = [(wanted.range_start or str(first), wanted.range_end or str(last)), *wanted.more_ranges]
+    # Earlier releases need a first range, and allocate nothing from one that ends just before it starts.
+    (start, end), *more = [(str(block[2]), str(block[1]))] if wanted.no_ranges else _checked_ranges(block, written)
     if len(wanted.dns) > DNS_SERVERS_MAX:
         raise RequestError(f"a subnet has at most {DNS_SERVERS_MAX} DNS servers")
     dns = tuple(str(parse_address(each)) for each in wanted.dns)
@@ -325,6 +343,7 @@ def checked_values(block: Block, wanted: NewSubnet) -> dict[str, Any]:
         "range_start": start,
         "range_end": end,
         "more_ranges": tuple(more),
+        "exact_ranges": wanted.exact_ranges and not wanted.no_ranges,
         "dns": dns,
         "dhcp_asked": bool(wanted.dhcp_asked),
         "routes": dhcp.checked_routes(block, wanted.routes, any_next_hop=wanted.any_next_hop),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from ipaddress import ip_network
 
@@ -32,13 +32,19 @@ def guest_routing(ports: Iterable[tuple[Network, Port]]) -> tuple[list[Interface
     return interfaces, routes
 
 
-def next_hop(interfaces: Sequence[Interface], routes: Iterable[Route], destination: str) -> Hop | None:
+def next_hop(
+    networks: Mapping[str, Network], interfaces: Sequence[Interface], routes: Iterable[Route], destination: str
+) -> Hop | None:
     """By the longest prefix. An interface's own subnet comes before a route, and an earlier route before a later one."""
 
     def neighbours(address: str) -> Iterator[tuple[str, Hop]]:
         for interface in interfaces:
-            for cidr in (each for each in interface.addresses if is_in(address, each)):
-                yield cidr, Hop(interface.mac, cidr.partition("/")[0], address)
+            network = networks.get(interface.network_id)
+            routed = [each.cidr for each in (network.subnets if network else ()) if each.gateway == address]
+            for cidr in interface.addresses:
+                own = cidr.partition("/")[0]
+                if is_in(address, cidr) or any(is_in(own, each) for each in routed):  # a gateway may be outside
+                    yield cidr, Hop(interface.mac, own, address)
 
     found = list(neighbours(destination))
     for route in (each for each in routes if is_in(destination, each.destination)):

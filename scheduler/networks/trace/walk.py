@@ -87,8 +87,10 @@ class _Walk:
     def _route(self, macs: Sequence[str], destination: str) -> Hop | None:
         owner_id = self.ports[macs[0]][1].owner_id
         if leased := self.plan.routers.get(owner_id) or self.plan.balancers.get(owner_id):
-            return routing.next_hop(leased.interfaces, reversed(leased.routes), destination)
-        return routing.next_hop(*routing.guest_routing(self.ports[mac] for mac in macs), destination)
+            return routing.next_hop(self.plan.networks, leased.interfaces, reversed(leased.routes), destination)
+        return routing.next_hop(
+            self.plan.networks, *routing.guest_routing(self.ports[mac] for mac in macs), destination
+        )
 
     def _why_no_route(self, macs: Sequence[str], packet: Packet) -> str:
         anywhere = "0.0.0.0/0" if packet.version == 4 else "::/0"
@@ -190,7 +192,7 @@ class _Walk:
             if sent.protocol != "icmp":
                 raise Ended(subject, f"it does not forward {packet.service} of {packet.destination} to any server")
             return sent, None
-        hop = routing.next_hop(router.interfaces, reversed(router.routes), sent.destination)
+        hop = routing.next_hop(self.plan.networks, router.interfaces, reversed(router.routes), sent.destination)
         if hop is None or is_in(sent.destination, "169.254.0.0/16"):
             lacks = "" if router.outside else "; it has no external gateway"
             raise Ended(subject, f"it has no route to {sent.destination}{lacks}")

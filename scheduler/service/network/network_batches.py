@@ -24,7 +24,7 @@ from scheduler.requests.network_batches import (
 from scheduler.service.network.networks import created_network, created_subnet, prepare_network, prepare_project_network
 from scheduler.service.network.ports import record_port
 from scheduler.service.network.security_groups import RULE_ENFORCED, RULE_OF_GROUP, record_security_group
-from scheduler.service.network.subnets import record_subnet
+from scheduler.service.network.subnets import apply_subnets, record_subnet
 from scheduler.service.repeats import Chosen, applied, each_id, repeatable
 from scheduler.service.service import Context, handles
 from scheduler.transactions.operations import TransactionContext
@@ -67,7 +67,7 @@ async def create_networks(request: CreateNetworks, context: Context) -> tuple[Ne
 async def create_subnets(request: CreateSubnets, context: Context) -> tuple[SubnetDetails, ...]:
     _admit(context, request.wanted)
     made = await _together(context, [partial(record_subnet, each) for each in request.wanted])
-    await keeper.apply_for(context.tools)
+    await apply_subnets(context, *(each.record for each in made))
     return made
 
 

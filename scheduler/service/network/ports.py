@@ -105,7 +105,7 @@ def record_port(request: CreatePort, context: Context, transaction: TransactionC
     """The part that belongs in a transaction."""
     connection = transaction.connection
     ports.lock(connection)
-    network = references.joinable_network(connection, request.network, request.project)
+    network = _network_for(request, context, connection)
     if request.mac and network.project != request.project:  # a machine that Ringstead does not know could have it
         context.require_operator("choose a MAC address on another project's network")
     names = request.security_groups
@@ -123,6 +123,14 @@ def record_port(request: CreatePort, context: Context, transaction: TransactionC
     port = admin_state.switch_port(connection, port, network, request.up)
     port = _with_device(connection, port, request.device_id, request.device_owner)
     return annotate(connection, changed(connection, port, name=check_text("name", request.name)), request.notes)
+
+
+def _network_for(request: CreatePort, context: Context, connection: Connection) -> NetworkRecord:
+    """An administrator gives any project a port on an external network, or on any network whose id they name."""
+    if not context.is_operator:
+        return references.joinable_network(connection, request.network, request.project)
+    by_id = request.network and store.filtered(connection, NetworkRecord, id=request.network)
+    return references.find_network(connection, request.network, "" if by_id else request.project)
 
 
 @handles(UpdatePort)

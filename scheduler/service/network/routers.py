@@ -20,6 +20,7 @@ from scheduler.drivers.networking import GuestFacts
 from scheduler.errors import RequestError
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.servers import change_operations, creation_operations, server_operations
+from scheduler.lifecycle.servers.hardware_choice import is_upgraded
 from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.networks import host_limits, ports, router_config
 from scheduler.networks.layout import Layout, Port, read_layout, read_own_layout, read_router_layout
@@ -28,7 +29,7 @@ from scheduler.networks.operations.fabric import fabric_status, host_count
 from scheduler.networks.operations.notes import annotate, changed
 from scheduler.networks.operations.status import guests_of
 from scheduler.records import store
-from scheduler.records.networks import NetworkRecord, PortRecord, RouterRecord
+from scheduler.records.networks import NetworkRecord, PortRecord, RouterRecord, SubnetRecord
 from scheduler.records.types import Restart, ServerRecord, ServerState
 from scheduler.references import find_image
 from scheduler.requests.answers.networks import (
@@ -68,7 +69,7 @@ def _connections(layout: Layout, router: RouterRecord) -> RouterDetails:
     if (port := layout.outside(router.id)) is None:
         return details
     outside = tuple(RouterAddress(port.record.id, each.subnet.id, each.address) for each in port.fixed)
-    address, subnet_id = outside[0].address, outside[0].subnet_id
+    address, subnet_id = (outside[0].address, outside[0].subnet_id) if outside else ("", "")
     return replace(details, network=port.network.name, address=address, external_subnet_id=subnet_id, outside=outside)
 
 
@@ -156,6 +157,15 @@ async def require_reach(context: Context, router: RouterRecord, network: Network
     await router_kinds.require_reach(context.pools, [*kept, network], on_hosts=router.on_hosts)
 
 
+async def _check_subnets(context: Context, external: NetworkRecord) -> None:
+    """Release 0.3 can't show a router whose gateway has no address yet."""
+    if is_upgraded(context.tools) or await context.read(
+        lambda c: store.count_of(c, SubnetRecord, network_id=external.id)
+    ):
+        return
+    raise RequestError(f"network {external.name} has no subnet; create one first, or run `ringstead upgrade finish`")
+
+
 def _network_of(connection: Connection, subnet: str, project: str) -> NetworkRecord:
     return store.get(connection, NetworkRecord, references.find_subnet(connection, subnet, project).network_id)
 
@@ -181,6 +191,8 @@ async def _started(context: Context, router: RouterRecord) -> None:
 async def create_router(request: CreateRouter, context: Context) -> RouterWork:
     pools, on_hosts = context.pools, request.on_hosts
     named, likely = await context.read(partial(_networks, request))
+    if request.external:
+        await _check_subnets(context, named[0])
     if on_hosts is None:
         has_image = bool(request.image or context.controller.self_service.router_image)
         on_hosts = await router_kinds.runs_on_hosts(pools, likely, has_image=has_image)
@@ -280,6 +292,7 @@ async def update_router(request: UpdateRouter, context: Context) -> tuple[int, .
     gateway, found, networks = request.gateway, await find_router(context, request.name, request.project), []
     if gateway and gateway.network:
         network = await context.read(lambda c: references.find_network(c, gateway.network, request.project))
+        await _check_subnets(context, network)
         await require_reach(context, found, network, outside=True)
         networks = [network]
     if found.on_hosts:

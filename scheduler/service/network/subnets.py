@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 from sqlalchemy import Connection
 
 from scheduler import references
 from scheduler.networks import ports
 from scheduler.networks.layout import grouped
-from scheduler.networks.operations import keeper, subnets
+from scheduler.networks.operations import keeper, routers, subnets
 from scheduler.networks.operations.notes import annotate, rename
 from scheduler.records import store
 from scheduler.records.networks import (
     NetworkRecord,
+    RouterRecord,
     SubnetRecord,
 )
 from scheduler.requests.answers.networks import SubnetDetails
@@ -31,13 +31,13 @@ from scheduler.service.service import Context, handles
 from scheduler.transactions.database_parts import check_backups_go_on
 from scheduler.transactions.operations import TransactionContext
 
-T = TypeVar("T")
-
 
 @handles(CreateSubnet)
 @repeatable(SubnetRecord, created_subnet, wait=applied())
 async def create_subnet(request: CreateSubnet, context: Context) -> SubnetDetails:
-    return await _change_subnet(context, partial(record_subnet, request))
+    made = await context.request(partial(record_subnet, request))
+    await apply_subnets(context, made.record)
+    return made
 
 
 def record_subnet(request: CreateSubnet, transaction: TransactionContext) -> SubnetDetails:
@@ -48,14 +48,21 @@ def record_subnet(request: CreateSubnet, transaction: TransactionContext) -> Sub
     subnet = subnets.create_subnet(transaction, name, network, request.wanted, id_=request.id)
     subnet = rename(transaction.connection, subnet, request.name if request.any_name else None)
     subnet = annotate(transaction.connection, subnet, request.notes)
+    routers.address_gateways(transaction.connection, subnet)
     return subnet_details(transaction.connection, network, subnet)
 
 
-async def _change_subnet(context: Context, change: Callable[[TransactionContext], T]) -> T:
-    """libvirt hosts serve DHCP and DNS for subnets, so the answer waits for them."""
-    answer = await context.request(change)
-    await keeper.apply_for(context.tools)
-    return answer
+async def apply_subnets(context: Context, *changed: SubnetRecord) -> None:
+    """Wait for the hosts, which serve DHCP and DNS for subnets, and for the routers whose gateways are on them."""
+    network_ids = {each.network_id for each in changed}
+    found = await context.read(lambda c: store.find_by(c, RouterRecord, "network_id", network_ids))
+    await keeper.apply_for(context.tools, {each.id for each in found})
+
+
+async def _change_subnet(context: Context, change: Callable[[TransactionContext], SubnetRecord]) -> SubnetRecord:
+    subnet = await context.request(change)
+    await apply_subnets(context, subnet)
+    return subnet
 
 
 @handles(ListSubnets)
@@ -82,7 +89,13 @@ async def update_subnet(request: UpdateSubnet, context: Context) -> SubnetRecord
         )
         if request.change.dhcp_asked is False:  # guests reach the object store at the service address
             check_backups_go_on(connection, request.project, "switching DHCP off", subnet_id=subnet.id)
-        return annotate(connection, subnets.change_subnet(connection, subnet, request.change), request.notes)
+        new = subnets.change_subnet(connection, subnet, request.change)
+        if new.gateway != subnet.gateway:
+            for router in store.all_of(connection, RouterRecord, network_id=new.network_id):
+                routers.check_gateways(connection, router.id)
+        if new.ranges != subnet.ranges:
+            routers.address_gateways(connection, new)
+        return annotate(connection, new, request.notes)
 
     return await _change_subnet(context, update)
 

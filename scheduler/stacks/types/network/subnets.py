@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from scheduler.networks.addresses import parse_cidr
 from scheduler.networks.operations import dhcp, subnets
-from scheduler.networks.operations.subnets import NewSubnet, SubnetChange
+from scheduler.networks.operations.subnets import NewSubnet, SubnetChange, with_ranges
 from scheduler.requests import networks as requests
 from scheduler.requests.answers.neutron import (
     allocation_pools,
@@ -38,27 +38,24 @@ from scheduler.stacks.types.network.base import (
 from scheduler.stacks.types.network.networks import NETWORK, network_of
 
 
-def _ranges(settings: Values) -> list[tuple[str, str]]:
-    return [(each["start"], each["end"]) for each in settings["allocation_pools"] or ()]
+def _ranges(pools: Iterable[Values] | None) -> list[tuple[str, str]] | None:
+    return None if pools is None else [(each["start"], each["end"]) for each in pools]
 
 
 def _new_subnet(settings: Values) -> NewSubnet:
-    (start, end), *more = _ranges(settings) or [("", "")]
-    return NewSubnet(
+    wanted = NewSubnet(
         settings["cidr"] or "",
         settings["gateway_ip"],
-        start,
-        end,
-        tuple(settings["dns_nameservers"]),
-        settings["enable_dhcp"],
+        dns=tuple(settings["dns_nameservers"]),
+        dhcp_asked=settings["enable_dhcp"],
         routes=tuple(map(route_of, settings["host_routes"])),
         ipv6_address_mode=settings["ipv6_address_mode"] or "",
         ipv6_ra_mode=settings["ipv6_ra_mode"] or "",
         any_next_hop=True,
-        more_ranges=tuple(more),
         subnet_pool=settings["subnetpool"] or "",
         prefix_length=settings["prefixlen"] or 0,
     )
+    return with_ranges(wanted, _ranges(settings["allocation_pools"]))
 
 
 class Subnet(NetworkType):
@@ -159,19 +156,21 @@ class Subnet(NetworkType):
             change = replace(change, gateway="" if "gateway_ip" in given else str(ip_network(found["cidr"])[1]))
         if "allocation_pools" in changes:
             is_default = changes["allocation_pools"] is None and "allocation_pools" not in given
-            change = change.with_ranges([("", "")] if is_default else _ranges(changes))
+            change = with_ranges(change, None if is_default else _ranges(changes["allocation_pools"] or ()))
         await step.ask(requests.UpdateSubnet(step.id, step.project, changes["name"], change, notes_of(changes)))
 
     def drift(self, settings: Values, found: Values) -> dict[str, str]:
         normal = subnets.checked_values(ip_network(found["cidr"]), _new_subnet(settings))
         ranges = [(normal["range_start"], normal["range_end"]), *normal["more_ranges"]]
+        gateway = found["gateway_ip"]  # earlier releases show the pools without it
+        pools = allocation_pools(_ranges(found["allocation_pools"]) or (), gateway)
         wanted = {
             "gateway_ip": settings["gateway_ip"] and normal["gateway"],
-            "allocation_pools": allocation_pools(ranges, found["gateway_ip"]) if _ranges(settings) else None,
+            "allocation_pools": allocation_pools(ranges, gateway) if settings["allocation_pools"] else None,
             "dns_nameservers": normal["dns"],
             "host_routes": [{"destination": to, "nexthop": by} for to, by in normal["routes"]],
         }
-        return differences(wanted, {**found, "gateway_ip": found["gateway_ip"] or ""})
+        return differences(wanted, {**found, "gateway_ip": gateway or "", "allocation_pools": pools})
 
     def clashes(self, found: Values, successor: Values) -> bool:
         is_beside = successor["network"] == found["network_id"] and bool(successor["cidr"])

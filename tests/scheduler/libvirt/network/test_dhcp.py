@@ -6,6 +6,7 @@ import json
 import socket
 from contextlib import suppress
 from dataclasses import replace
+from importlib import resources
 
 import pytest
 
@@ -68,6 +69,21 @@ def resolve(guest: Machine, key: str, *, server: str = "10.0.0.2", tcp: bool = F
 def dnsmasq_pids(host: NetworkHost) -> list[str]:
     pids = host.run("ip", "netns", "pids", namespace_of("network", "lan").name).stdout.split()
     return [pid for pid in pids if host.run("cat", f"/proc/{pid}/comm", check=False).stdout == "dnsmasq\n"]
+
+
+def test_a_lease_leads_to_a_gateway_outside_the_subnet(hosts: NetworkHosts) -> None:
+    """The route to the gateway itself comes first, and the demo image's script makes a default route of it."""
+    network = lan(WEB, subnets=(replace(V4, gateway="192.0.2.254"),))
+    hosts.apply(hosts.plan(network))
+    guest = hosts[0].guest(network, "web", configured=False)
+    assert lease_of(guest)["routes"].startswith("32 192 0 2 254 0 0 0 0 ")
+    script = resources.files("scheduler.images.demo").joinpath("guest/dhcp-lease").read_text()
+    client = """
+        printf %s "$0" >/run/lease-script; chmod +x /run/lease-script
+        busybox udhcpc -i eth0 -s /run/lease-script -O staticroutes -fnq
+    """
+    guest.run("sh", "-ec", client, script)
+    assert "via 192.0.2.254 dev eth0" in guest.run("ip", "route", "get", "198.51.100.1").stdout
 
 
 def test_a_guest_gets_its_fixed_lease_with_routes_and_mtu(hosts: NetworkHosts) -> None:

@@ -100,6 +100,17 @@ def has_ended(connection):
         return True
 
 
+def test_a_gateway_outside_the_external_subnet_is_reached(site):
+    """Hosters assign such gateways, for IPv6 also link-local ones. Packets go out and come in through them."""
+    site.world.ip("address add 192.0.2.254/32 dev eth0", "address add 2001:db8:9::1/128 dev eth0 nodad")
+    site.world.ip("address add fe80::1/64 dev eth0 nodad")
+    for hop in ("fe80::1", "2001:db8:9::1"):
+        site.route(routes=(Route("0.0.0.0/0", "192.0.2.254"), Route("::/0", hop)))
+        assert site.b.ask("tcp", "198.51.100.1", 80) == f"world sees {OWN}"
+        assert site.a.ask("tcp", "198.51.100.1", 80) == f"world sees {FLOATING}"
+        assert site.a.ask("tcp", "2001:db8:9::1", 80) == "world sees fd00::2"
+
+
 def test_sources_are_translated_outside_and_kept_inside(site):
     """A server leaves with its floating address or else the router's. IPv6 and the way between subnets are only routed."""
     site.route()
