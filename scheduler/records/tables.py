@@ -46,6 +46,22 @@ VOLUMES = METADATA.tables["volumes"]
 Index("ix_tasks_state_not_before", TASKS.c.state, TASKS.c.not_before_s)
 Index("ix_tasks_subject_state", TASKS.c.subject, TASKS.c.state)
 
+_LIST_KEYS: Final = {
+    "addresses": ("address",),
+    "floating_ips": ("project", "name project"),
+    "networks": ("name project", "display_name project", "shared", "external"),
+    "ports": ("project", "name project", "device_id"),
+    "qos_policies": ("project", "name project", "shared"),
+    "routers": ("name project", "display_name project", "network_id"),
+    "security_groups": ("name project", "display_name project"),
+    "subnet_pools": ("project", "name project", "shared"),
+    "subnets": ("name project", "display_name project", "cidr", "subnet_pool_id"),
+}
+"""Further indexes, for `scheduler.service.network.lists`."""
+for _name, _keys in _LIST_KEYS.items():
+    for _columns in map(str.split, _keys):
+        Index(f"ix_{_name}_{'_'.join(_columns)}", *METADATA.tables[_name].c[tuple(_columns)])
+
 TASK_ACTION = TASKS.c.data["action"].as_string()
 """The name of a `power` task's action, for queries that do not read whole tasks."""
 TASK_CLONE_OF = TASKS.c.data["clone_of"].as_string()

@@ -32,6 +32,9 @@ A = TypeVar("A", covariant=True)
 
 T = TypeVar("T")
 
+Keys = tuple[tuple[str, str], ...]
+"""Pairs of a field and a value. A list that is given any has only the records that match one of them."""
+
 _UNFINISHED: Final[set[type]] = set()
 """The request classes that are not dataclasses yet."""
 _FINISHING: Final = threading.Lock()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import field
 from typing import TYPE_CHECKING, Literal
 
-from scheduler.requests.base import InProject, Request, deferred
+from scheduler.requests.base import InProject, Keys, Request, deferred
 
 if TYPE_CHECKING:
     from scheduler.networks import ports
@@ -58,10 +58,12 @@ class ExtendNetwork(InProject["NetworkDetails"], action="network.extend"):
 
 
 class ListNetworks(Request["tuple[NetworkDetails, ...]"], action="network.list"):
-    """All networks, or those that a project can use."""
+    """All networks, or those that a project can use. Without `with_use`, the subnets' addresses are not counted."""
 
     project: str = ""
     id: str = ""
+    keys: Keys = ()
+    with_use: bool = True
 
 
 class ShowNetwork(Request["NetworkDetails"], action="network.show"):
@@ -109,6 +111,8 @@ class ListSubnets(Request["tuple[SubnetDetails, ...]"], action="subnet.list"):
 
     project: str = ""
     id: str = ""
+    keys: Keys = ()
+    with_use: bool = True
 
 
 class UpdateSubnet(InProject["SubnetRecord"], action="subnet.update"):
@@ -151,6 +155,7 @@ class ListSubnetPools(Request["tuple[SubnetPoolRecord, ...]"], action="subnet-po
 
     project: str = ""
     id: str = ""
+    keys: Keys = ()
 
 
 class UpdateSubnetPool(InProject["SubnetPoolRecord"], action="subnet-pool.update"):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.requests.base import InProject, Request, Resource, deferred
+from scheduler.requests.base import InProject, Keys, Request, Resource, deferred
 
 if TYPE_CHECKING:
     from scheduler.networks import ports
@@ -27,6 +27,7 @@ class ListPorts(Request["tuple[PortDetails, ...]"], action="port.list"):
     id: str = ""
     or_device: bool = False
     network_id: str = ""
+    keys: Keys = ()
 
 
 class CreatePort(InProject["PortRecord"], action="port.create"):

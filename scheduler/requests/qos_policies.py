@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from scheduler.requests.base import InProject, Request, deferred
+from scheduler.requests.base import InProject, Keys, Request, deferred
 
 if TYPE_CHECKING:
     from scheduler.networks.operations.notes import Notes
@@ -23,6 +23,7 @@ class ListQosPolicies(Request["tuple[QosPolicyDetails, ...]"], action="qos-polic
 
     project: str = ""
     id: str = ""
+    keys: Keys = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.requests.base import InProject, Request, deferred
+from scheduler.requests.base import InProject, Keys, Request, deferred
 
 if TYPE_CHECKING:
     from scheduler.networks import ports
@@ -60,6 +60,7 @@ class ListRouters(Request["tuple[RouterDetails, ...]"], action="router.list"):
 
     project: str = ""
     id: str = ""
+    keys: Keys = ()
 
 
 class ShowRouter(Request["RouterDetails"], action="router.show"):
@@ -111,6 +112,7 @@ class ListFloatingIps(Request["tuple[FloatingIpDetails, ...]"], action="floating
     project: str = ""
     id: str = ""
     router_id: str = ""
+    keys: Keys = ()
 
 
 class AttachFloatingIp(InProject["FloatingIpRecord"], action="floating-ip.attach"):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.requests.base import InProject, Request, deferred
+from scheduler.requests.base import InProject, Keys, Request, deferred
 
 if TYPE_CHECKING:
     from scheduler.networks.operations import security_groups
@@ -49,6 +49,7 @@ class ListSecurityGroups(Request["tuple[SecurityGroupDetails, ...]"], action="se
     with_servers: bool = True
     id: str = ""
     rule: str = ""
+    keys: Keys = ()
 
 
 class ShowSecurityGroup(Request["SecurityGroupDetails"], action="security-group.show"):

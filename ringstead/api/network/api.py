@@ -20,6 +20,7 @@ EXTENSIONS: Final = {
     "default-subnetpools": "A default subnet pool for each IP version",
     "external-net": "External networks",
     "filter-validation": "Unknown filters are refused",
+    "fip-port-details": "Floating IPs show details of their ports",
     "ip-substring-filtering": "Ports by part of an address",
     "net-mtu": "The MTU of networks on libvirt hosts",
     "net-mtu-writable": "An MTU can be chosen, and changed while the network is unused",

@@ -7,9 +7,9 @@ those that the caller can list, so another project's is a 404 on every route.
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, replace
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, Final, NamedTuple
 
 from old_imports import renamed_in
 from ringstead.api.core.call import Call, Json
@@ -18,9 +18,21 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.network.lists import neutron_listing, selected
 from scheduler.networks.operations.notes import Notes
+from scheduler.requests.answers.neutron import OWNER, VIP_PREFIX
+from scheduler.requests.base import Keys
 from scheduler.requests.base import Request as Operation
 
 NOTES: Final = ("description", "tags")
+BY_NAME: Final = {"name": "name display_name"}
+_ADDRESS_KEYS: Final = {"ip_address": "address", "subnet_id": "subnet_id"}
+
+
+class Wanted(NamedTuple):
+    """What to read: the items that a project sees (empty: all), and of those only the one of `id` or those of `keys`."""
+
+    project: str
+    id: str = ""
+    keys: Keys = ()
 
 
 @dataclass(frozen=True)
@@ -29,16 +41,18 @@ class Collection:
 
     noun     the name of an item's envelope and of its path parameter
     title    as the types of errors have it
-    read     the items that the caller sees; given an ID, it reads only that one, or its parent
+    read     the wanted items, and perhaps others that the caller sees
     update   the operation that takes (ID, project, notes=), if items have tags
     path     if it is not the noun's plural; its last part names the envelope of a list
+    keys     the service's keys for each filter that has some, the most selective filter first
     """
 
     noun: str
     title: str
-    read: Callable[[Call, str], Awaitable[list[Json]]]
+    read: Callable[[Call, Wanted], Awaitable[list[Json]]]
     update: Callable[..., Operation[Any]] | None = None
     path: str = ""
+    keys: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def plural(self) -> str:
@@ -48,7 +62,7 @@ class Collection:
     async def find(self, call: Call, item_id: str | None = None) -> Json:
         """The item with that ID, by default the one in the path. Raises ApiError."""
         wanted = call.path(self.noun) if item_id is None else item_id
-        for item in await self.read(call, wanted):
+        for item in await self.read(call, Wanted(scope(call), wanted)) if wanted else ():
             if item["id"] == wanted:
                 if call.request.method == "DELETE" and _if_revision(call) not in (None, item.get("revision_number")):
                     raise ApiError(412, f"{self.title} {wanted} has changed", "RevisionNumberConstraintFailed")
@@ -78,7 +92,7 @@ class Collection:
         return parts, True
 
     async def answers(self, call: Call, item_ids: Sequence[str]) -> Json:
-        found = {item["id"]: item for item in await self.read(call, "")}
+        found = {item["id"]: item for item in await self.read(call, by_ids(call, item_ids))}
         return {self.plural: [selected(call, found[each]) for each in item_ids if each in found]}
 
     async def change(self, call: Call, *writable: str) -> tuple[Json, Fields]:
@@ -101,7 +115,13 @@ class Collection:
         return routes
 
     async def _list(self, call: Call) -> Json:
-        return neutron_listing(call, self.plural, await self.read(call, ""))
+        query = call.request.query_params
+        owners = {value for name in OWNER for value in query.getlist(name)}
+        project = owners.pop() if call.admin and len(owners) == 1 else scope(call)
+        found = (_keys(name, fields, query.getlist(name)) for name, fields in {"id": "id", **self.keys}.items())
+        return neutron_listing(
+            call, self.plural, await self.read(call, Wanted(project, "", next(filter(None, found), ())))
+        )
 
     async def _tags(self, call: Call) -> Json:
         return {"tags": (await self.find(call))["tags"]}
@@ -130,6 +150,24 @@ class Collection:
     async def _annotate(self, call: Call, item: Json, notes: Notes) -> None:
         assert self.update is not None
         await call.ask(self.update(*key_of(item), notes=replace(notes, if_revision=_if_revision(call))))
+
+
+def _keys(name: str, fields: str, values: Sequence[str]) -> Keys:
+    """Keys that every item has which passes the filter; none if there are no such keys."""
+    if name == "fixed_ips":
+        terms = [(_ADDRESS_KEYS.get(key), value) for key, _, value in (each.partition("=") for each in values)]
+        found = (tuple((field, value) for key, value in terms if key == field) for field in fields.split())
+        return next(filter(None, found), ())
+    if name == "device_id":
+        values = [*values, *(each.removeprefix(VIP_PREFIX) for each in values)]
+    if fields in ("shared", "external") and not all(each.lower() in ("true", "1") for each in values):
+        return ()
+    return tuple((field, value) for field in fields.split() for value in values)
+
+
+def by_ids(call: Call, item_ids: Iterable[str]) -> Wanted:
+    """The items of these IDs, of which there is at least one."""
+    return Wanted(scope(call), keys=tuple(("id", each) for each in item_ids))
 
 
 def scope(call: Call) -> str:

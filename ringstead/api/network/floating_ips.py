@@ -10,23 +10,37 @@ from ringstead.api.core.routes import Rule
 from ringstead.api.network.collection import (
     NOTES,
     Collection,
+    Wanted,
+    by_ids,
     given_text,
     key_of,
     notes_of,
     owner_of,
-    scope,
     update_notes,
 )
+from ringstead.api.network.ports import PORTS
 from ringstead.api.network.waiting import in_turn
 from scheduler.requests import routers
 from scheduler.requests.answers.neutron import OWNER, floating_ip_view
 
+_PORT_DETAILS: Final = ("name", "network_id", "mac_address", "admin_state_up", "status", "device_id", "device_owner")
+_KEYS: Final = {
+    "floating_ip_address": "name",
+    "port_id": "port_id",
+    "router_id": "router_id",
+    "floating_network_id": "network_id",
+}
 
-async def _read(call: Call, item_id: str) -> list[Json]:
-    return [floating_ip_view(each) for each in await call.ask(routers.ListFloatingIps(scope(call), item_id))]
+
+async def _read(call: Call, wanted: Wanted) -> list[Json]:
+    found = await call.ask(routers.ListFloatingIps(wanted.project, wanted.id, keys=wanted.keys))
+    port_ids = {each.record.port_id for each in found} - {""}
+    ports = await PORTS.read(call, by_ids(call, port_ids)) if port_ids else []
+    details = {port["id"]: {name: port[name] for name in _PORT_DETAILS} for port in ports}
+    return [floating_ip_view(each) | {"port_details": details.get(each.record.port_id)} for each in found]
 
 
-FLOATING_IPS: Final = Collection("floatingip", "FloatingIP", _read, routers.UpdateFloatingIp)
+FLOATING_IPS: Final = Collection("floatingip", "FloatingIP", _read, routers.UpdateFloatingIp, keys=_KEYS)
 routes = FLOATING_IPS.routes()
 
 

@@ -1,6 +1,7 @@
 """Neutron's lists: a filter for every field, tag filters, `fields`, and pages in both directions.
 
-An unknown filter is refused. Ignoring it would give a script that cleans up more than it asked for.
+An unknown filter is refused. Ignoring it would give a script that cleans up more than it asked for. Where no item
+is read, there is none to give, and any filter passes.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ def _matching(call: Call, items: list[Json], no_filters: tuple[str, ...]) -> lis
     query = call.request.query_params
     names = query.keys() - {*_NO_FILTERS, *no_filters}
     for name in names:
-        if items and name not in items[0] and name not in (*_TAG_FILTERS, "changed_since"):
+        if items and name not in (*_TAG_FILTERS, "changed_since") and not any(name in item for item in items):
             raise ApiError(400, f"this list can't be filtered by {short(name)!r}")
     for name in names:
         if name in _TAG_FILTERS:

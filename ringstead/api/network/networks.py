@@ -9,14 +9,15 @@ from ringstead.api.core.call import Call, Json
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.network.collection import (
+    BY_NAME,
     NOTES,
     Collection,
+    Wanted,
     given_flag,
     given_text,
     key_of,
     notes_of,
     owner_of,
-    scope,
     update_notes,
 )
 from ringstead.api.network.released import released_status
@@ -29,11 +30,14 @@ from scheduler.requests.answers.neutron import EXTERNAL, OWNER, PHYSICAL, SEGMEN
 from scheduler.requests.network_batches import CreateNetworks
 
 
-async def _read(call: Call, item_id: str) -> list[Json]:
-    return [network_view(each, call.admin) for each in await call.ask(networks.ListNetworks(scope(call), item_id))]
+async def _read(call: Call, wanted: Wanted) -> list[Json]:
+    found = await call.ask(networks.ListNetworks(*wanted, with_use=False))
+    return [network_view(each, call.admin) for each in found]
 
 
-NETWORKS: Final = Collection("network", "Network", _read, networks.UpdateNetwork)
+NETWORKS: Final = Collection(
+    "network", "Network", _read, networks.UpdateNetwork, keys=BY_NAME | {EXTERNAL: "external", "shared": "shared"}
+)
 routes = NETWORKS.routes()
 
 

@@ -11,6 +11,7 @@ from ringstead.api.core.routes import Rule
 from ringstead.api.network.collection import (
     NOTES,
     Collection,
+    Wanted,
     given_flag,
     given_text,
     key_of,
@@ -26,7 +27,6 @@ from scheduler.requests import ports
 from scheduler.requests.answers.neutron import (
     OWNER,
     PORT_FIXED,
-    VIP_PREFIX,
     has_addresses,
     port_view,
 )
@@ -42,15 +42,9 @@ _SETTINGS: Final = (
 _DEVICE: Final = ("device_id", "device_owner")
 
 
-async def _read(call: Call, item_id: str) -> list[Json]:
-    devices = call.request.query_params.getlist("device_id")
-    is_one = len(devices) == 1 and not item_id and not devices[0].startswith(VIP_PREFIX)  # else the list filters
-    return [
-        port_view(each)
-        for each in await call.ask(
-            ports.ListPorts(scope(call), devices[0] if is_one else "", item_id, or_device=is_one)
-        )
-    ]
+async def _read(call: Call, wanted: Wanted) -> list[Json]:
+    found = await call.ask(ports.ListPorts(wanted.project, id=wanted.id, keys=wanted.keys))
+    return [port_view(each) for each in found]
 
 
 async def ports_of_router(call: Call, router_id: str, port_id: str) -> list[Json]:
@@ -58,7 +52,14 @@ async def ports_of_router(call: Call, router_id: str, port_id: str) -> list[Json
     return [port_view(each) for each in await call.ask(ports.ListPorts(scope(call), router_id, port_id))]
 
 
-PORTS: Final = Collection("port", "Port", _read, ports.UpdatePort)
+_KEYS: Final = {
+    "mac_address": "mac",
+    "device_id": "server_id device_id",
+    "name": "name",
+    "fixed_ips": "address subnet_id",
+    "network_id": "network_id",
+}
+PORTS: Final = Collection("port", "Port", _read, ports.UpdatePort, keys=_KEYS)
 routes = PORTS.routes()
 
 

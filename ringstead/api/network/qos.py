@@ -12,12 +12,12 @@ from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.network.collection import (
     NOTES,
     Collection,
+    Wanted,
     given_flag,
     given_text,
     key_of,
     notes_of,
     owner_of,
-    scope,
     update_notes,
 )
 from scheduler.records.networks import Direction
@@ -55,15 +55,17 @@ def _policy(details: QosPolicyDetails) -> Json:
     return {**common_fields(record), "shared": record.shared, "is_default": record.is_default, "rules": rules}
 
 
-async def _read_policies(call: Call, item_id: str) -> list[Json]:
-    return [_policy(each) for each in await call.ask(qos.ListQosPolicies(scope(call), item_id))]
+async def _read_policies(call: Call, wanted: Wanted) -> list[Json]:
+    return [_policy(each) for each in await call.ask(qos.ListQosPolicies(wanted.project, wanted.id, keys=wanted.keys))]
 
 
-async def _read_limits(call: Call, item_id: str) -> list[Json]:
+async def _read_limits(call: Call, wanted: Wanted) -> list[Json]:
     return list((await POLICIES.find(call))["rules"])
 
 
-POLICIES: Final = Collection("policy", "QosPolicy", _read_policies, qos.UpdateQosPolicy, "qos/policies")
+POLICIES: Final = Collection(
+    "policy", "QosPolicy", _read_policies, qos.UpdateQosPolicy, "qos/policies", {"name": "name", "shared": "shared"}
+)
 LIMITS: Final = Collection(
     "bandwidth_limit_rule", "QosRule", _read_limits, path="qos/policies/{policy}/bandwidth_limit_rules"
 )

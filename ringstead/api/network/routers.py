@@ -15,14 +15,15 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.network.collection import (
+    BY_NAME,
     NOTES,
     Collection,
+    Wanted,
     given_flag,
     given_text,
     key_of,
     notes_of,
     owner_of,
-    scope,
     update_notes,
 )
 from ringstead.api.network.ports import PORTS, ports_of_router, wanted_addresses
@@ -53,11 +54,13 @@ EXTENSIONS: Final = {
 """The extensions of the routers that libvirt hosts run."""
 
 
-async def _read(call: Call, item_id: str) -> list[Json]:
-    return [router_view(each) for each in await call.ask(routers.ListRouters(scope(call), item_id))]
+async def _read(call: Call, wanted: Wanted) -> list[Json]:
+    return [
+        router_view(each) for each in await call.ask(routers.ListRouters(wanted.project, wanted.id, keys=wanted.keys))
+    ]
 
 
-ROUTERS: Final = Collection("router", "Router", _read, routers.UpdateRouter)
+ROUTERS: Final = Collection("router", "Router", _read, routers.UpdateRouter, keys=BY_NAME)
 routes = ROUTERS.routes()
 
 

@@ -11,14 +11,15 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.network.collection import (
+    BY_NAME,
     NOTES,
     Collection,
+    Wanted,
     given_flag,
     given_text,
     key_of,
     notes_of,
     owner_of,
-    scope,
     update_notes,
 )
 from scheduler.drivers.network_plan import ANY
@@ -35,22 +36,28 @@ from scheduler.requests.network_batches import AddRulesToGroups, CreateSecurityG
 _VERSIONS: Final = {"ipv4": 4, "ipv6": 6}
 
 
-async def _read_groups(call: Call, item_id: str) -> list[Json]:
+async def _read_groups(call: Call, wanted: Wanted) -> list[Json]:
     # Every project has a group of this name, and an administrator who names no project means their own.
     own = call.query.text("name", "") == DEFAULT_GROUP and not any(name in call.query for name in (*OWNER, "id"))
-    wanted = groups.ListSecurityGroups(
-        call.project if own else scope(call), default_of="" if item_id else call.project, with_servers=False, id=item_id
-    )
-    return [group_view(each) for each in await call.ask(wanted)]
+    return await _groups(call, wanted._replace(project=call.project) if own else wanted)
 
 
-async def _read_rules(call: Call, item_id: str) -> list[Json]:
-    wanted = groups.ListSecurityGroups(scope(call), "" if item_id else call.project, with_servers=False, rule=item_id)
-    return [rule for group in await call.ask(wanted) for rule in group_view(group)["security_group_rules"]]
+async def _read_rules(call: Call, wanted: Wanted) -> list[Json]:
+    keys = tuple(({"id": "rule", "group_id": "id"}[field], value) for field, value in wanted.keys)
+    found = await _groups(call, Wanted(wanted.project, keys=keys), rule=wanted.id)
+    return [rule for group in found for rule in group["security_group_rules"]]
 
 
-GROUPS: Final = Collection("security_group", "SecurityGroup", _read_groups, groups.UpdateSecurityGroup)
-RULES: Final = Collection("security_group_rule", "SecurityGroupRule", _read_rules)
+async def _groups(call: Call, wanted: Wanted, rule: str = "") -> list[Json]:
+    default_of = "" if wanted.id or rule else call.project
+    request = groups.ListSecurityGroups(wanted.project, default_of, False, wanted.id, rule, wanted.keys)
+    return [group_view(each) for each in await call.ask(request)]
+
+
+GROUPS: Final = Collection("security_group", "SecurityGroup", _read_groups, groups.UpdateSecurityGroup, keys=BY_NAME)
+RULES: Final = Collection(
+    "security_group_rule", "SecurityGroupRule", _read_rules, keys={"security_group_id": "group_id"}
+)
 routes, rule_routes = GROUPS.routes(), RULES.routes()
 
 

@@ -10,12 +10,12 @@ from ringstead.api.core.routes import Rule
 from ringstead.api.network.collection import (
     NOTES,
     Collection,
+    Wanted,
     given_flag,
     given_text,
     key_of,
     notes_of,
     owner_of,
-    scope,
     update_notes,
 )
 from scheduler.networks.operations.subnet_pools import PoolSettings
@@ -39,11 +39,15 @@ def _pool(record: SubnetPoolRecord) -> Json:
     }
 
 
-async def _read(call: Call, item_id: str) -> list[Json]:
-    return [_pool(each) for each in await call.ask(networks.ListSubnetPools(scope(call), item_id))]
+async def _read(call: Call, wanted: Wanted) -> list[Json]:
+    return [
+        _pool(each) for each in await call.ask(networks.ListSubnetPools(wanted.project, wanted.id, keys=wanted.keys))
+    ]
 
 
-SUBNET_POOLS: Final = Collection("subnetpool", "SubnetPool", _read, networks.UpdateSubnetPool)
+SUBNET_POOLS: Final = Collection(
+    "subnetpool", "SubnetPool", _read, networks.UpdateSubnetPool, keys={"name": "name", "shared": "shared"}
+)
 routes = SUBNET_POOLS.routes()
 
 

@@ -8,13 +8,14 @@ from ringstead.api.core.call import Call, Json
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.network.collection import (
+    BY_NAME,
     NOTES,
     Collection,
+    Wanted,
     given_flag,
     given_text,
     key_of,
     notes_of,
-    scope,
     update_notes,
 )
 from ringstead.api.network.networks import NETWORKS
@@ -23,7 +24,7 @@ from ringstead.api.network.subnet_pools import SUBNET_POOLS
 from scheduler.networks.addresses import parse_cidr
 from scheduler.networks.operations.subnets import NewSubnet, SubnetChange, with_ranges
 from scheduler.requests import networks
-from scheduler.requests.answers.neutron import SUBNET_FIXED, owned_by, subnet_view
+from scheduler.requests.answers.neutron import EXTERNAL, SUBNET_FIXED, owned_by, subnet_view
 from scheduler.requests.network_batches import CreateSubnets
 
 _WRITABLE: Final = ("name", "gateway_ip", "allocation_pools", "dns_nameservers", "enable_dhcp", "host_routes")
@@ -41,11 +42,18 @@ def _routes(body: Fields) -> tuple[tuple[str, str], ...]:
     return tuple((each.text("destination"), each.text("nexthop")) for each in body.parts("host_routes"))
 
 
-async def _read(call: Call, item_id: str) -> list[Json]:
-    return [subnet_view(each) for each in await call.ask(networks.ListSubnets(scope(call), item_id))]
+async def _read(call: Call, wanted: Wanted) -> list[Json]:
+    return [subnet_view(each) for each in await call.ask(networks.ListSubnets(*wanted, with_use=False))]
 
 
-SUBNETS: Final = Collection("subnet", "Subnet", _read, networks.UpdateSubnet)
+_KEYS: Final = {
+    "network_id": "network_id",
+    **BY_NAME,
+    "cidr": "cidr",
+    "subnetpool_id": "subnet_pool_id",
+    EXTERNAL: "external",
+}
+SUBNETS: Final = Collection("subnet", "Subnet", _read, networks.UpdateSubnet, keys=_KEYS)
 routes = SUBNETS.routes()
 
 

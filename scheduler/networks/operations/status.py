@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from scheduler.drivers.networking import GuestDisk, GuestFacts, NicFacts, networking_of
@@ -48,10 +48,11 @@ class ServerStatus:
         return [each.partition("/")[0] for c in self.cards for each in (*(c.addresses or c.reported), *c.floating)]
 
 
-def guests_of(pools: Pools) -> dict[str, GuestFacts]:
-    """The guests of all pools by server id, as last seen."""
-    backends = (networking_of(link.hypervisor) for link in pools.links.values())
-    return {key: guest for backend in backends if backend is not None for key, guest in backend.guests().items()}
+def guests_of(pools: Pools, ids: Collection[str] | None = None) -> dict[str, GuestFacts]:
+    """The guests of all pools, or only these, by server id and as last seen."""
+    backends = (networking_of(link.hypervisor) for link in pools.links.values() if ids is None or ids)
+    seen = (backend.guests() for backend in backends if backend is not None)
+    return {key: guests[key] for guests in seen for key in (guests if ids is None else ids) if key in guests}
 
 
 def status_of(layout: Layout, server_id: str, guest: GuestFacts | None, now_s: float | None) -> ServerStatus:

@@ -2,23 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
 from sqlalchemy import Connection
 
 from scheduler import references
 from scheduler.networks import ports
-from scheduler.networks.layout import Port, read_layout, read_router_layout
+from scheduler.networks.layout import Layout, Port, grouped, read_router_layout
 from scheduler.networks.operations import keeper, routers
 from scheduler.networks.operations.notes import annotate
 from scheduler.records import store
 from scheduler.records.balancers import BalancerRecord
-from scheduler.records.networks import FloatingIpRecord, NetworkRecord, PortForwardingRecord
+from scheduler.records.networks import FloatingIpRecord, NetworkRecord
 from scheduler.records.types import ServerRecord
 from scheduler.requests.answers.networks import (
     FloatingIpDetails,
     ForwardingDetails,
+    RouterDetails,
 )
 from scheduler.requests.routers import (
     AttachFloatingIp,
@@ -28,6 +29,7 @@ from scheduler.requests.routers import (
     ListFloatingIps,
     UpdateFloatingIp,
 )
+from scheduler.service.network.lists import candidates
 from scheduler.service.network.routers import router_reader
 from scheduler.service.repeats import applied, repeatable
 from scheduler.service.service import Context, handles
@@ -43,37 +45,50 @@ def _owner(connection: Connection, port: Port) -> tuple[str, str]:
     return f"port {port.record.name or port.record.id}", ""
 
 
+def _details(
+    connection: Connection, records: Sequence[FloatingIpRecord], layout: Layout, router: RouterDetails | None
+) -> Iterator[FloatingIpDetails]:
+    """Floating IPs of one router, or without any."""
+    by_id = {port.record.id: port for port in layout.all_ports()}
+    ordered = sorted((record for _, record in layout.forwardings), key=lambda one: (one.external_min, one.protocol))
+    forwardings = grouped(ordered, lambda one: one.floating_id)
+    for each in records:
+        details = FloatingIpDetails(each, store.get(connection, NetworkRecord, each.network_id).name)
+        if router:
+            leads = ((record, by_id[record.port_id]) for record in forwardings.get(each.id, ()))
+            shown = tuple(
+                ForwardingDetails(one, _owner(connection, port)[0], port.target_of(one)) for one, port in leads
+            )
+            details = replace(details, router=router.record.name, problem=router.problem, forwardings=shown)
+        if router and (port := by_id.get(each.port_id)):
+            server, server_id = _owner(connection, port)
+            details = replace(details, server=server, server_id=server_id, fixed_address=port.target_of(each))
+        yield details
+
+
 @handles(ListFloatingIps)
 async def list_floating_ips(request: ListFloatingIps, context: Context) -> tuple[FloatingIpDetails, ...]:
-    read_routers = router_reader(context)
+    keys = (("router_id", request.router_id),) if request.router_id else request.keys
+
+    def listed(connection: Connection) -> tuple[FloatingIpRecord, ...]:
+        found = candidates(connection, FloatingIpRecord, request.project, request.id, keys)
+        own = (
+            each
+            for each in found
+            if request.project in ("", each.project) and request.router_id in ("", each.router_id)
+        )
+        return context.visible("floating-ip", own)
+
+    router_ids = {each.router_id for each in await context.read(listed)}
+    read_routers = router_reader(context, router_ids - {""})
 
     def read(connection: Connection) -> tuple[FloatingIpDetails, ...]:
         ports.lock(connection)
-        where = {"project": request.project, "id": request.id, "router_id": request.router_id}
-        if not (records := context.visible("floating-ip", store.filtered(connection, FloatingIpRecord, **where))):
-            return ()
-        if request.id or request.router_id:
-            layout = read_router_layout(connection, records[0].router_id, records)
-        else:
-            layout = read_layout(connection)
-        known, found = read_routers(connection, layout), []
-        by_id = {port.record.id: port for port in layout.all_ports()}
-        forwardings: dict[str, list[PortForwardingRecord]] = {}
-        for floating, record in sorted(layout.forwardings, key=lambda pair: (pair[1].external_min, pair[1].protocol)):
-            forwardings.setdefault(floating.id, []).append(record)
-        for each in records:
-            details = FloatingIpDetails(each, store.get(connection, NetworkRecord, each.network_id).name)
-            if router := known.get(each.router_id):
-                leads = ((record, by_id[record.port_id]) for record in forwardings.get(each.id, ()))
-                shown = tuple(
-                    ForwardingDetails(one, _owner(connection, port)[0], port.target_of(one)) for one, port in leads
-                )
-                details = replace(details, router=router.record.name, problem=router.problem, forwardings=shown)
-            if router and (port := by_id.get(each.port_id)):
-                server, server_id = _owner(connection, port)
-                details = replace(details, server=server, server_id=server_id, fixed_address=port.target_of(each))
-            found.append(details)
-        return tuple(found)
+        found: list[FloatingIpDetails] = []
+        for router_id, records in grouped(listed(connection), lambda each: each.router_id).items():
+            layout = read_router_layout(connection, router_id, records)
+            found += _details(connection, records, layout, read_routers(connection, layout).get(router_id))
+        return tuple(sorted(found, key=lambda each: (each.record.name, each.record.id)))
 
     return await context.read(read)
 

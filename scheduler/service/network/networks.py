@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from ipaddress import ip_address
 
@@ -44,6 +44,7 @@ from scheduler.requests.networks import (
     ShowNetworkOffer,
     UpdateNetwork,
 )
+from scheduler.service.network.lists import candidates
 from scheduler.service.repeats import repeatable, task_id_of
 from scheduler.service.service import Context, handles
 from scheduler.tasks.task_data.networks import VlanData
@@ -52,13 +53,16 @@ from scheduler.transactions.display_names import names_for
 from scheduler.transactions.operations import InUse, TransactionContext
 
 
-def _subnets(connection: Connection, network: NetworkRecord) -> tuple[SubnetDetails, ...]:
-    return tuple(
-        subnet_details(connection, network, s) for s in store.all_of(connection, SubnetRecord, network_id=network.id)
-    )
+def _subnets(connection: Connection, network: NetworkRecord, with_use: bool = True) -> tuple[SubnetDetails, ...]:
+    found = store.all_of(connection, SubnetRecord, network_id=network.id)
+    return tuple(subnet_details(connection, network, each, with_use) for each in found)
 
 
-def subnet_details(connection: Connection, network: NetworkRecord, subnet: SubnetRecord) -> SubnetDetails:
+def subnet_details(
+    connection: Connection, network: NetworkRecord, subnet: SubnetRecord, with_use: bool = True
+) -> SubnetDetails:
+    if not with_use:
+        return SubnetDetails(subnet, network.name, 0, 0, "", network.external)
     used = store.all_of(connection, AddressRecord, subnet_id=subnet.id)
     service = next((each.address for each in used if each.owner_id == subnet.id), "")
     reserved = [read_settings(connection).metadata_address] if version_of(subnet) == 4 else []
@@ -67,12 +71,10 @@ def subnet_details(connection: Connection, network: NetworkRecord, subnet: Subne
     return SubnetDetails(subnet, network.name, len(used), free, service, network.external)
 
 
-def visible_networks(
-    context: Context, connection: Connection, project: str, network_id: str = ""
-) -> list[NetworkRecord]:
+def visible_networks(context: Context, project: str, networks: Iterable[NetworkRecord]) -> list[NetworkRecord]:
     return [
         each
-        for each in store.filtered(connection, NetworkRecord, id=network_id)
+        for each in networks
         if each.shared or each.external or (project in ("", each.project) and context.visible("network", [each]))
     ]
 
@@ -242,12 +244,15 @@ async def extend_network(request: ExtendNetwork, context: Context) -> NetworkDet
 @handles(ListNetworks)
 async def list_networks(request: ListNetworks, context: Context) -> tuple[NetworkDetails, ...]:
     problems = _problems(context)
-    return await context.read(
-        lambda c: tuple(
-            NetworkDetails(each, _subnets(c, each), problems=problems.get(each.id, ()))
-            for each in visible_networks(context, c, request.project, request.id)
+
+    def read(connection: Connection) -> tuple[NetworkDetails, ...]:
+        found = candidates(connection, NetworkRecord, request.project, request.id, request.keys)
+        return tuple(
+            NetworkDetails(each, _subnets(connection, each, request.with_use), problems=problems.get(each.id, ()))
+            for each in visible_networks(context, request.project, found)
         )
-    )
+
+    return await context.read(read)
 
 
 def _problems(context: Context) -> Mapping[str, tuple[str, ...]]:

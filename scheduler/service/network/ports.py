@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Container, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final
 
 from sqlalchemy import Connection
 
@@ -34,26 +33,21 @@ from scheduler.records.networks import (
 from scheduler.records.types import ServerRecord
 from scheduler.requests.answers.networks import PortDetails
 from scheduler.requests.ports import CreatePort, DeletePort, ListPorts, UpdatePort
+from scheduler.service.network.lists import candidates
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
 from scheduler.transactions.operations import InUse, TransactionContext
 
-LOOKUPS_MAX: Final = 16
-"""For more ports than this, all addresses are read with one query."""
 
-
-def _details(
-    connection: Connection, records: Sequence[PortRecord], guests: Mapping[str, GuestFacts], running: Container[str]
-) -> tuple[PortDetails, ...]:
+def _details(connection: Connection, records: Sequence[PortRecord]) -> tuple[PortDetails, ...]:
     networks = {each.id: each for each in store.find_all(connection, NetworkRecord, {p.network_id for p in records})}
     routers = {each.id: each for each in store.find_all(connection, RouterRecord, {p.server_id for p in records})}
     servers = store.names_of(connection, ServerRecord, {port.server_id for port in records} - routers.keys())
     balancers = store.names_of(connection, BalancerRecord, {port.server_id for port in records} - servers.keys())
     owners = servers | balancers | {key: router.name for key, router in routers.items()}
     addresses = defaultdict(list)
-    for owner_id in [port.id for port in records] if len(records) <= LOOKUPS_MAX else [""]:
-        for each in store.filtered(connection, AddressRecord, owner_id=owner_id):
-            addresses[each.owner_id].append(each)
+    for each in store.find_by(connection, AddressRecord, "owner_id", [port.id for port in records]):
+        addresses[each.owner_id].append(each)
 
     def protection(port: PortRecord) -> Protection:
         usual = protection_of(port, networks[port.network_id])
@@ -65,9 +59,8 @@ def _details(
         PortDetails(
             port,
             networks[port.network_id],
-            tuple(sorted(addresses[port.id], key=lambda each: ":" in each.address)),
-            port.server_id in running
-            or any(nic.plugged and nic.mac == port.mac for nic in guests.get(port.server_id, GuestFacts()).cards),
+            tuple(sorted(addresses[port.id], key=lambda each: (":" in each.address, each.id))),
+            False,
             routers.get(port.server_id),
             owners.get(port.server_id, ""),
             protection(port),
@@ -79,20 +72,32 @@ def _details(
 
 @handles(ListPorts)
 async def list_ports(request: ListPorts, context: Context) -> tuple[PortDetails, ...]:
-    where = {key: value for key in ("project", "server_id", "id", "network_id") if (value := getattr(request, key))}
-    if not all(value.isprintable() for value in where.values()):
-        return ()
-    pools = context.pools
-    guests, running = guests_of(pools), fabric_status(pools).active
+    devices = ("server_id", "device_id") if request.or_device else ("server_id",)
+    keys = tuple((field, request.server_id) for field in devices if request.server_id)
+    keys = keys or request.keys or ((("network_id", request.network_id),) if request.network_id else ())
+
+    def matches(port: PortRecord) -> bool:
+        device = port.server_id or (port.device_id if request.or_device else "")
+        return (
+            request.project in ("", port.project)
+            and request.network_id in ("", port.network_id)
+            and request.server_id in ("", device)
+        )
 
     def read(connection: Connection) -> tuple[PortDetails, ...]:
         ports.lock(connection)
-        found = store.all_of(connection, PortRecord, **where)
-        if request.or_device and request.server_id:
-            found += store.all_of(connection, PortRecord, **where | {"server_id": "", "device_id": request.server_id})
-        return _details(connection, context.visible("port", found), guests, running)
+        found = candidates(connection, PortRecord, request.project, request.id, keys)
+        return _details(connection, context.visible("port", filter(matches, found)))
 
-    return await context.read(read)
+    found = await context.read(read)
+    running = fabric_status(context.pools).active
+    guests = guests_of(context.pools, {each.record.server_id for each in found} - {""})
+
+    def is_active(port: PortRecord) -> bool:
+        cards = guests.get(port.server_id, GuestFacts()).cards
+        return port.server_id in running or any(nic.plugged and nic.mac == port.mac for nic in cards)
+
+    return tuple(replace(each, active=True) if is_active(each.record) else each for each in found)
 
 
 @handles(CreatePort)

@@ -32,6 +32,7 @@ from scheduler.requests.qos_policies import (
     UpdateBandwidthLimit,
     UpdateQosPolicy,
 )
+from scheduler.service.network.lists import candidates
 from scheduler.service.repeats import applied, part_of, repeatable
 from scheduler.service.service import Context, handles
 from scheduler.transactions.operations import TransactionContext, check_name
@@ -72,7 +73,7 @@ async def list_qos_policies(request: ListQosPolicies, context: Context) -> tuple
     def read(connection: Connection) -> tuple[QosPolicyDetails, ...]:
         return tuple(
             _details(connection, each)
-            for each in store.filtered(connection, QosPolicyRecord, id=request.id)
+            for each in candidates(connection, QosPolicyRecord, request.project, request.id, request.keys)
             if each.shared or (request.project in ("", each.project) and context.visible("qos-policy", [each]))
         )
 

@@ -6,7 +6,7 @@ It is not called active until its agent or its host has confirmed that; `problem
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -23,7 +23,7 @@ from scheduler.lifecycle.servers import change_operations, creation_operations, 
 from scheduler.lifecycle.servers.hardware_choice import is_upgraded
 from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.networks import host_limits, ports, router_config
-from scheduler.networks.layout import Layout, Port, read_layout, read_own_layout, read_router_layout
+from scheduler.networks.layout import Layout, Port, read_own_layout, read_router_layout
 from scheduler.networks.operations import host_routers, hosts, keeper, router_kinds, routers
 from scheduler.networks.operations.fabric import fabric_status, host_count
 from scheduler.networks.operations.notes import annotate, changed
@@ -47,6 +47,7 @@ from scheduler.requests.routers import (
     ShowRouter,
     UpdateRouter,
 )
+from scheduler.service.network.lists import candidates
 from scheduler.service.network.nics import nic_task, pluggable_server, require_fit
 from scheduler.service.repeats import applied, part_of, placed, repeatable, task_id_of
 from scheduler.service.server_details import server_details, with_silence
@@ -79,10 +80,10 @@ def _problems_on_hosts(own: Sequence[Port], router_id: str, host: str, status: F
     return [*status.problems.get(router_id, ()), *(each for each in of_networks if each.startswith(f"host {host}:"))]
 
 
-def router_reader(context: Context) -> Callable[[Connection, Layout], dict[str, RouterDetails]]:
-    """A function that describes a layout's routers, by id. It runs in a thread, so the pools' state is taken here."""
+def router_reader(context: Context, ids: Collection[str]) -> Callable[[Connection, Layout], dict[str, RouterDetails]]:
+    """A function that describes these routers of a layout, by id. It runs in a thread, so the pools' state is taken here."""
     pools = context.pools
-    guests, status = guests_of(pools), fabric_status(pools)
+    guests, status = guests_of(pools, ids), fabric_status(pools)
     host_names = {host.uuid: host.name for pool in context.inventories() for host in pool.hosts}
 
     def on_hosts(layout: Layout, details: RouterDetails) -> RouterDetails:
@@ -116,12 +117,10 @@ def router_reader(context: Context) -> Callable[[Connection, Layout], dict[str, 
     return read
 
 
-async def router_details(context: Context, router_id: str = "") -> dict[str, RouterDetails]:
-    """The routers of all projects, or only this one, by id."""
-    if not router_id.isprintable():
-        return {}
-    read = router_reader(context)
-    return await context.read(lambda c: read(c, read_router_layout(c, router_id) if router_id else read_layout(c)))
+async def _details(context: Context, ids: Sequence[str]) -> list[RouterDetails]:
+    """Those of these routers that still exist."""
+    read = router_reader(context, ids)
+    return await context.read(lambda c: [each for key in ids for each in read(c, read_router_layout(c, key)).values()])
 
 
 async def change_on_hosts(
@@ -360,18 +359,18 @@ async def _update_as_vm(
 
 @handles(ListRouters)
 async def list_routers(request: ListRouters, context: Context) -> tuple[RouterDetails, ...]:
-    known = await router_details(context, request.id)
-    found = [each for each in known.values() if request.project in ("", each.record.project)]
-    return tuple(each for each in found if context.visible("router", [each.record]))
+    found = await context.read(lambda c: candidates(c, RouterRecord, request.project, request.id, request.keys))
+    visible = context.visible("router", (each for each in found if request.project in ("", each.project)))
+    return tuple(await _details(context, [each.id for each in visible]))
 
 
 @handles(ShowRouter)
 async def show_router(request: ShowRouter, context: Context) -> RouterDetails:
     router = await find_router(context, request.name, context.searched(request.project))
     context.require("router", router.name, router.project)
-    if (found := (await router_details(context, router.id)).get(router.id)) is None:
+    if not (found := await _details(context, [router.id])):
         raise store.NoSuchRecord(f"there is no router {router.name!r}")
-    return found
+    return found[0]
 
 
 def _added_subnet(transaction: TransactionContext, port: PortRecord) -> RouterWork:

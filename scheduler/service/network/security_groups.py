@@ -28,6 +28,7 @@ from scheduler.requests.security_groups import (
     ShowSecurityGroup,
     UpdateSecurityGroup,
 )
+from scheduler.service.network.lists import candidates
 from scheduler.service.repeats import applied, each_id, part_of, repeatable
 from scheduler.service.service import Context, handles
 from scheduler.transactions.display_names import displayed
@@ -113,13 +114,10 @@ async def list_security_groups(request: ListSecurityGroups, context: Context) ->
     def read(connection: Connection) -> tuple[SecurityGroupDetails, ...]:
         if request.default_of:
             context.require("security-group", ports.DEFAULT_GROUP, request.default_of)
-            ports.find_group(connection, ports.DEFAULT_GROUP, request.default_of)
-        group_id = request.id
-        if request.rule:
-            if not (rules := store.filtered(connection, RuleRecord, id=request.rule)):
-                return ()
-            group_id = rules[0].group_id
-        groups = store.filtered(connection, SecurityGroupRecord, project=request.project, id=group_id)
+            ports.ensure_default_group(connection, request.default_of)
+        keys = (("rule", request.rule),) if request.rule else request.keys
+        found = candidates(connection, SecurityGroupRecord, request.project, request.id, keys)
+        groups = [each for each in found if request.project in ("", each.project)]
         return tuple(
             _details(connection, each, request.with_servers) for each in context.visible("security-group", groups)
         )

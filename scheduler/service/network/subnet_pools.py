@@ -8,9 +8,9 @@ from scheduler import references
 from scheduler.networks import ports
 from scheduler.networks.operations import subnet_pools
 from scheduler.networks.operations.notes import annotate, changed, check_text
-from scheduler.records import store
 from scheduler.records.networks import SubnetPoolRecord
 from scheduler.requests.networks import CreateSubnetPool, DeleteSubnetPool, ListSubnetPools, UpdateSubnetPool
+from scheduler.service.network.lists import candidates
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
 from scheduler.transactions.operations import TransactionContext
@@ -38,7 +38,7 @@ async def list_subnet_pools(request: ListSubnetPools, context: Context) -> tuple
     def read(connection: Connection) -> tuple[SubnetPoolRecord, ...]:
         return tuple(
             each
-            for each in store.filtered(connection, SubnetPoolRecord, id=request.id)
+            for each in candidates(connection, SubnetPoolRecord, request.project, request.id, request.keys)
             if each.shared or (request.project in ("", each.project) and context.visible("subnet-pool", [each]))
         )
 

@@ -25,6 +25,7 @@ from scheduler.requests.networks import (
     ListSubnets,
     UpdateSubnet,
 )
+from scheduler.service.network.lists import candidates
 from scheduler.service.network.networks import created_subnet, subnet_details, visible_networks
 from scheduler.service.repeats import applied, repeatable
 from scheduler.service.service import Context, handles
@@ -68,12 +69,13 @@ async def _change_subnet(context: Context, change: Callable[[TransactionContext]
 @handles(ListSubnets)
 async def list_subnets(request: ListSubnets, context: Context) -> tuple[SubnetDetails, ...]:
     def read(connection: Connection) -> tuple[SubnetDetails, ...]:
-        found = grouped(store.filtered(connection, SubnetRecord, id=request.id), lambda each: each.network_id)
-        visible = (
-            visible_networks(context, connection, request.project, min(found) if request.id else "") if found else []
-        )
+        records = candidates(connection, SubnetRecord, request.project, request.id, request.keys)
+        found = grouped(records, lambda each: each.network_id)
+        networks = sorted(store.find_all(connection, NetworkRecord, found), key=lambda each: (each.name, each.id))
         return tuple(
-            subnet_details(connection, network, each) for network in visible for each in found.get(network.id, ())
+            subnet_details(connection, network, each, request.with_use)
+            for network in visible_networks(context, request.project, networks)
+            for each in found[network.id]
         )
 
     return await context.read(read)

@@ -6,6 +6,7 @@ steps of SQLite's virtual machine, which also reveal a query that returns one ro
 
 from __future__ import annotations
 
+import itertools
 import json
 import re
 import uuid
@@ -98,3 +99,75 @@ async def test_one_resource_costs_the_same_among_many(tmp_path, monkeypatch):
         if status != few[name][0] or count - few[name][1] >= COPY_COUNT
     ]
     assert not grown, "\n".join(grown)
+
+
+FILTERS = {
+    "networks": ("id", "name"),
+    "subnets": ("id", "name", "network_id"),
+    "subnetpools": ("id", "name"),
+    "ports": ("id", "name", "network_id", "device_id", "mac_address"),
+    "routers": ("id", "name"),
+    "floatingips": ("id", "floating_ip_address", "port_id", "router_id", "floating_network_id"),
+    "security-groups": ("id", "name"),
+    "security-group-rules": ("id", "security_group_id"),
+    "qos/policies": ("id", "name"),
+}
+
+
+def copy_to_another_project(connection: Connection) -> None:
+    """The copies are in the project `blue`, and none of them is offered to others."""
+    tables = [table for table in store.TABLES.values() if "project" in table.c and table.name not in NOT_COPIED]
+    old = {table: list(connection.scalars(table.select().with_only_columns(table.c.id))) for table in tables}
+    copy_resources(connection)
+    for table, ids in old.items():
+        closed = {flag: False for flag in ("shared", "external") if flag in table.c}
+        connection.execute(table.update().where(table.c.id.not_in(ids)).values(project="blue", **closed))
+
+
+@pytest.mark.parametrize("grow", [copy_resources, copy_to_another_project])
+async def test_filtered_network_lists_cost_the_same_among_many(tmp_path, monkeypatch, grow):
+    """For members and administrators. They have the items of the whole list that match, in its order."""
+    allow_balancers(monkeypatch)
+    async with served_api(tmp_path) as api:
+        member, admin = await api.user("red", "member"), await api.user("red", "admin", admin=True)
+        await furnish(api, member)
+        controller, database = api.cloud.controller, api.cloud.controller.tools.database
+
+        async def listed(client, query):
+            answer = await client.get(f"/network/v2.0/{query}")
+            assert answer.status_code == 200, answer.text
+            return next(iter(answer.json().values()))
+
+        port, *_ = await listed(member, "ports")
+        await member.put(f"/network/v2.0/ports/{port['id']}", json={"port": {"name": "front"}})
+        controller._nursery.cancel_scope.cancel()  # its periodic jobs would be counted too
+        await api.stacks.crash()
+        expected = {f"ports?fixed_ips=subnet_id={port['fixed_ips'][0]['subnet_id']}": None}
+        for path, names in FILTERS.items():
+            items = await listed(member, path)
+            assert items, path
+            for name, value in ((name, item[name]) for name in names for item in items if item[name]):
+                expected[f"{path}?{name}={value}"] = [each["id"] for each in items if each[name] == value]
+            if grow is copy_to_another_project:
+                expected[f"{path}?project_id=red"] = [each["id"] for each in items if each["project_id"] == "red"]
+        if grow is copy_to_another_project:
+            expected |= {"networks?router:external=true": None, "subnets?router:external=true": None}
+        steps = []
+        await database.transact(
+            lambda c: c.connection.driver_connection.set_progress_handler(lambda: steps.append(1), 1)
+        )
+
+        async def costs() -> dict[tuple[str, bool], int]:
+            found = {}
+            for (query, ids), client in itertools.product(expected.items(), (member, admin)):
+                database._results.clear()
+                steps.clear()
+                shown = [each["id"] for each in await listed(client, query)]
+                assert shown == ids if ids else shown, query
+                found[query, client is admin] = len(steps)
+            return found
+
+        few = await costs()
+        await database.transact(grow)
+        many = await costs()
+    assert {key: (few[key], count) for key, count in many.items() if count - few[key] >= COPY_COUNT} == {}

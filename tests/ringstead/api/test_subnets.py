@@ -22,6 +22,7 @@ from tests.ringstead.api.test_routers import (  # noqa: F401 (fixtures)
     add_external,
     api,
     connect,
+    edge,
     hosts,
     message,
     planned,
@@ -88,9 +89,14 @@ async def test_a_router_gets_its_gateway_before_the_subnet(api, hosts, monkeypat
     router = await neutron.create("router", **bare)
     assert router[GATEWAY] == bare[GATEWAY] | {"enable_snat": True, "external_fixed_ips": []}
     subnet = await root.create("subnet", **bare[GATEWAY], **HOSTED, enable_dhcp=False)
-    edge, networks = planned(hosts), hosts[0].plan.networks
-    assert (edge.outside.addresses, edge.routes) == (("198.51.100.9/29",), (Route("0.0.0.0/0", "192.0.2.254"),))
-    assert routing.next_hop(networks, edge.interfaces, edge.routes, "203.0.113.1").address == "192.0.2.254"
+    router_plan, networks = planned(hosts), hosts[0].plan.networks
+    assert (router_plan.outside.addresses, router_plan.routes) == (
+        ("198.51.100.9/29",),
+        (Route("0.0.0.0/0", "192.0.2.254"),),
+    )
+    assert (
+        routing.next_hop(networks, router_plan.interfaces, router_plan.routes, "203.0.113.1").address == "192.0.2.254"
+    )
     hiding = await new_subnet(neutron, cidr="192.0.2.0/24")
     assert subnet["gateway_ip"] in message(await connect(neutron, router["id"], status=400, subnet_id=hiding["id"]))
 
@@ -146,3 +152,36 @@ async def test_small_answers_are_as_neutrons(api):
     assert await neutron.send("GET", "agents", 200) == {"agents": []}
     group = await neutron.create("security_group", name="web")
     await neutron.update("security_group", group["id"], 409, name="default")
+
+
+async def test_a_floating_ip_shows_its_port(api):
+    """`port_details` has the port's own values, and is null without one."""
+    neutron, _, network, _ = await edge(api)
+    port = await neutron.create("port", network_id=network, name="front")
+    floating = await neutron.create("floatingip", floating_network_id=api.public, port_id=port["id"])
+    names = ("name", "network_id", "mac_address", "admin_state_up", "status", "device_id", "device_owner")
+    assert floating["port_details"] == {name: port[name] for name in names}
+    assert (await neutron.update("floatingip", floating["id"], port_id=None))["port_details"] is None
+
+
+async def test_no_filter_lists_another_projects_resources(api):
+    """Filters find records by an index, whoever owns them. Shared and external ones are listed for all."""
+    neutron, router, network, subnet = await edge(api)
+    port = await neutron.create("port", network_id=network)
+    floating = await neutron.create("floatingip", floating_network_id=api.public, port_id=port["id"])
+    group, other = port["security_groups"][0], Neutron(await api.user("blue"))
+    for query in (
+        f"networks?id={network}",
+        f"subnets?network_id={network}",
+        f"ports?device_id={router}",
+        f"ports?fixed_ips=subnet_id={subnet}",
+        f"ports?project_id={port['project_id']}",
+        f"routers?id={router}",
+        f"floatingips?id={floating['id']}",
+        f"security-groups?id={group}",
+        f"security-group-rules?security_group_id={group}",
+    ):
+        assert all((await neutron.send("GET", query)).values()), query
+        assert not any((await other.send("GET", query)).values()), query
+    for query in ("networks?name=public", "networks?router:external=true", "subnets?name=public0", "subnets"):
+        assert all((await other.send("GET", query)).values()), query

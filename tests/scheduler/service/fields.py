@@ -50,6 +50,8 @@ PLAIN = """
     StorageSpec.name StorageSpec.hosts path target initiator ceph_pool StorageSpec.user StorageChange.user secret
     access_ipv4 access_ipv6 reservation_id password for_project
     more_ranges prefixes device_id device_owner
+    ListNetworks.keys ListSubnets.keys ListSubnetPools.keys ListPorts.keys ListRouters.keys ListFloatingIps.keys
+    ListSecurityGroups.keys ListQosPolicies.keys
     routes ChangeRoutes.added ChangeRoutes.removed
     allow_ports revoke_ports
     keep_volumes spread_key NewServer.replaces planned_group

@@ -140,6 +140,7 @@ FLOATING_IP = {
     "port_id": ID_OR_NONE,
     "router_id": ID_OR_NONE,
     "port_forwardings": [FORWARDING],
+    "port_details": dict | None,
 }
 LIMIT = {
     "id": UUID,
