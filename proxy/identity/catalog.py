@@ -41,6 +41,7 @@ class Service:
     name: str = ""
     description: str = ""
     enabled: bool = True
+    attributes: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +56,7 @@ class Endpoint:
     name: str = ""
     description: str = ""
     enabled: bool = True
+    attributes: str = ""
 
     def url_for(self, project: str, user_id: str) -> str | None:
         """The URL with its variables filled in; None if it needs a project and there is none."""
@@ -71,6 +73,7 @@ class Region:
     id: str
     description: str = ""
     parent_region_id: str = ""
+    attributes: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
+from proxy.identity.attributes import with_changes
 from proxy.identity.identity import Identity
 from proxy.identity.profiles import BUILT_IN_ROLES, ProjectRole
 from proxy.identity.registry import CustomRole, Registry
@@ -28,14 +29,14 @@ class CustomRoles:
     def __init__(self, identity: Identity) -> None:
         self._identity = identity
 
-    async def create(self, name: str, description: str = "") -> CustomRole:
+    async def create(self, name: str, description: str = "", **details: Any) -> CustomRole:
         """Create a role that implies no other."""
-        role = CustomRole(self._identity.random_bytes(16).hex(), name, description)
+        role = with_changes(CustomRole(self._identity.random_bytes(16).hex(), name, description), details)
         return await self._save(role.id, lambda _: role)
 
     async def update(self, role_id: str, /, **changes: Any) -> CustomRole:
-        """Change `name` or `description`."""
-        return await self._save(role_id, lambda registry: replace(_custom(registry, role_id), **changes))
+        """Change `name`, `description` or `attributes`."""
+        return await self._save(role_id, lambda registry: with_changes(_custom(registry, role_id), changes))
 
     async def set_implied(self, role_id: str, implied_id: str, *, present: bool) -> None:
         """Let the holders of one role have another too, or no longer."""

@@ -42,6 +42,7 @@ import trio
 from proxy.identity.access_keys import AccessKey, KeyLimits
 from proxy.identity.directory import Directory, IamUser
 from proxy.identity.directory_store import read_directory
+from proxy.identity.indexes import Indexes
 from proxy.identity.owned_ids import owner_of
 from proxy.identity.passwords import PASSWORD_WAITERS_MAX, FailureLimiter, Passwords
 from proxy.identity.principals import narrowed_session, restricted, role_session
@@ -80,7 +81,7 @@ from proxy.identity.users import (
     without_key,
 )
 from proxy.store.cache import STALE_S, Cache, remember
-from proxy.store.data_format import has_format_3
+from proxy.store.data_format import has_format_3, has_format_4
 from proxy.store.encryption.sealing import Sealer, SecretUnreadable
 from proxy.store.model import Unavailable
 
@@ -129,6 +130,7 @@ class Identity:
     ) -> None:
         self.store = store
         self.users = UserStore(store)
+        self.indexes = Indexes()
         self.clock = clock
         self._monotonic = monotonic
         self.random_bytes = random_bytes
@@ -396,6 +398,11 @@ class Identity:
     def require_format_3(self, features: str) -> None:
         """Raises InvalidUser while some machine of the cluster may take a record with these features for damaged."""
         if not has_format_3(self.store.cluster):
+            raise InvalidUser(f"{features} work once all nodes are upgraded (ringstead upgrade finish)")
+
+    def require_format_4(self, features: str) -> None:
+        """Like `require_format_3`, for what release 0.3 does not know."""
+        if not has_format_4(self.store.cluster):
             raise InvalidUser(f"{features} work once all nodes are upgraded (ringstead upgrade finish)")
 
     def can_fence(self) -> bool:

@@ -8,12 +8,13 @@ a renaming that name stays reserved.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
+from proxy.identity.attributes import with_changes
 from proxy.identity.identity import Identity
 from proxy.identity.logins import new_credential_id
 from proxy.identity.profiles import (
@@ -136,13 +137,15 @@ class Members:
     async def update_user(
         self, user_id: str, *, email: str | None = None, password: str | None = None, **changes: Any
     ) -> UserRecord:
-        """Also changes `name`, `description`, `default_project` and `enabled`.
+        """Also changes `name`, `description`, `default_project`, `enabled` and `attributes`.
 
         Disabling and a new password end all tokens. If one value is refused, nothing changes.
         """
         name = changes.pop("name", None)
         check_text(email or "", "email")
         await self._check(changes.get("description", ""), changes.get("default_project", ""))
+        if "attributes" in changes:
+            with_changes((await self.user(user_id)).profile, changes)
         if password is not None:
             await self.user(user_id)
             check_password(password)
@@ -155,7 +158,7 @@ class Members:
         def change(record: UserRecord) -> UserRecord:
             user = record.user if email is None else replace(record.user, email=email)
             user = user if changes.get("enabled", True) else replace(user, stamp=stamp)
-            return with_profile(replace(record, user=user), **changes)
+            return with_profile(replace(record, user=user, stored_profile=with_changes(record.profile, changes)))
 
         return await self._identity.change_profile(user_id, change)
 
@@ -184,14 +187,18 @@ class Members:
                 lambda old: _with_user_name(old, deleted, deleted.name) if old.user_names.get(user_id) == seen else old
             )
 
-    async def create_group(self, name: str, description: str = "", domain: str = DEFAULT_DOMAIN) -> Group:
+    async def create_group(
+        self, name: str, description: str = "", domain: str = DEFAULT_DOMAIN, **details: Any
+    ) -> Group:
         """Create a group. One in the domain `ldap` has the members of the LDAP group whose DN or `cn` is its name."""
         key = self._identity.random_bytes(16).hex()
-        return await self._save(key, lambda registry: Group(key, name, description, registry.domain(domain).id))
+        return await self._save(
+            key, lambda registry: with_changes(Group(key, name, description, registry.domain(domain).id), details)
+        )
 
     async def update_group(self, group_id: str, /, **changes: Any) -> Group:
-        """Change `name` or `description`."""
-        return await self._save(group_id, lambda registry: replace(registry.group(group_id), **changes))
+        """Change `name`, `description` or `attributes`."""
+        return await self._save(group_id, lambda registry: with_changes(registry.group(group_id), changes))
 
     async def _save(self, group_id: str, make: Callable[[Registry], Group]) -> Group:
         def change(registry: Registry) -> Registry:
@@ -294,14 +301,8 @@ class Members:
         ]
 
     async def all_grants(self, *, effective: bool = False) -> list[AnyGrant]:
-        """All assignments, by scope. With `effective`, those of a group are listed for each of its members."""
-        records, registry = await self._identity.users.all(), await self._identity.registry(fresh=True)
-        found = [AnyGrant(*one, record) for record in records for one in given_to(record.profile, registry)]
-        for group in registry.groups.values():
-            members = [record for record in records if group.id in record.profile.groups]
-            holders: list[UserRecord | None] = [*members] if effective else [None]
-            found += [AnyGrant(*one, record, group) for one in given_to(group, registry) for record in holders]
-        return sorted(found, key=lambda grant: grant.scope)
+        """`grants_in` the current users and registry."""
+        return grants_in(await self._identity.users.all(), await self._identity.registry(fresh=True), effective)
 
     async def create_credential(
         self, user: User, name: str, role: ProjectRole | None = None, secret: str | None = None, **details: Any
@@ -347,6 +348,19 @@ class Members:
             return with_profile(record, credentials=_toggled(record.profile.credentials, found, False, absent))
 
         await self._identity.change_profile(user_id, remove)
+
+
+def grants_in(records: Sequence[UserRecord], registry: Registry, effective: bool) -> list[AnyGrant]:
+    """All assignments, by scope. With `effective`, those of a group are listed for each of its members."""
+    found = [AnyGrant(*one, record) for record in records for one in given_to(record.profile, registry)]
+    members: dict[str, list[UserRecord | None]] = {}
+    for record in records:
+        for key in record.profile.groups:
+            members.setdefault(key, []).append(record)
+    for group in registry.groups.values():
+        holders = members.get(group.id, []) if effective else [None]
+        found += [AnyGrant(*one, record, group) for one in given_to(group, registry) for record in holders]
+    return sorted(found, key=lambda grant: grant.scope)
 
 
 def given_to(holder: Profile | Group, registry: Registry) -> list[tuple[str, str]]:

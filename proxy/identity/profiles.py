@@ -160,6 +160,7 @@ class Profile:
     """Those that this user has given."""
     fences: Mapping[str, str] = field(default_factory=dict, hash=False, repr=False)
     """Fencing tokens, by project. They give no right; see `project_roles`."""
+    attributes: str = ""
 
     @classmethod
     def of_owner(cls, project: str, admin: bool) -> Profile:
@@ -197,7 +198,7 @@ class Profile:
 
 def encode_profile(profile: Profile) -> dict[str, Any]:
     """A profile for JSON."""
-    stored = without_empty(asdict(profile), "extra", "trusts", "fences")
+    stored = without_empty(asdict(profile), "extra", "trusts", "fences", "attributes")
     return stored | {"credentials": [without_empty(one, "custom_roles") for one in stored["credentials"]]}
 
 

@@ -14,12 +14,13 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
+from proxy.identity.attributes import with_changes
 from proxy.identity.directory_store import read_directory
 from proxy.identity.identity import Identity
 from proxy.identity.profiles import DEFAULT_DOMAIN, DEFAULT_PROJECT, LDAP_DOMAIN
@@ -27,6 +28,7 @@ from proxy.identity.project_roles import Change, take
 from proxy.identity.registry import Domain, Project, Registry
 from proxy.identity.users import (
     Conflict,
+    Forbidden,
     InvalidUser,
     NotFound,
     UnknownUser,
@@ -45,10 +47,12 @@ from proxy.store.names import SERVICE_PREFIX, accounts_of
 from proxy.store.records.stored import StoredRecords
 
 TAGS_MAX: Final = 80
+NAME_CHARS_MAX: Final = 64
+"""For new names of projects and domains, as in Keystone. Longer ones that exist keep working."""
 
 
 class Projects:
-    """Methods raise NotFound, Conflict, InvalidUser and Unavailable."""
+    """Methods raise NotFound, Conflict, Forbidden, InvalidUser and Unavailable."""
 
     def __init__(self, identity: Identity) -> None:
         self._identity = identity
@@ -56,9 +60,7 @@ class Projects:
     async def all(self) -> list[Project]:
         """All projects, by name."""
         registry = await self._identity.registry(fresh=True)
-        records = await self._identity.users.all()
-        names = {one.project for record in records for one in record.profile.assignments}
-        return [registry.project(name) for name in sorted(names.union(registry.projects, [DEFAULT_PROJECT]))]
+        return projects_in(await self._identity.users.all(), registry)
 
     async def get(self, name: str) -> Project:
         if not await self._identity.users.has_project(name):
@@ -80,12 +82,12 @@ class Projects:
         return (await self._change(add)).project(project.name)
 
     async def update(self, name: str, **changes: Any) -> Project:
-        """Change `description`, `enabled` or `tags`, and rename it to `new_name`. If one is refused, nothing changes.
+        """Change `description`, `enabled`, `tags` or `attributes`, and rename it to `new_name`.
 
-        Enabling a project cancels its unfinished deletion.
+        If one is refused, nothing changes. Enabling a project cancels its unfinished deletion.
         """
         new_name = changes.pop("new_name", None)
-        _check(replace(await self.get(name), **changes))
+        _check(with_changes(await self.get(name), changes))
         project = await self.register(name)
         if new_name is not None:
             await self._rename(project, new_name)
@@ -115,7 +117,8 @@ class Projects:
             return listed
         if project_id == DEFAULT_PROJECT:
             raise Conflict(f"the project {project_id} is built in and can't be renamed")
-        _check_new_name(name)
+        if name != project_id:
+            _check_new_name(name)
         self._identity.require_format_3("new names of projects")
         exists = await self._identity.users.has_project(name)
 
@@ -235,10 +238,10 @@ class Projects:
                 with suppress(UnknownUser):
                     await take(self._identity, record.user.full_name, check_absent, partial(_without_project, name))
 
-    async def create_domain(self, name: str, description: str = "", enabled: bool = True) -> Domain:
+    async def create_domain(self, name: str, description: str = "", enabled: bool = True, **details: Any) -> Domain:
         """Create a domain. The one named `ldap` gets its users from the LDAP server."""
         domain_id = LDAP_DOMAIN if name.lower() == LDAP_DOMAIN else self._identity.random_bytes(8).hex()
-        domain = Domain(domain_id, name, description, enabled)
+        domain = with_changes(Domain(domain_id, name, description, enabled), details)
 
         def add(registry: Registry) -> Registry:
             if domain.id in registry.domains:
@@ -249,8 +252,8 @@ class Projects:
         return domain
 
     async def update_domain(self, domain_id: str, /, **changes: Any) -> Domain:
-        """Change `name`, `description` or `enabled`."""
-        registry = await self._change(lambda old: _with_domain(old, replace(old.domain(domain_id), **changes)))
+        """Change `name`, `description`, `enabled` or `attributes`."""
+        registry = await self._change(lambda old: _with_domain(old, with_changes(old.domain(domain_id), changes)))
         return registry.domain(domain_id)
 
     async def delete_domain(self, domain_id: str) -> None:
@@ -260,7 +263,7 @@ class Projects:
         def remove(registry: Registry) -> Registry:
             domain = registry.domain(domain_id)
             if domain.enabled:
-                raise Conflict(f"domain {domain.name} is enabled; disable it first")
+                raise Forbidden(f"domain {domain.name} is enabled; disable it first")
             used = {one.domain for one in registry.projects.values()} | {one.domain for one in registry.groups.values()}
             if domain.id in used | of_users:
                 raise Conflict(f"domain {domain.name} still has users, groups or projects; delete them first")
@@ -289,8 +292,14 @@ class Projects:
                     await self._identity.change_profile(name, change)
 
 
+def projects_in(records: Iterable[UserRecord], registry: Registry) -> list[Project]:
+    """The projects that are listed or exist through these users, by name."""
+    names = {one.project for record in records for one in record.profile.assignments}
+    return [registry.project(name) for name in sorted(names.union(registry.projects, [DEFAULT_PROJECT]))]
+
+
 def _updated(listed: Project, changes: dict[str, Any], registry: Registry) -> Registry:
-    project = replace(registry.current(listed), **changes)
+    project = with_changes(registry.current(listed), changes)
     if project.deleting and changes.get("enabled"):  # the new generation stops a deletion that is still running
         registry = replace(registry, deletion_count=registry.deletion_count + 1)
         project = replace(project, deleting=False, generation=registry.deletion_count)
@@ -333,6 +342,8 @@ def _with(registry: Registry, project: Project) -> Registry:
 
 def _with_domain(registry: Registry, domain: Domain) -> Registry:
     check_label(domain.name, "domain name")
+    if domain.id not in registry.domains or registry.domains[domain.id].name != domain.name:
+        _check_length(domain.name, "domain")
     check_text(domain.description, "description")
     if domain.id == DEFAULT_DOMAIN and (domain.name != "Default" or not domain.enabled):
         raise Conflict("the default domain can't be renamed or disabled")
@@ -343,7 +354,13 @@ def _with_domain(registry: Registry, domain: Domain) -> Registry:
     return replace(registry, domains={**registry.domains, domain.id: domain})
 
 
+def _check_length(name: str, noun: str) -> None:
+    if len(name) > NAME_CHARS_MAX:
+        raise InvalidUser(f"a {noun}'s name has at most {NAME_CHARS_MAX} characters; choose a shorter one")
+
+
 def _check_new_name(name: str) -> None:
+    _check_length(name, "project")
     check_name(name, "project")
     if name.startswith(domain_home("")):
         raise InvalidUser("a project's name can't begin with @")

@@ -47,6 +47,7 @@ class Domain:
     name: str
     description: str = ""
     enabled: bool = True
+    attributes: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +65,7 @@ class Project:
     """The registry's `deletion_count` when it was listed. A later project of this name has a higher one."""
     deleting: bool = False
     """Its deletion has begun. Only a new generation clears this."""
+    attributes: str = ""
 
     def check_not_deleting(self) -> None:
         """Raises Conflict if nothing may be granted in it any more."""
@@ -98,6 +100,7 @@ class Group:
     domain: str = DEFAULT_DOMAIN
     assignments: tuple[Assignment, ...] = ()
     extra: tuple[ExtraAssignment, ...] = ()
+    attributes: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +112,7 @@ class CustomRole:
     description: str = ""
     implies: tuple[str, ...] = ()
     """IDs of the roles that its holders have too."""
+    attributes: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,6 +174,8 @@ class Registry:
 
     def role_named(self, id_or_name: str) -> str | None:
         """The ID of the role with this ID, or with this name in any case."""
+        if id_or_name in self.roles:
+            return id_or_name
         wanted = id_or_name.lower()
         return next(
             (key for key in (*BUILT_IN_ROLES, *self.roles) if wanted in (key, self.role_name(key).lower())), None
@@ -254,7 +260,8 @@ class RegistryStore:
 
 
 def _encode(registry: Registry) -> bytes:
-    stored = without_empty(asdict(registry), "roles", "user_names", "deletion_count")
+    whole = asdict(registry, dict_factory=lambda fields: without_empty(dict(fields), "attributes"))
+    stored = without_empty(whole, "roles", "user_names", "deletion_count")
     stored["projects"] = {
         key: without_empty(one, "renamed_to", "generation", "deleting") for key, one in stored["projects"].items()
     }
@@ -265,6 +272,7 @@ def _encode(registry: Registry) -> bytes:
         stored.keys() > {"domains", "projects", "groups"}
         or any(one.renamed_to or one.deleting for one in registry.projects.values())
         or any(one.extra for one in registry.groups.values())
+        or any("attributes" in one for kind in ("domains", "projects", "groups") for one in stored[kind].values())
     )
     return json.dumps({"version": 2 if is_newer else 1, **stored}).encode()
 

@@ -15,7 +15,7 @@ Invariant: internal containers (names that begin with NUL) of a reserved account
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -71,6 +71,7 @@ class UserStore:
         self._records = store.records
         self._listed: dict[str, UserRecord] = {}
         """What `all` has read. An entry is used only while the listing shows its etag."""
+        self._snapshot: tuple[bytes, Sequence[UserRecord]] = (b"", ())
         self.registry = RegistryStore(store)
 
     async def prepare(self) -> None:
@@ -132,6 +133,15 @@ class UserStore:
         if changed := [name for name in etags if name not in found]:
             await for_each(changed, read, min(len(changed), _READS_AT_ONCE))
         return [found[name] for name in etags if name in found]
+
+    async def snapshot(self) -> Sequence[UserRecord]:
+        """`all`, as the same object while no user changes. That costs one read, however many there are."""
+        digest = await self._records.digest(ACCOUNT, USERS)  # first, so that the records are at least as new
+        known, records = self._snapshot
+        if not digest or digest != known:
+            records = await self.all()
+            self._snapshot = digest, records
+        return records
 
     async def namesakes(self, name: str, domain: str) -> list[UserRecord]:
         """The users of a domain who have this name, or had it first and so still have it in their ID."""

@@ -28,10 +28,12 @@ from typing import Final
 
 from proxy.store.cache import Outdated, remember
 from proxy.store.entry import object_info, pack_meta, row_payload
+from proxy.store.listings.catalogs import catalogs_in
 from proxy.store.listings.containers import Containers
 from proxy.store.listings.late_rows import LateRows
+from proxy.store.listings.pending.entries import has_pending
 from proxy.store.model import InsufficientStorage, ListedObject, ListQuery, NoSuchContainer, Overwritten, Unavailable
-from proxy.store.names import ObjectName
+from proxy.store.names import CONTAINER, ObjectName, container_key
 from proxy.store.records.ballots import Ballots, RecordChanged
 from proxy.store.replicas.locking import Hold, try_hold
 from proxy.store.replicas.newest import Version, choose, find_version
@@ -39,7 +41,16 @@ from proxy.store.replicas.quorum import read, shortage
 from proxy.store.replicas.upload import Upload
 from proxy.store.streams import EMPTY_BODY, VersionStream, looked_up_again, read_all
 from storage_node.wire.client import PutBlobHeader
-from storage_node.wire.operations import SMALL_BYTES_MAX, DeleteObject, Found, GetObject, ObjectEntry, PutObject, Status
+from storage_node.wire.operations import (
+    SMALL_BYTES_MAX,
+    DeleteObject,
+    Found,
+    GetCatalog,
+    GetObject,
+    ObjectEntry,
+    PutObject,
+    Status,
+)
 
 JSON: Final = "application/json"
 BYTES: Final = "application/octet-stream"
@@ -140,6 +151,16 @@ class StoredRecords:
             if not page.truncated:
                 return found
             query = replace(query, marker=page.next_marker)
+
+    async def digest(self, account: str, container: bytes) -> bytes:
+        """A value that every acknowledged change of `etags` changes. Empty while no majority agrees on one."""
+        key = container_key(account, container)
+        placement = self._cluster.place(key)
+        answers, degraded = await read(self._cluster, placement, lambda _: GetCatalog(CONTAINER, placement.hash, key))
+        found = catalogs_in(answers)
+        digests = {catalog.digest for catalog in found}
+        is_agreed = len(digests) == 1 and len(found) == len(answers) and not (degraded or has_pending(key, found))
+        return digests.pop() if is_agreed else b""
 
     async def _confirm(self, name: ObjectName, version: Version, known_etag: str, final: bool) -> Record:
         """The record of that version, once no later read can miss it."""

@@ -122,6 +122,8 @@ class Api:
     """What preceded `OpenStack-API-Version`, up to its last word: `X-OpenStack-Nova-API`."""
     states_range: bool = False
     """Every answer names the lowest and the highest microversion, and public routes have one too, as in Ironic."""
+    trailing_slash: bool = False
+    """Every path may also end in a slash, as in Keystone."""
 
     @property
     def routes(self) -> list[Route]:
@@ -147,6 +149,8 @@ class Api:
 
         yield endpoint(f"/{self.name}", by_path.get("/", {}))
         inner = [endpoint(path, routes) for path, routes in by_path.items()]
+        if self.trailing_slash:
+            inner += [endpoint(f"{path}/", routes) for path, routes in by_path.items() if not path.endswith("/")]
         if self.old_prefix:
             old, new = self.old_prefix
             repeated = {old + path.removeprefix(new): path for path in by_path if path.startswith(f"{new}/")}

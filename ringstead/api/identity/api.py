@@ -5,4 +5,4 @@ from __future__ import annotations
 from ringstead.api.core.discovery import routes_beside
 from ringstead.api.core.routes import Api, Routes
 
-API = Api("identity", routes_beside(__name__, Routes))
+API = Api("identity", routes_beside(__name__, Routes), trailing_slash=True)

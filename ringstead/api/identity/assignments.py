@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
-from proxy.identity.members import AnyGrant, Members, given_to
+from proxy.identity.members import AnyGrant, Members, given_to, grants_in
 from proxy.identity.profiles import SYSTEM, Profile
 from proxy.identity.projects import Projects
 from proxy.identity.registry import Group, Registry
@@ -16,6 +17,7 @@ from ringstead.api.identity.forms import (
     collection,
     is_set,
     link,
+    narrowed,
     project_reference,
     reference,
     role_id_of,
@@ -85,8 +87,15 @@ async def list_system_scopes(call: Call) -> Json:
 @routes.get("/role_assignments", Rule.ADMIN)
 async def list_assignments(call: Call) -> Json:
     identity, effective = call.backend.identity, is_set(call, "effective")
-    grants = await Members(identity).all_grants(effective=effective)
-    registry = await identity.registry()
+    records, registry = await identity.users.snapshot(), await identity.registry(fresh=True)
+    filters = {
+        "user.id": lambda one: [one.user.user.full_name] if one.user else [],
+        "group.id": lambda one: [one.group.id] if one.group else [],
+        "scope.project.id": lambda one: [one.scope],
+        "role.id": lambda one: registry.included([one.role_id]),
+    }
+    everything = partial(grants_in, records, registry, effective)
+    grants = narrowed(call, ("grants", effective), (records, registry), everything, filters)
     shown = (
         _grant(call, registry, grant, role_id)
         for grant in grants

@@ -115,18 +115,38 @@ def _place(endpoint: stored.Endpoint) -> Json:
 
 def shown_service(call: Call, one: stored.Service) -> Json:
     return entity(
-        call, "services", one.id, type=one.type, name=one.name, description=one.description, enabled=one.enabled
+        call,
+        "services",
+        one.id,
+        one.attributes,
+        type=one.type,
+        name=one.name,
+        description=one.description,
+        enabled=one.enabled,
     )
 
 
 def shown_endpoint(call: Call, one: stored.Endpoint) -> Json:
     optional = {name: text for name, text in (("name", one.name), ("description", one.description)) if text}
     fields = {"service_id": one.service_id, "url": one.url, "enabled": one.enabled}
-    return entity(call, "endpoints", one.id, **_place(one), **fields, **optional)
+    return entity(call, "endpoints", one.id, one.attributes, **_place(one), **fields, **optional)
 
 
 def shown_region(call: Call, one: stored.Region) -> Json:
-    return entity(call, "regions", one.id, description=one.description, parent_region_id=one.parent_region_id or None)
+    return entity(
+        call,
+        "regions",
+        one.id,
+        one.attributes,
+        description=one.description,
+        parent_region_id=one.parent_region_id or None,
+    )
+
+
+def _may_pass(call: Call, entry: object, *filters: str) -> bool:
+    """The catalog is small, and needs no index. It is enough to render only the entries that a list may have."""
+    query = call.request.query_params
+    return all(name not in query or getattr(entry, name) in query.getlist(name) for name in filters)
 
 
 @routes.get("/v3/auth/catalog", Rule.READER)
@@ -137,7 +157,8 @@ async def own_catalog(call: Call) -> Json:
 
 @routes.get("/v3/services", Rule.READER)
 async def list_services(call: Call) -> Json:
-    shown = (shown_service(call, one) for one in (await _current(call)).services.values())
+    found = (await _current(call)).services.values()
+    shown = (shown_service(call, one) for one in found if _may_pass(call, one, "type", "name"))
     return collection(call, "services", shown, "type", "name")
 
 
@@ -148,7 +169,8 @@ async def show_service(call: Call) -> Json:
 
 @routes.get("/v3/endpoints", Rule.READER)
 async def list_endpoints(call: Call) -> Json:
-    shown = (shown_endpoint(call, one) for one in (await _current(call)).endpoints.values())
+    found = (await _current(call)).endpoints.values()
+    shown = (shown_endpoint(call, one) for one in found if _may_pass(call, one, "service_id"))
     return collection(call, "endpoints", shown, "interface", "service_id", "region_id")
 
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
+from proxy.identity.attributes import with_changes
 from proxy.identity.catalog import INTERFACES, Catalog, Endpoint, Region, Service
 from proxy.identity.registry import Registry
 from ringstead.api.core.call import Call, Json
@@ -13,7 +14,7 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.identity.catalog import built_in, own_types, shown_endpoint, shown_region, shown_service
-from ringstead.api.identity.forms import LONG_TEXT_CHARS_MAX, common_fields, unchanged
+from ringstead.api.identity.forms import LONG_TEXT_CHARS_MAX, common_fields, entity_body, unchanged
 
 routes = Routes("/v3")
 _COMMON: Final = ("name", "description", "enabled")
@@ -50,8 +51,8 @@ def _given(fields: Fields, *names: str) -> dict[str, Any]:
 
 @routes.post("/services", Rule.ADMIN, 201)
 async def create_service(call: Call) -> Json:
-    fields = (await call.body("service")).only("type", *_COMMON)
-    service = Service(_new_id(call), fields.text("type"), **_given(fields, "name"))
+    fields, extra = await entity_body(call, "service", "type", *_COMMON)
+    service = with_changes(Service(_new_id(call), fields.text("type")), _given(fields, "name") | extra)
     await _change(call, lambda old: old.with_service(service, built_in(call)))
     return {"service": shown_service(call, service)}
 
@@ -59,8 +60,9 @@ async def create_service(call: Call) -> Json:
 @routes.patch("/services/{service}", Rule.ADMIN)
 async def update_service(call: Call) -> Json:
     key = _refuse_built_in(call, call.path("service"))
-    changes = _given((await call.body("service")).only("type", *_COMMON, id=key), "type", "name")
-    catalog = await _change(call, lambda old: old.with_service(replace(old.service(key), **changes), built_in(call)))
+    fields, extra = await entity_body(call, "service", "type", *_COMMON, id=key)
+    changes = _given(fields, "type", "name") | extra
+    catalog = await _change(call, lambda old: old.with_service(with_changes(old.service(key), changes), built_in(call)))
     return {"service": shown_service(call, catalog.service(key))}
 
 
@@ -71,10 +73,11 @@ async def delete_service(call: Call) -> None:
 
 
 async def _save_endpoint(call: Call, key: str, *, is_new: bool) -> Json:
-    fields = (await call.body("endpoint")).only(
-        "service_id", "interface", "url", "region_id", "region", *_COMMON, id=key
-    )
-    changes, own = _given(fields, "service_id", "interface", "url", "region_id", "name"), built_in(call)
+    texts = ("service_id", "interface", "url", "region_id")
+    fields, extra = await entity_body(call, "endpoint", *texts, "region", *_COMMON, id=key)
+    if not isinstance(fields.values.get("enabled"), bool | None):  # Keystone takes text for the other entities
+        raise fields.wrong("enabled", "must be true or false, without quotes")
+    changes, own = _given(fields, *texts, "name") | extra, built_in(call)
     _refuse_built_in(call, changes.get("service_id", ""))
     # As in Keystone, the older field `region` creates the region that it names.
     region = "" if changes.get("region_id") else fields.text("region", "")
@@ -85,7 +88,7 @@ async def _save_endpoint(call: Call, key: str, *, is_new: bool) -> Json:
     def change(catalog: Catalog) -> Catalog:
         if region not in ("", own.region, *catalog.regions):
             catalog = catalog.with_region(Region(region), own)
-        return catalog.with_endpoint(replace(new or catalog.endpoint(key), **changes), own)
+        return catalog.with_endpoint(with_changes(new or catalog.endpoint(key), changes), own)
 
     return {"endpoint": shown_endpoint(call, (await _change(call, change)).endpoint(key))}
 
@@ -106,13 +109,12 @@ async def delete_endpoint(call: Call) -> None:
     await _change(call, lambda old: old.without_endpoint(key))
 
 
-async def _region_fields(call: Call) -> Fields:
-    """Clients send `enabled`, which regions don't have."""
-    return (await call.body("region")).only("id", "description", "parent_region_id", enabled=True)
-
-
-def _region_changes(fields: Fields) -> dict[str, Any]:
-    return {name: value for name, value in _given(fields, "parent_region_id").items() if name != "enabled"}
+async def _region_fields(call: Call) -> tuple[Fields, dict[str, Any]]:
+    """The body and its changes. Clients send `enabled`, which regions don't have."""
+    fields, extra = await entity_body(call, "region", "id", "description", "parent_region_id", enabled=True)
+    return fields, {
+        name: value for name, value in _given(fields, "parent_region_id").items() if name != "enabled"
+    } | extra
 
 
 def _stored_region_id(call: Call) -> str:
@@ -124,11 +126,11 @@ def _stored_region_id(call: Call) -> str:
 @routes.post("/regions", Rule.ADMIN, 201)
 @routes.put("/regions/{region}", Rule.ADMIN, 201)
 async def create_region(call: Call) -> Json:
-    fields = await _region_fields(call)
+    fields, details = await _region_fields(call)
     key = call.path("region") if call.request.method == "PUT" else fields.text("id", "") or _new_id(call)
     if fields.text("id", "") not in ("", key):
         raise fields.wrong("id", "differs from the ID in the path")
-    region = Region(key, **_region_changes(fields))
+    region = with_changes(Region(key), details)
 
     def add(catalog: Catalog) -> Catalog:
         if key in (built_in(call).region, *catalog.regions):
@@ -141,10 +143,9 @@ async def create_region(call: Call) -> Json:
 
 @routes.patch("/regions/{region}", Rule.ADMIN)
 async def update_region(call: Call) -> Json:
-    key, fields = _stored_region_id(call), await _region_fields(call)
+    key, (fields, changes) = _stored_region_id(call), await _region_fields(call)
     unchanged(fields, id=key)
-    changes = _region_changes(fields)
-    catalog = await _change(call, lambda old: old.with_region(replace(old.region(key), **changes), built_in(call)))
+    catalog = await _change(call, lambda old: old.with_region(with_changes(old.region(key), changes), built_in(call)))
     return {"region": shown_region(call, catalog.region(key))}
 
 

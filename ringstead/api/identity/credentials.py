@@ -129,7 +129,8 @@ async def list_keys(call: Call) -> Json:
 
 @routes.get("/credentials/OS-EC2/{access_key}", Rule.USER)
 async def show_key(call: Call) -> Json:
-    return one_of((await list_keys(call))["credentials"], call.path("access_key"), "credential")
+    record, key = await _owner(call), call.path("access_key")
+    return one_of([await _key(call, record, key)] if key in record.user.access_keys else [], key, "credential")
 
 
 @routes.post("/credentials/OS-EC2", Rule.USER, 201)

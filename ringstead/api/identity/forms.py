@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from urllib.parse import quote
 
 from old_imports import renamed_in
+from proxy.identity import attributes
 from proxy.identity.profiles import BUILT_IN_ROLES, ProjectRole
 from proxy.identity.registry import Registry
 from proxy.identity.scopes import Login
@@ -20,10 +21,16 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.lists import filtered, ordered, page
 
 __getattr__ = renamed_in(__name__)
+T = TypeVar("T")
 LONG_TEXT_CHARS_MAX: Final = 1024
 """The length of passwords and descriptions."""
 _TIME_S_MAX: Final = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC).timestamp()
 """A later time would be rounded into the year 10000, which can't be shown."""
+_KEYSTONES: Final = frozenset(
+    "id links enabled options domain_id parent_id is_domain explicit_domain_id federated password original_password"  # noqa: SIM905
+    " password_expires_at membership_expires_at".split()
+)
+"""Fields that mean something in Keystone. Stored as an extra attribute, one would seem to have that effect."""
 _INEXACT: Final[dict[str, Callable[[str, str], bool]]] = {
     "contains": operator.contains,
     "startswith": str.startswith,
@@ -63,9 +70,9 @@ def link(call: Call, path: str) -> str:
     return f"{call.url}/identity/v3/{quote(path, ':/@')}"
 
 
-def entity(call: Call, collection: str, key: str, /, **fields: Any) -> Json:
-    """Something with an ID and a link to itself."""
-    return {"id": key, **fields, "links": {"self": link(call, f"{collection}/{key}")}}
+def entity(call: Call, collection: str, key: str, extra: str = "", /, **fields: Any) -> Json:
+    """Something with an ID and a link to itself. `extra` is the text of its attributes."""
+    return {**attributes.shown(extra), "id": key, **fields, "links": {"self": link(call, f"{collection}/{key}")}}
 
 
 def reference(registry: Registry, key: str, name: str, domain: str) -> Json:
@@ -131,6 +138,20 @@ def collection(call: Call, name: str, items: Iterable[Json], *filters: str) -> J
     return {name: found, "links": links}
 
 
+def narrowed(
+    call: Call,
+    name: Hashable,
+    sources: Sequence[object],
+    things: Callable[[], Iterable[T]],
+    filters: Mapping[str, Callable[[T], Iterable[str]]],
+) -> Iterable[T]:
+    """The things that pass the first of these filters which the query has, found as in `Indexes.find`."""
+    for field, keys_of in filters.items():
+        if (wanted := call.request.query_params.getlist(field)) and all(wanted):
+            return call.backend.identity.indexes.find((name, field), sources, things, keys_of, wanted)
+    return things()
+
+
 def one_of(items: Iterable[Json], key: str, noun: str) -> Json:
     for item in items:
         if item["id"] == key:
@@ -154,6 +175,20 @@ def common_fields(fields: Fields) -> dict[str, Any]:
     if fields.values.get("enabled") is not None:
         found["enabled"] = fields.flag("enabled")
     return found
+
+
+async def entity_body(call: Call, noun: str, *names: str, **harmless: object) -> tuple[Fields, dict[str, Any]]:
+    """A body with these fields, as in `Fields.only`. Others are extra attributes, which come second, as changes."""
+    fields = await call.body(noun)
+    extra = {
+        name: value
+        for name, value in fields.values.items()
+        if name not in names and name not in harmless and name not in _KEYSTONES
+    }
+    fields.only(*names, *extra, **harmless)
+    if any(value is not None for value in extra.values()):
+        call.backend.identity.require_format_4("extra attributes")
+    return fields, {"attributes": extra} if extra else {}
 
 
 def unchanged(fields: Fields, **present: str) -> None:

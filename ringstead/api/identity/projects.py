@@ -2,23 +2,35 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Any, Final
 
 from starlette.responses import Response
 
 from old_imports import renamed_in
+from proxy.identity.attributes import with_changes
 from proxy.identity.members import Members
 from proxy.identity.profiles import DEFAULT_DOMAIN
-from proxy.identity.projects import Projects
-from proxy.identity.registry import Domain, Project
+from proxy.identity.projects import Projects, projects_in
+from proxy.identity.registry import Domain, Project, Registry
 from proxy.identity.scopes import assignments_of
 from proxy.sites.registry import close_remotes
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
-from ringstead.api.identity.forms import collection, common_fields, entity, link, one_of, self_or_admin, unchanged
+from ringstead.api.identity.forms import (
+    collection,
+    common_fields,
+    entity,
+    entity_body,
+    link,
+    narrowed,
+    one_of,
+    self_or_admin,
+    unchanged,
+)
 from scheduler.requests.projects import ClearProject
 
 __getattr__ = renamed_in(__name__)
@@ -28,11 +40,19 @@ _DOMAIN_FIELDS: Final = ("name", "description", "enabled", "options")
 
 def _project(call: Call, one: Project) -> Json:
     place = {"domain_id": one.domain, "parent_id": one.domain, "is_domain": False}
-    shown = entity(call, "projects", one.name, name=one.current_name, description=one.description, enabled=one.enabled)
+    shown = entity(
+        call,
+        "projects",
+        one.name,
+        one.attributes,
+        name=one.current_name,
+        description=one.description,
+        enabled=one.enabled,
+    )
     return shown | place | {"tags": list(one.tags), "options": {}}
 
 
-def _projects(call: Call, projects: list[Project]) -> Json:
+def _projects(call: Call, projects: Iterable[Project]) -> Json:
     for name in ("tags", "tags-any", "not-tags", "not-tags-any"):
         if tags := call.query.text(name, ""):
             has, wanted = any if name.endswith("-any") else all, not name.startswith("not-")
@@ -42,9 +62,11 @@ def _projects(call: Call, projects: list[Project]) -> Json:
 
 
 async def _project_fields(call: Call) -> tuple[Fields, dict[str, Any]]:
-    fields = (await call.body("project")).only(*_DOMAIN_FIELDS, "domain_id", "parent_id", "tags", is_domain=False)
+    fields, extra = await entity_body(
+        call, "project", *_DOMAIN_FIELDS, "domain_id", "parent_id", "tags", is_domain=False
+    )
     tags = {"tags": tuple(dict.fromkeys(fields.texts("tags")))} if "tags" in fields else {}
-    return fields, common_fields(fields) | tags
+    return fields, common_fields(fields) | tags | extra
 
 
 async def _own_projects(call: Call) -> list[Project]:
@@ -59,7 +81,14 @@ async def list_own_projects(call: Call) -> Json:
 
 @routes.get("/projects", Rule.USER)
 async def list_projects(call: Call) -> Json:
-    return _projects(call, await (Projects(call.backend.identity).all() if call.admin else _own_projects(call)))
+    if not call.admin:
+        return await list_own_projects(call)
+    sources = await call.backend.identity.users.snapshot(), await call.backend.identity.registry(fresh=True)
+    filters = {
+        "name": lambda one: [one.current_name],
+        **dict.fromkeys(("domain_id", "parent_id"), lambda one: [one.domain]),
+    }
+    return _projects(call, narrowed(call, "projects", sources, partial(projects_in, *sources), filters))
 
 
 @routes.get("/users/{user}/projects", Rule.USER)
@@ -83,7 +112,9 @@ async def create_project(call: Call) -> Json:
     domain = fields.text("domain_id", "") or DEFAULT_DOMAIN
     if fields.text("parent_id", "") not in ("", domain):
         raise fields.wrong("parent_id", "is not supported: projects can't be nested")
-    made = await Projects(call.backend.identity).create(Project(fields.text("name"), domain=domain, **details))
+    made = await Projects(call.backend.identity).create(
+        with_changes(Project(fields.text("name"), domain=domain), details)
+    )
     return {"project": _project(call, made)}
 
 
@@ -159,37 +190,54 @@ async def delete_tag(call: Call) -> None:
 
 
 def _domain(call: Call, one: Domain) -> Json:
-    return entity(call, "domains", one.id, name=one.name, description=one.description, enabled=one.enabled, options={})
+    return entity(
+        call,
+        "domains",
+        one.id,
+        one.attributes,
+        name=one.name,
+        description=one.description,
+        enabled=one.enabled,
+        options={},
+    )
 
 
-async def _domains(call: Call) -> list[Json]:
+async def _domains(call: Call) -> tuple[Registry, Mapping[str, Domain]]:
+    """The registry, and those of its domains that the caller sees."""
     identity = call.backend.identity
     registry = await identity.registry(fresh=True)
     own = ((await identity.record(call.user.full_name)).profile.domain, registry.project(call.project).domain)
-    return [_domain(call, one) for one in registry.domains.values() if call.admin or one.id in own]
+    return registry, registry.domains if call.admin else {
+        key: registry.domains[key] for key in own if key in registry.domains
+    }
 
 
 @routes.get("/domains", Rule.USER)
 async def list_domains(call: Call) -> Json:
-    return collection(call, "domains", await _domains(call), "name", "enabled")
+    registry, seen = await _domains(call)
+    filters = {"name": lambda one: [one.name]} if call.admin else {}
+    found = narrowed(call, "domains", (registry,), seen.values, filters)
+    return collection(call, "domains", (_domain(call, one) for one in found), "name", "enabled")
 
 
 @routes.get("/domains/{domain}", Rule.USER)
 async def show_domain(call: Call) -> Json:
-    return one_of(await _domains(call), call.path("domain"), "domain")
+    found = (await _domains(call))[1].get(call.path("domain"))
+    return one_of([_domain(call, found)] if found else [], call.path("domain"), "domain")
 
 
 @routes.post("/domains", Rule.ADMIN, 201)
 async def create_domain(call: Call) -> Json:
-    fields = (await call.body("domain")).only(*_DOMAIN_FIELDS, tags=[])
-    made = await Projects(call.backend.identity).create_domain(fields.text("name"), **common_fields(fields))
+    fields, extra = await entity_body(call, "domain", *_DOMAIN_FIELDS, tags=[])
+    made = await Projects(call.backend.identity).create_domain(fields.text("name"), **common_fields(fields), **extra)
     return {"domain": _domain(call, made)}
 
 
 @routes.patch("/domains/{domain}", Rule.ADMIN)
 async def update_domain(call: Call) -> Json:
-    old, fields = (await show_domain(call))["domain"], (await call.body("domain")).only(*_DOMAIN_FIELDS, tags=[])
-    changes = common_fields(fields) | {"name": fields.text("name", old["name"])}
+    old = (await show_domain(call))["domain"]
+    fields, extra = await entity_body(call, "domain", *_DOMAIN_FIELDS, tags=[])
+    changes = common_fields(fields) | extra | {"name": fields.text("name", old["name"])}
     return {"domain": _domain(call, await Projects(call.backend.identity).update_domain(old["id"], **changes))}
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from starlette.responses import Response
 
@@ -14,7 +14,7 @@ from ringstead.api.core.call import Call, Json, json_response
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
-from ringstead.api.identity.forms import collection, common_fields, entity, link, role_id_of
+from ringstead.api.identity.forms import collection, common_fields, entity, entity_body, link, narrowed, role_id_of
 
 __getattr__ = renamed_in(__name__)
 routes = Routes("/v3")
@@ -32,7 +32,8 @@ _DESCRIPTIONS: Final = {
 def shown_role(call: Call, registry: Registry, role_id: str) -> Json:
     custom = registry.roles.get(role_id)
     description = (custom.description or None) if custom else _DESCRIPTIONS[BUILT_IN_ROLES[role_id]]
-    return _short(call, registry, role_id) | {"description": description, "domain_id": None, "options": {}}
+    fields = {"name": registry.role_name(role_id), "description": description, "domain_id": None, "options": {}}
+    return entity(call, "roles", role_id, custom.attributes if custom else "", **fields)
 
 
 def _short(call: Call, registry: Registry, role_id: str) -> Json:
@@ -44,14 +45,17 @@ async def _named(call: Call) -> tuple[Registry, str]:
     return registry, role_id_of(registry, call.path("role"))
 
 
-async def _role_fields(call: Call) -> Fields:
-    return (await call.body("role")).only("name", "description", "options")
+async def _role_fields(call: Call) -> tuple[Fields, dict[str, Any]]:
+    fields, extra = await entity_body(call, "role", "name", "description", "options")
+    return fields, common_fields(fields) | extra
 
 
 @routes.get("/roles", Rule.USER)
 async def list_roles(call: Call) -> Json:
     registry = await call.backend.identity.registry(fresh=True)
-    shown = (shown_role(call, registry, one) for one in (*BUILT_IN_ROLES, *registry.roles))
+    filters = {"name": lambda one: [registry.role_name(one)]}
+    found = narrowed(call, "roles", (registry,), lambda: (*BUILT_IN_ROLES, *registry.roles), filters)
+    shown = (shown_role(call, registry, one) for one in found)
     return collection(call, "roles", shown, "name", "domain_id")
 
 
@@ -62,15 +66,15 @@ async def show_role(call: Call) -> Json:
 
 @routes.post("/roles", Rule.ADMIN, 201)
 async def create_role(call: Call) -> Json:
-    fields = await _role_fields(call)
-    made = await CustomRoles(call.backend.identity).create(fields.text("name"), **common_fields(fields))
+    fields, details = await _role_fields(call)
+    made = await CustomRoles(call.backend.identity).create(fields.text("name"), **details)
     return {"role": shown_role(call, Registry(roles={made.id: made}), made.id)}
 
 
 @routes.patch("/roles/{role}", Rule.ADMIN)
 async def update_role(call: Call) -> Json:
-    (_, role_id), fields = await _named(call), await _role_fields(call)
-    changes = common_fields(fields) | ({"name": fields.text("name")} if "name" in fields else {})
+    (_, role_id), (fields, details) = await _named(call), await _role_fields(call)
+    changes = details | ({"name": fields.text("name")} if "name" in fields else {})
     role = await CustomRoles(call.backend.identity).update(role_id, **changes)
     return {"role": shown_role(call, Registry(roles={role_id: role}), role_id)}
 

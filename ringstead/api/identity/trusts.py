@@ -101,7 +101,22 @@ async def list_trusts(call: Call) -> Json:
     asked = {call.query.text(name, "") for name in parties} - {""}
     if asked and not call.admin and call.user.full_name not in asked:
         raise ApiError(403, "only an administrator may list the trusts of other users")
-    shown = (_trust(call, one) for one in await Trusts(call.backend.identity).all() if _concerns_caller(call, one))
+    records = await call.backend.identity.users.snapshot()
+
+    def everything() -> list[Trust]:
+        return [trust for record in records for trust in record.profile.trusts]
+
+    if not call.admin:
+        wanted = [call.user.full_name]
+    else:
+        wanted = [value for name in parties for value in call.request.query_params.getlist(name)]
+    find = call.backend.identity.indexes.find
+    found = (
+        find("trusts", (records,), everything, lambda one: (owner_of(one.id), one.trustee), wanted)
+        if wanted
+        else everything()
+    )
+    shown = (_trust(call, one) for one in found if _concerns_caller(call, one))
     return collection(call, "trusts", shown, *parties)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
+from proxy.identity.attributes import with_changes
 from proxy.identity.members import Members
 from proxy.identity.profiles import DEFAULT_DOMAIN, Profile
 from proxy.identity.registry import Group, Registry
@@ -18,6 +19,8 @@ from ringstead.api.identity.forms import (
     collection,
     common_fields,
     entity,
+    entity_body,
+    narrowed,
     self_or_admin,
     unchanged,
 )
@@ -36,6 +39,7 @@ def _user(call: Call, registry: Registry, record: UserRecord) -> Json:
         call,
         "users",
         user.full_name,
+        profile.attributes,
         name=registry.user_name(user),
         domain_id=profile.domain,
         enabled=profile.enabled and not profile.missing,
@@ -56,9 +60,9 @@ async def _users(call: Call, records: Iterable[UserRecord]) -> Json:
 
 async def _user_fields(call: Call) -> tuple[Fields, dict[str, Any], dict[str, Any]]:
     """The body, what it sets in the profile, and its email and password."""
-    fields = await call.body("user")
-    fields.only("name", "domain_id", "description", "enabled", "default_project_id", "email", "password", "options")
-    profile, rest = common_fields(fields), {}
+    known = ("name", "domain_id", "description", "enabled", "default_project_id", "email", "password", "options")
+    fields, extra = await entity_body(call, "user", *known)
+    profile, rest = common_fields(fields) | extra, {}
     if "default_project_id" in fields:
         profile["default_project"] = fields.text("default_project_id", "")
     if "email" in fields:
@@ -70,7 +74,9 @@ async def _user_fields(call: Call) -> tuple[Fields, dict[str, Any], dict[str, An
 
 @routes.get("/users", Rule.ADMIN)
 async def list_users(call: Call) -> Json:
-    return await _users(call, await call.backend.identity.users.all())
+    records, registry = await call.backend.identity.users.snapshot(), await call.backend.identity.registry(fresh=True)
+    filters = {"name": lambda one: [registry.user_name(one.user)], "domain_id": lambda one: [one.profile.domain]}
+    return await _users(call, narrowed(call, "users", (records, registry), lambda: records, filters))
 
 
 @routes.get("/users/{user}", Rule.USER)
@@ -81,7 +87,7 @@ async def show_user(call: Call) -> Json:
 @routes.post("/users", Rule.ADMIN, 201)
 async def create_user(call: Call) -> Json:
     fields, details, rest = await _user_fields(call)
-    profile = Profile(domain=fields.text("domain_id", "") or DEFAULT_DOMAIN, **details)
+    profile = with_changes(Profile(domain=fields.text("domain_id", "") or DEFAULT_DOMAIN), details)
     return {"user": await _one_user(call, await _members(call).create_user(fields.text("name"), profile, **rest))}
 
 
@@ -108,7 +114,15 @@ def _refuse_self(call: Call) -> None:
 
 
 def _group(call: Call, group: Group) -> Json:
-    return entity(call, "groups", group.id, name=group.name, description=group.description, domain_id=group.domain)
+    return entity(
+        call,
+        "groups",
+        group.id,
+        group.attributes,
+        name=group.name,
+        description=group.description,
+        domain_id=group.domain,
+    )
 
 
 async def named_group(call: Call) -> Group:
@@ -117,7 +131,9 @@ async def named_group(call: Call) -> Group:
 
 @routes.get("/groups", Rule.ADMIN)
 async def list_groups(call: Call) -> Json:
-    groups = (await call.backend.identity.registry(fresh=True)).groups.values()
+    registry = await call.backend.identity.registry(fresh=True)
+    filters = {"name": lambda one: [one.name], "domain_id": lambda one: [one.domain]}
+    groups = narrowed(call, "groups", (registry,), registry.groups.values, filters)
     return collection(call, "groups", (_group(call, one) for one in groups), "name", "domain_id")
 
 
@@ -136,17 +152,19 @@ async def show_group(call: Call) -> Json:
 
 @routes.post("/groups", Rule.ADMIN, 201)
 async def create_group(call: Call) -> Json:
-    fields = (await call.body("group")).only("name", "description", "domain_id")
+    fields, extra = await entity_body(call, "group", "name", "description", "domain_id")
     domain = fields.text("domain_id", "") or DEFAULT_DOMAIN
-    made = await _members(call).create_group(fields.text("name"), domain=domain, **common_fields(fields))
+    made = await _members(call).create_group(fields.text("name"), domain=domain, **common_fields(fields), **extra)
     return {"group": _group(call, made)}
 
 
 @routes.patch("/groups/{group}", Rule.ADMIN)
 async def update_group(call: Call) -> Json:
-    old, fields = await named_group(call), (await call.body("group")).only("name", "description", "domain_id")
+    old, (fields, extra) = await named_group(call), await entity_body(call, "group", "name", "description", "domain_id")
     unchanged(fields, domain_id=old.domain)
-    changed = await _members(call).update_group(old.id, name=fields.text("name", old.name), **common_fields(fields))
+    changed = await _members(call).update_group(
+        old.id, name=fields.text("name", old.name), **common_fields(fields), **extra
+    )
     return {"group": _group(call, changed)}
 
 
@@ -157,8 +175,11 @@ async def delete_group(call: Call) -> None:
 
 @routes.get("/groups/{group}/users", Rule.ADMIN)
 async def list_members(call: Call) -> Json:
-    group, records = await named_group(call), await call.backend.identity.users.all()
-    return await _users(call, (one for one in records if group.id in one.profile.groups))
+    group, records = await named_group(call), await call.backend.identity.users.snapshot()
+    indexes = call.backend.identity.indexes
+    return await _users(
+        call, indexes.find("members", (records,), lambda: records, lambda one: one.profile.groups, [group.id])
+    )
 
 
 @routes.get("/groups/{group}/users/{user}", Rule.ADMIN, 204)

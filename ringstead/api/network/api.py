@@ -7,6 +7,7 @@ from typing import Final
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.discovery import routes_beside
 from ringstead.api.core.errors import ApiError, neutron_body
+from ringstead.api.core.lists import filtered
 from ringstead.api.core.routes import Api, Routes, Rule
 from ringstead.api.network import (
     qos,
@@ -42,6 +43,7 @@ EXTENSIONS: Final = {
     "standard-attr-timestamp": "Times of creation and of the last change",
     "subnet-external-network": "Subnets of external networks are visible to all projects",
     "subnet_allocation": "Subnet pools",
+    "tag-creation": "Tags in requests that create resources",
 }
 
 _UPDATED: Final = "2026-12-29T00:00:00-00:00"
@@ -100,6 +102,17 @@ async def show_extension(call: Call) -> Json:
 async def list_agents(call: Call) -> Json:
     """None: the controller configures the hosts itself."""
     return {"agents": []}
+
+
+@routes.get("/v2.0/service-providers", Rule.READER)
+async def list_providers(call: Call) -> Json:
+    """The routers that libvirt hosts run. Without an answer here, `openstack project cleanup` skips all networks."""
+    found = (
+        [{"service_type": "L3_ROUTER_NAT", "name": "ha", "default": True}]
+        if await call.ask(CanLimitBandwidth())
+        else []
+    )
+    return {"service_providers": filtered(call, found, "service_type", "name", "default")}
 
 
 @routes.get("/v2.0/availability_zones", Rule.READER)

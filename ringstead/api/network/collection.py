@@ -105,13 +105,17 @@ class Collection:
         routes, one = Routes(f"/v2.0/{self.path or self.plural.replace('_', '-')}"), f"/{{{self.noun}}}"
         routes.get("", Rule.READER)(self._list)
         routes.get(one, Rule.READER)(self.answer)
-        if self.update is not None:
-            routes.get(one + "/tags", Rule.READER)(self._tags)
-            routes.put(one + "/tags", Rule.MEMBER)(self._replace_tags)
-            routes.delete(one + "/tags", Rule.MEMBER, 204)(self._clear_tags)
-            routes.get(one + "/tags/{tag}", Rule.READER, 204)(self._check_tag)
-            routes.put(one + "/tags/{tag}", Rule.MEMBER, 201)(self._add_tag)
-            routes.delete(one + "/tags/{tag}", Rule.MEMBER, 204)(self._remove_tag)
+        return routes if self.update is None else self.with_tags(routes)
+
+    def with_tags(self, routes: Routes) -> Routes:
+        """The table, with the routes for the items' tags added."""
+        tags = f"/{{{self.noun}}}/tags"
+        routes.get(tags, Rule.READER)(self._tags)
+        routes.put(tags, Rule.MEMBER)(self._replace_tags)
+        routes.delete(tags, Rule.MEMBER, 204)(self._clear_tags)
+        routes.get(tags + "/{tag}", Rule.READER, 204)(self._check_tag)
+        routes.put(tags + "/{tag}", Rule.MEMBER, 201)(self._add_tag)
+        routes.delete(tags + "/{tag}", Rule.MEMBER, 204)(self._remove_tag)
         return routes
 
     async def _list(self, call: Call) -> Json:

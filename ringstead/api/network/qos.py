@@ -70,6 +70,8 @@ LIMITS: Final = Collection(
     "bandwidth_limit_rule", "QosRule", _read_limits, path="qos/policies/{policy}/bandwidth_limit_rules"
 )
 routes, limit_routes, type_routes = POLICIES.routes(), LIMITS.routes(), Routes("/v2.0/qos/rule-types")
+tag_routes = POLICIES.with_tags(Routes("/v2.0/policies"))
+"""Where Neutron has them."""
 
 
 @routes.post("", Rule.ADMIN, 201)

@@ -50,6 +50,7 @@ EXTENSIONS: Final = {
     "floating-ip-port-forwarding": "Port forwarding",
     "floating-ip-port-forwarding-description": "Descriptions of port forwardings",
     "floating-ip-port-forwarding-port-ranges": "Forwarding ranges of ports",
+    "l3-ha": "Routers that move when their host fails",
 }
 """The extensions of the routers that libvirt hosts run."""
 

@@ -185,3 +185,13 @@ async def test_no_filter_lists_another_projects_resources(api):
         assert not any((await other.send("GET", query)).values()), query
     for query in ("networks?name=public", "networks?router:external=true", "subnets?name=public0", "subnets"):
         assert all((await other.send("GET", query)).values()), query
+
+
+async def test_openstacksdk_finds_providers_and_the_tags_of_policies(api):
+    """It takes a 404 on these paths for an answer, and goes on in silence."""
+    root = await administrator(api)
+    for kind, count in (("L3_ROUTER_NAT", 1), ("VPN", 0)):
+        assert len((await root.send("GET", f"service-providers?service_type={kind}"))["service_providers"]) == count
+    policy = (await root.send("POST", "qos/policies", 201, {"policy": {"name": "slow"}}))["policy"]["id"]
+    await root.send("PUT", f"policies/{policy}/tags", 200, {"tags": ["a"]})
+    assert (await root.send("GET", f"qos/policies/{policy}"))["policy"]["tags"] == ["a"]

@@ -195,6 +195,7 @@ TAGS = {
     "DELETE {}/tags/{{tag}}": Answer(204),
     "DELETE {}/tags": Answer(204),
 }
+POLICY_TAGS = {route.format("/v2.0/policies/{policy}"): answer for route, answer in TAGS.items()}
 ROUTER_PATH = "/v2.0/routers/{router}"
 
 
@@ -231,6 +232,9 @@ READ_ONLY = {
     "GET /v2.0/extensions": Answer(200, {"extensions": [EXTENSION]}),
     "GET /v2.0/extensions/{extension}": Answer(200, {"extension": EXTENSION}),
     "GET /v2.0/agents": Answer(200, {"agents": list}),
+    "GET /v2.0/service-providers": Answer(
+        200, {"service_providers": [{"service_type": str, "name": str, "default": bool}]}
+    ),
     "GET /v2.0/availability_zones": Answer(200, {"availability_zones": list}),
     "GET /v2.0/qos/rule-types": Answer(200, {"rule_types": [{"type": str}]}),
     "GET /v2.0/qos/rule-types/{rule_type}": Answer(200, {"rule_type": {"type": str, "drivers": [DRIVER]}}),
@@ -241,6 +245,7 @@ READ_ONLY = {
 }
 ANSWERS = {
     **READ_ONLY,
+    **POLICY_TAGS,
     **{route: answer for noun in COLLECTIONS for route, answer in _collection(noun).items()},
     "GET /v2.0/quotas": Answer(200, {"quotas": [{**dict.fromkeys(QUOTAS, int), **OWNER}]}),
     "PUT /v2.0/quotas/{project}": QUOTA,
@@ -295,6 +300,8 @@ async def tour(t: Tour) -> None:
     await _visit(t, "floatingip", floating_network_id=public)
     await _visit(t, "port_forwarding", internal_port_id=ids["port"], internal_port=22, external_port=22)
     await _visit(t, "policy", name="gold")
+    for each in POLICY_TAGS:
+        await t.call(each, {"tags": ["a"]} if each == "PUT /v2.0/policies/{policy}/tags" else None, admin=True)
     await _visit(t, "bandwidth_limit_rule", max_kbps=1000)
     for noun, fields in {"network": {}, "security_group": {}, "security_group_rule": rule}.items():
         await t.call(f"POST {COLLECTIONS[noun][0]} bulk", {_plural(noun): [fields]})
