@@ -69,10 +69,8 @@ def host_address(text: str, block: Block) -> Address:
 def gateway_address(text: str, block: Block) -> Address:
     """A host address of the block, or one outside it on the same link, as hosters assign them. RequestError."""
     address = parse_address(text)
-    if address in block:
+    if address in block or address.version != block.version:
         return host_address(text, block)
-    if address.version != block.version:
-        raise RequestError(f"the gateway {address} is not an IPv{block.version} address, as {block} needs")
     if address.is_loopback or address.is_multicast or address.is_reserved or not address.packed[0]:
         raise RequestError(f"{address} can't be a gateway; give the address of a router")
     return address

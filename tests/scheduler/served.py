@@ -36,7 +36,7 @@ from scheduler.xensim.model.database import Row
 from tests.scheduler.lifecycle.world import Shelf
 from tests.scheduler.xen.simulated import MIB, Simulation, content_of, simulation
 
-IMAGE = b"an operating system".ljust(MIB, b".")
+IMAGE = b"an operating system\0".ljust(MIB, b".")
 
 
 @dataclass

@@ -310,13 +310,12 @@ def change_subnet(connection: Connection, subnet: SubnetRecord, change: SubnetCh
         for address in filter(None, (subnet.gateway, values["gateway"])):
             if store.count_of(connection, AddressRecord, subnet_id=subnet.id, address=address):
                 raise GatewayInUse(f"{address} is in use in subnet {subnet.name}, so its gateway cannot change")
-    gets_ranges = not has_ranges(subnet) and values["range_start"] != subnet.range_start
-    subnet = changed(connection, subnet, **values)
+    had_ranges, subnet = has_ranges(subnet), changed(connection, subnet, **values)
     is_in_the_way = store.count_of(connection, AddressRecord, owner_id=subnet.id, address=subnet.gateway)
     if not is_in_use and (is_in_the_way or has_ranges(subnet)):  # the service address follows the range
         release_addresses(connection, subnet.id)
     # Release 0.2 stored `dhcp_asked` and took no address.
-    if was_served or gets_ranges or change.dhcp_asked is not None:
+    if was_served or (has_ranges(subnet) and not had_ranges) or change.dhcp_asked is not None:
         dhcp.set_service_address(connection, subnet, required=change.dhcp_required)
     return subnet
 

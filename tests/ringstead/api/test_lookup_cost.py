@@ -130,6 +130,7 @@ async def test_filtered_network_lists_cost_the_same_among_many(tmp_path, monkeyp
     allow_balancers(monkeypatch)
     async with served_api(tmp_path) as api:
         member, admin = await api.user("red", "member"), await api.user("red", "admin", admin=True)
+        member.headers["OpenStack-API-Version"] = "compute latest, volume latest"
         await furnish(api, member)
         controller, database = api.cloud.controller, api.cloud.controller.tools.database
 

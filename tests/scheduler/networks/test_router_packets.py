@@ -110,6 +110,12 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
         yield made
 
 
+def test_the_gateway_may_lie_outside_the_subnet(lab: Lab) -> None:
+    """The router reaches it on the link."""
+    assert lab.configure(replace(PLAN, gateway=FAR)) == ""
+    assert lab.seen_as("app", FAR, "outside") == OWN
+
+
 def test_the_router_translates_and_routes(lab: Lab) -> None:
     """Outwards, inwards, between subnets and back into the same subnet, each with the right source address."""
     assert lab.seen_as("app", FAR, "outside") == OWN

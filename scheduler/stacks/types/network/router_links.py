@@ -6,6 +6,7 @@ A link has no id of its own. So it saves what it is about to add, and removes on
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable
+from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from typing import Final
 
@@ -34,6 +35,12 @@ from scheduler.stacks.types.network.routers import ROUTED, check_external, route
 from scheduler.transactions.operations import InUse
 
 _ROUTER: Final = Property("string", "Its router.", required=True, old_names=("router_id",), refers_to="neutron.router")
+
+
+def _has_outer_gateway(subnet: Values) -> bool:
+    with suppress(ValueError):  # a value is not known yet, or the subnet's own check words the error
+        return ip_address(subnet.get("gateway_ip") or "") not in ip_network(subnet.get("cidr") or "", strict=False)
+    return False
 
 
 class RouterGateway(NetworkType):
@@ -97,6 +104,8 @@ class RouterInterface(NetworkType):
         _, subnet = preview.planned(properties["subnet"]) or (None, {})
         if subnet.get("gateway_ip") == "":
             raise BadProperty("the subnet has no gateway address; give it one, or connect a port", "subnet")
+        if _has_outer_gateway(subnet):
+            raise BadProperty("the subnet's gateway is not a host address of it; change it, or use a port", "subnet")
         if subnet.get("ip_version") == 6 and not (await offer_of(preview)).has_libvirt:
             raise BadProperty("only routers on libvirt hosts have IPv6", "subnet")
         return Demand({"ports": int(bool(properties["subnet"]) and not old)})

@@ -67,7 +67,7 @@ async def set_gateway(step: Step, router_id: str, gateway: Gateway) -> None:
     router = await settled(step, router_id)
     if has_gateway(gateway, router_view(router)[GATEWAY]):
         return
-    if router.address and gateway.network and not router.record.on_hosts:  # a VM first gives up its old NIC
+    if router.network and gateway.network and not router.record.on_hosts:  # a VM first gives up its old NIC
         await set_gateway(step, router_id, Gateway())
     for task_id in await ask_patiently(step, requests.UpdateRouter(router_id, step.project, gateway=gateway), InUse):
         await finish(step, task_id)

@@ -21,7 +21,7 @@ COUNTED = ("/proxy/identity/", "/ringstead/api/identity/", "/ringstead/api/core/
 async def add_others(identity: Identity) -> None:
     names = [f"other{number}" for number in range(COUNT)]
     for name in names:
-        await identity.users.create(UserRecord(User(name, name), (), b"", b""))
+        await identity.users.create(UserRecord(User(name, name, stamp=identity.new_stamp()), (), b"", b""))
     await identity.change_registry(
         lambda old: replace(
             old,
@@ -81,7 +81,7 @@ async def test_a_filtered_list_has_each_change_at_once(root: Caller) -> None:
     users = root.api.backend.identity.users
     for _ in range(2):
         assert await root("GET users?name=carol") == []
-    await users.create(UserRecord(User("lab", "carol"), (), b"", b""))
+    await users.create(UserRecord(User("lab", "carol", stamp=root.api.backend.identity.new_stamp()), (), b"", b""))
     assert len(await root("GET users?name=carol")) == 1
     await users.change("lab:carol", lambda old: replace(old, user=replace(old.user, email="c@lab.test")))
     assert (await root("GET users?name=carol"))[0]["email"] == "c@lab.test"
