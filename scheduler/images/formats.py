@@ -124,7 +124,8 @@ def needs_uefi(head: bytes) -> bool:
 def _is_text(head: bytes) -> bool:
     if head.startswith(UTF16_MARKS):
         head = head.decode("utf-16", "replace").encode()
-    return not _CONTROL.search(head) and (b"\n" in head or b" " in head or head.startswith((b"<", b"{")))
+    is_message = len(head) < HEAD_BYTES and b" " in head  # such as "404: Not Found"
+    return not _CONTROL.search(head) and (b"\n" in head or is_message or head.lstrip().startswith((b"<", b"{")))
 
 
 def _declared_bytes(head: bytes) -> int:
