@@ -58,11 +58,13 @@ async def _zones(call: Call) -> list[tuple[None, Json]]:
 
 
 async def _types(call: Call) -> list[tuple[None, Json]]:
+    """Terraform's provider crashes on a change of type if the architectures are missing."""
     return [
         (
             None,
             {
                 "instanceType": each.name,
+                "processorInfo": {"supportedArchitectures": [PLATFORM["architecture"]]},
                 "vCpuInfo": {"defaultVCpus": each.vcpus},
                 "memoryInfo": {"sizeInMiB": each.memory_mib},
             },

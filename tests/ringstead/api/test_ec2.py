@@ -122,6 +122,8 @@ async def test_instances_from_launch_to_termination(api):
     assert "NextToken" not in second
 
     await api.cloud.ask(CreateFlavor("large", 512, 2, 8 << 20))
+    [large] = (await ec2("DescribeInstanceTypes", InstanceTypes=["large"]))["InstanceTypes"]
+    assert large["ProcessorInfo"] == {"SupportedArchitectures": ["x86_64"]}
     larger = {"InstanceId": ids[0], "InstanceType": {"Value": "large"}}
     assert await ec2.refusal("ModifyInstanceAttribute", **larger) == "IncorrectInstanceState"
     await ec2("StopInstances", InstanceIds=ids[:1])
