@@ -114,18 +114,18 @@ FILTERS = {
 }
 
 
-def copy_to_another_project(connection: Connection) -> None:
-    """The copies are in the project `blue`, and none of them is offered to others."""
+def copy_privately(project: str, connection: Connection) -> None:
+    """The copies are in this project, and none is offered to others: a member's search by name reads all that are."""
     tables = [table for table in store.TABLES.values() if "project" in table.c and table.name not in NOT_COPIED]
     old = {table: list(connection.scalars(table.select().with_only_columns(table.c.id))) for table in tables}
     copy_resources(connection)
     for table, ids in old.items():
         closed = {flag: False for flag in ("shared", "external") if flag in table.c}
-        connection.execute(table.update().where(table.c.id.not_in(ids)).values(project="blue", **closed))
+        connection.execute(table.update().where(table.c.id.not_in(ids)).values(project=project, **closed))
 
 
-@pytest.mark.parametrize("grow", [copy_resources, copy_to_another_project])
-async def test_filtered_network_lists_cost_the_same_among_many(tmp_path, monkeypatch, grow):
+@pytest.mark.parametrize("owner", ["red", "blue"])
+async def test_filtered_network_lists_cost_the_same_among_many(tmp_path, monkeypatch, owner):
     """For members and administrators. They have the items of the whole list that match, in its order."""
     allow_balancers(monkeypatch)
     async with served_api(tmp_path) as api:
@@ -149,10 +149,9 @@ async def test_filtered_network_lists_cost_the_same_among_many(tmp_path, monkeyp
             assert items, path
             for name, value in ((name, item[name]) for name in names for item in items if item[name]):
                 expected[f"{path}?{name}={value}"] = [each["id"] for each in items if each[name] == value]
-            if grow is copy_to_another_project:
+            if owner == "blue":
                 expected[f"{path}?project_id=red"] = [each["id"] for each in items if each["project_id"] == "red"]
-        if grow is copy_to_another_project:
-            expected |= {"networks?router:external=true": None, "subnets?router:external=true": None}
+        expected |= {"networks?router:external=true": None, "subnets?router:external=true": None}
         steps = []
         await database.transact(
             lambda c: c.connection.driver_connection.set_progress_handler(lambda: steps.append(1), 1)
@@ -169,6 +168,7 @@ async def test_filtered_network_lists_cost_the_same_among_many(tmp_path, monkeyp
             return found
 
         few = await costs()
-        await database.transact(grow)
+        await database.transact(partial(copy_privately, owner))
         many = await costs()
-    assert {key: (few[key], count) for key, count in many.items() if count - few[key] >= COPY_COUNT} == {}
+    grown = [f"{key}: {few[key]} -> {count}" for key, count in many.items() if count - few[key] >= COPY_COUNT]
+    assert not grown, "\n".join(grown)
