@@ -1,0 +1,1 @@
+"""openstacksdk's functional tests, against a new cluster with libvirt hosts. See docs/reference/openstack-sdk.md."""
