@@ -134,7 +134,7 @@ async def test_security_groups_on_libvirt_hosts(tmp_path: Path) -> None:
     with model_hosts(2) as hosts:
         async with served_api(tmp_path, make_cloud=partial(model_cloud, hosts)) as api:
             api.cloud.controller.self_service = SelfService(range(100, 103))
-            await api.cloud.do(CreateProjectNetwork("lan", "demo", NewSubnet("10.1.0.0/24")))
+            await api.cloud.ask(CreateProjectNetwork("lan", "demo", NewSubnet("10.1.0.0/24")))
             user = await User.of(api, tmp_path / "home")
             for changed in (1, 0):
                 await user.play(FILES / "group.yml", changed)

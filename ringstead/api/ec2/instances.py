@@ -121,7 +121,7 @@ def _view(server: ServerSummary, nics: list[Json], volumes: list[VolumeRecord]) 
     addresses = {each.floating: each.address for each in reversed(server.addresses) if "." in each.address}
     first = next(iter(nics), {})
     disks = [{"deviceName": device_name(each), "ebs": attachment(each)} for each in volumes]
-    if root_tags(server):
+    if shows_root_disk(server):
         disks.insert(0, {"deviceName": server.traits.root_device, "ebs": root_attachment(server)})
     tags = {key: value for key, value in record.metadata.items() if not key.startswith(ROOT_TAG)}
     return {
@@ -160,10 +160,9 @@ def attachment(volume: VolumeRecord, status: str = "attached") -> Json:
     return {"volumeId": ec2_id("vol", volume.id), "status": status, "deleteOnTermination": volume.delete_with_server}
 
 
-def root_tags(server: ServerSummary) -> dict[str, str]:
-    """A root disk is no volume. It is shown as one while it has tags, which would else not read back."""
-    metadata = {} if server.record.boots_from_volume else server.record.metadata
-    return {key.removeprefix(ROOT_TAG): value for key, value in metadata.items() if key.startswith(ROOT_TAG)}
+def shows_root_disk(server: ServerSummary) -> bool:
+    """A root disk is no volume. It is shown as one if its launch gave it tags, which would else not read back."""
+    return ROOT_TAG in server.record.metadata and not server.record.boots_from_volume
 
 
 def root_attachment(server: ServerSummary) -> Json:

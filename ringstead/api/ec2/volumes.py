@@ -9,9 +9,9 @@ from ringstead.api.core.cloud import GIB, finish, gibibytes, zone_label
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
-from ringstead.api.ec2.instances import INSTANCES, attachment, device_name, root_attachment, root_tags
+from ringstead.api.ec2.instances import INSTANCES, attachment, device_name, root_attachment, shows_root_disk
 from ringstead.api.ec2.protocol import Actions
-from ringstead.api.ec2.resources import LISTING, Kind, ec2_id, repeatable_id, tag_set, wanted_tags
+from ringstead.api.ec2.resources import LISTING, ROOT_TAG, Kind, ec2_id, repeatable_id, tag_set, wanted_tags
 from ringstead.api.volume.storage import find_type, stored_type
 from scheduler.drivers.replication import RING
 from scheduler.lifecycle.servers.labels import Labels
@@ -34,8 +34,9 @@ actions = Actions()
 
 
 async def _load(call: Call) -> list[tuple[VolumeRecord | ServerSummary, Json]]:
-    """A root disk with tags comes as its server."""
-    roots = [(each, _root_view(each)) for each in await call.ask(SummarizeServers(call.project)) if root_tags(each)]
+    """A root disk comes as its server."""
+    servers = await call.ask(SummarizeServers(call.project))
+    roots = [(each, _root_view(each)) for each in servers if shows_root_disk(each)]
     return [*roots, *((each.record, _view(each)) for each in await call.ask(volumes.ListVolumes(call.project)))]
 
 
@@ -49,6 +50,8 @@ async def _named(call: Call, given: Fields) -> tuple[VolumeRecord, Json]:
 
 def _root_view(server: ServerSummary) -> Json:
     record = server.record
+    tags = {key.removeprefix(ROOT_TAG): value for key, value in record.metadata.items() if key.startswith(ROOT_TAG)}
+    del tags[""]
     place = {"instanceId": ec2_id("i", record.id), "device": server.traits.root_device}
     return {
         **_ALIKE,
@@ -60,7 +63,7 @@ def _root_view(server: ServerSummary) -> Json:
         "volumeType": RING if record.options.storage == RING else PLAIN_TYPE,
         "snapshotId": "",
         "attachmentSet": [root_attachment(server) | place],
-        "tagSet": tag_set(root_tags(server)),
+        "tagSet": tag_set(tags),
     }
 
 

@@ -68,6 +68,8 @@ async def test_every_kind_keeps_and_loses_its_tags(api):
     await ec2("DeleteTags", Resources=[*ids, later[0]])
     for each in (*ids, later[0]):
         assert await tags_of(each) == [], each
+    await ec2("CreateTags", Resources=[root], Tags=TEAM)
+    assert (await tags_of(root), await tags_of(instance)) == (TEAM, [])
 
 
 async def test_an_attachment_keeps_its_device_name(api):
