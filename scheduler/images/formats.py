@@ -16,7 +16,6 @@ from typing import Final
 
 from ring.text import UTF16_MARKS
 from scheduler.errors import RequestError
-from scheduler.server_import.stream import compression_of
 
 HEAD_BYTES: Final = 128 << 10
 SECTOR_BYTES: Final = 512
@@ -30,6 +29,13 @@ _SIGNATURES: Final = {
     b"# Disk DescriptorFile": "vmdk",
     b"ova.xml\0": "xva",
 }
+MAGICS: Final = {
+    "gzip": (b"\x1f\x8b\x08",),
+    "bzip2": (b"BZh",),
+    "xz": (b"\xfd7zXZ\0",),
+    "zstd": (b"\x28\xb5\x2f\xfd", *(bytes((0x50 + kind, 0x2A, 0x4D, 0x18)) for kind in range(16))),
+}
+"""How a frame of each compression begins. zstd also has frames to skip, and pzstd begins with one."""
 _NO_DISKS: Final = (
     (257, b"ustar", "a tar archive or OVA; unpack it and import the disk inside"),
     (0, b"PK\x03\x04", "a zip archive; unpack it and import the disk inside"),
@@ -63,6 +69,15 @@ class BadImage(RequestError):
     """The caller's: the file cannot be an image. The message says why, and does not name the file."""
 
 
+class BadFile(RequestError):
+    """The caller's: the file is damaged, names something outside itself, or is of a kind that cannot be imported."""
+
+
+def damaged(what: str) -> BadFile:
+    """The error for a file whose content contradicts itself."""
+    return BadFile(f"{what}: the file is damaged; copy or export it again")
+
+
 def truncated(has_bytes: int, needs_bytes: int) -> BadImage:
     """The error for a file that ends too early."""
     return BadImage(f"it is truncated: it has {has_bytes:,} of at least {needs_bytes:,} bytes; copy it again")
@@ -71,6 +86,11 @@ def truncated(has_bytes: int, needs_bytes: int) -> BadImage:
 def mismatch(found: str, declared: str) -> BadImage:
     """The error for a file of another format than its owner said."""
     return BadImage(f"it is {found} by its content, but was declared as {declared}; set the disk format to {found}")
+
+
+def compression_of(start: bytes) -> str:
+    """A key of MAGICS, or nothing."""
+    return next((name for name, magics in MAGICS.items() if start.startswith(magics)), "")
 
 
 def format_of(head: bytes, last_sector: bytes) -> str:

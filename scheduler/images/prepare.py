@@ -13,18 +13,17 @@ from pathlib import Path
 from typing import Final
 
 from scheduler.drivers.limits import VHD_BYTES_MAX, check_image_bytes
-from scheduler.images import formats, qemu
+from scheduler.images import formats, qemu, reader
 from scheduler.images.formats import HEAD_BYTES, SECTOR_BYTES, BadImage
 from scheduler.images.vhd import read_vhd
 from scheduler.images.xva import unpack_xva
 from scheduler.records.templates import Template
 from scheduler.records.types import Firmware
-from scheduler.server_import import stream
 
 Progress = Callable[[str, float], None]
 """Told which step is at work, and how much of it is done, 0..1."""
 
-_ZEROS: Final = bytes(stream.CHUNK_BYTES)
+_ZEROS: Final = bytes(reader.CHUNK_BYTES)
 _WINDOW_LOG_MAX: Final = 31
 """The longest window that zstd writes, with `--long=31`."""
 
@@ -54,12 +53,12 @@ def prepare(path: Path, folder: Path, expected: str = "auto", progress: Progress
     RequestError, OSError.
     """
     found, head = identify(path)
-    if found not in stream.MAGICS:
+    if found not in formats.MAGICS:
         return _prepare_plain(path, found, head, folder, expected, progress, compressed=False)
     plain = folder / "decompressed"
     trailer_bytes = _decompress(path, found, plain, partial(progress, "decompressing"))
     found, head = identify(plain)
-    if found in stream.MAGICS:
+    if found in formats.MAGICS:
         raise BadImage("it is compressed twice; decompress it first")
     image = _prepare_plain(plain, found, head, folder, expected, progress, compressed=True)
     note = f"the {trailer_bytes:,} bytes after the compressed data, such as a signature, are left out"
@@ -149,9 +148,9 @@ def _decompress(path: Path, compression: str, target: Path, progress: Callable[[
     """Into a sparse file. Returns the size of the trailer."""
     size_bytes = path.stat().st_size
     with path.open("rb") as file, target.open("wb") as plain:
-        source = stream.Reader(iter(partial(file.read, stream.CHUNK_BYTES // 4), b""), "it")
+        source = reader.Reader(iter(partial(file.read, reader.CHUNK_BYTES // 4), b""), "it")
         try:
-            for piece in stream.decompress(source, compression, _WINDOW_LOG_MAX):
+            for piece in reader.decompress(source, compression, _WINDOW_LOG_MAX):
                 if _ZEROS.startswith(piece):
                     plain.seek(len(piece), 1)
                 else:
@@ -159,9 +158,9 @@ def _decompress(path: Path, compression: str, target: Path, progress: Callable[[
                 if plain.tell() > VHD_BYTES_MAX:
                     raise BadImage(f"it decompresses to more than {VHD_BYTES_MAX >> 30} GiB")
                 progress(source.position / size_bytes)
-        except stream.CutShort:
+        except reader.CutShort:
             raise BadImage(f"it is truncated: its {compression} data has no end; copy it again") from None
-        except stream.BadFrame as error:
+        except reader.BadFrame as error:
             raise BadImage(f"it is truncated or damaged ({compression}: {error}); copy it again") from None
         plain.truncate()
     return size_bytes - source.position

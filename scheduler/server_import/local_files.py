@@ -14,9 +14,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeAlias
 
+from scheduler.images.reader import CHUNK_BYTES, CutShort, Reader
 from scheduler.server_import import ova, ovf, vmdk
 from scheduler.server_import.machine import BadFile, damaged, printable
-from scheduler.server_import.stream import CHUNK_BYTES, CutShort, Reader, uncompressed
+from scheduler.server_import.stream import uncompressed
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,17 +6,14 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-from scheduler.errors import RequestError
+from scheduler.images.formats import BadFile as BadFile
+from scheduler.images.formats import damaged as damaged
 
 UEFI_VARIABLES: Final = "efidisk0"
 TPM_STATE: Final = "tpmstate0"
 """The keys of two small disks that the host keeps as firmware state."""
 DEVICES_MAX: Final = 256
 _TEXT_CHARACTERS_MAX: Final = 100
-
-
-class BadFile(RequestError):
-    """The caller's: the file is damaged, names something outside itself, or is of a kind that cannot be imported."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,11 +65,6 @@ class Machine:
     def server_name(self) -> str:
         """Its name, changed as far as a server's name needs it."""
         return self.name.replace("/", "-")[:63].strip("- ") or "imported"
-
-
-def damaged(what: str) -> BadFile:
-    """The error for a file whose content contradicts itself."""
-    return BadFile(f"{what}: the file is damaged; copy or export it again")
 
 
 def printable(text: str) -> str:

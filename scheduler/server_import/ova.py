@@ -13,9 +13,10 @@ from itertools import groupby
 from typing import Final
 from urllib.parse import unquote
 
+from scheduler.images.reader import Piece, Reader
 from scheduler.server_import import ovf, vmdk
 from scheduler.server_import.machine import BadFile, damaged, printable
-from scheduler.server_import.stream import Batch, Piece, Reader, uncompressed
+from scheduler.server_import.stream import Batch, uncompressed
 
 MEMBERS_MAX: Final = 20_000
 _ALGORITHMS: Final = ("sha1", "sha256", "sha512")

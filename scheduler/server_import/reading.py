@@ -7,9 +7,10 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Final, Protocol
 
+from scheduler.images.reader import Piece, Reader
 from scheduler.server_import import ova, vma
 from scheduler.server_import.machine import BadFile, Machine
-from scheduler.server_import.stream import Batch, Piece, Reader, uncompressed
+from scheduler.server_import.stream import Batch, uncompressed
 
 HEAD_BYTES: Final = 4 << 20
 """The beginning of a file, which holds its whole description."""

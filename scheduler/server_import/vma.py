@@ -14,9 +14,10 @@ import struct
 from collections.abc import Iterator
 from typing import Final
 
+from scheduler.images.reader import CutShort, Piece, Reader
 from scheduler.server_import import proxmox
 from scheduler.server_import.machine import BadFile, damaged
-from scheduler.server_import.stream import Batch, CutShort, Extent, Piece, Reader, extend
+from scheduler.server_import.stream import Batch, Extent, extend
 
 MAGIC: Final = b"VMA\0"
 _BLOCK: Final = 4096

@@ -21,8 +21,9 @@ from functools import partial
 from itertools import islice
 from typing import Final, TypeAlias
 
+from scheduler.images.reader import Piece, Reader
 from scheduler.server_import.machine import BadFile, Disk, damaged
-from scheduler.server_import.stream import Batch, Extent, Piece, Reader, extend
+from scheduler.server_import.stream import Batch, Extent, extend
 
 SECTOR: Final = 512
 MAGIC: Final = b"KDMV"

@@ -28,9 +28,10 @@ from itertools import chain
 from typing import Final
 
 from scheduler.images import sandbox
+from scheduler.images.reader import CHUNK_BYTES, Piece
 from scheduler.server_import.machine import BadFile
 from scheduler.server_import.reading import HEAD_BYTES, fingerprint, open_export
-from scheduler.server_import.stream import CHUNK_BYTES, Batch, Extent, Piece
+from scheduler.server_import.stream import Batch, Extent
 
 THREADS_MAX: Final = 4
 """The host's other cores are for its guests."""

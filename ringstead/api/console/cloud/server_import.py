@@ -23,6 +23,7 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.call import read_body
 from ringstead.api.core.image_transfer import uploaded_pieces
 from scheduler.drivers.imports import import_verbs
+from scheduler.images.reader import Reader
 from scheduler.lifecycle.servers.import_operations import NO_NETWORK
 from scheduler.records.hardware import CHOICES
 from scheduler.requests.security_groups import ListSecurityGroups
@@ -30,7 +31,6 @@ from scheduler.requests.server_imports import PlanImport, UploadImport
 from scheduler.server_import import ova, ovf
 from scheduler.server_import.machine import BadFile, Machine
 from scheduler.server_import.reading import HEAD_BYTES, describe
-from scheduler.server_import.stream import Reader
 from scheduler.service.compute.server_imports import NewImport
 
 routes = Routes()

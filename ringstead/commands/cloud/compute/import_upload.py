@@ -19,11 +19,11 @@ from ringstead.errors import RingsteadError
 from ringstead.settings.cluster_key import load_wire_key
 from ringstead.settings.wire_tls import client_context
 from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.images.reader import CutShort
 from scheduler.libvirt.calls.imports import ImportDisks
 from scheduler.libvirt.wire import PIECE_BYTES, Access, Agent, first_error
 from scheduler.server_import.local_files import Part, Span, chunks
 from scheduler.server_import.machine import BadFile
-from scheduler.server_import.stream import CutShort
 
 REDRAW_S: Final = 0.25
 

@@ -50,10 +50,10 @@ def import_(session: Session, file: Path, start: bool, dry_run: bool, **options:
 
     FILE is an .ova, an .ovf beside its disks, or a .vma, .vma.zst or .vma.gz. After an interruption, repeat the command.
     """
+    from scheduler.images.reader import Reader
     from scheduler.server_import.local_files import chunks, parts_of
     from scheduler.server_import.machine import BadFile
     from scheduler.server_import.reading import HEAD_BYTES, describe
-    from scheduler.server_import.stream import Reader
 
     try:
         parts = parts_of(file)
