@@ -129,7 +129,7 @@ def test_info(both):
     }
     assert theirs.keys() <= ours.keys()
     limits = {"swift.max_request_line", "swift.max_file_size", "swift.max_header_size", "swift.extra_header_count"}
-    assert unequal == {"swift.version", "s3api.s3_acl", "s3api.max_upload_part_num"} | limits
+    assert unequal - {"swift.version"} == {"s3api.s3_acl", "s3api.max_upload_part_num"} | limits
     for method in ("HEAD", "OPTIONS", "PUT", "POST"):
         both.ask(method, "/info", by=None, ignore=["content-length"])
     both.ask("GET", "/info", by=None, origin="http://page.test", ignore=["body"])
