@@ -85,6 +85,9 @@ class MemberRecord(Common):
     backup: bool = False
     monitor_address: str = ""
     monitor_port: int = 0
+    written_address: str = ""
+    written_monitor_address: str = ""
+    """The two addresses as they were written, which clients compare. IPv6 has several forms."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

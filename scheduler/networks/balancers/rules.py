@@ -26,6 +26,8 @@ CERTIFICATES_MAX: Final = 100
 """These four are for one load balancer. A certificate counts once for each listener that has it."""
 CIDRS_MAX: Final = 500
 """The CIDRs for one listener."""
+TAGS_MAX: Final = 100
+"""The tags of a load balancer, or of one part. Octavia has no limit, and its tests send this many."""
 WRITTEN_HEADERS_MAX: Final = 20
 """Octavia knows eleven."""
 PROVIDERS: Final = ("amphora", "octavia")

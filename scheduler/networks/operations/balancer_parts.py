@@ -62,7 +62,7 @@ def with_settings(record: C, settings: Settings) -> C:
     values = {each.name: getattr(settings, each.name) for each in fields(settings) if each.name in own}
     values["name"] = settings.new_name and check_text("name", settings.new_name)
     values["description"] = settings.description and check_text("description", settings.description)
-    values["tags"] = settings.tags and check_tags(settings.tags)
+    values["tags"] = settings.tags and check_tags(settings.tags, rules.TAGS_MAX)
     return replace(record, **{key: value for key, value in values.items() if value is not None})
 
 
@@ -240,7 +240,9 @@ class Editor:
         for each in wanted:
             member = self._member(pool, each, usual_port)
             if old := known.pop((member.address, member.port), None):
-                member = replace(old, subnet_id=member.subnet_id or old.subnet_id)
+                member = replace(
+                    old, subnet_id=member.subnet_id or old.subnet_id, written_address=member.written_address
+                )
             ids.append(self.change_member(member, each.settings))
         for member in () if additive else known.values():
             del self._parts[member.id]
@@ -251,6 +253,8 @@ class Editor:
         return self._put(self._with_member_settings(member, settings))
 
     def _with_member_settings(self, member: MemberRecord, settings: MemberSettings) -> MemberRecord:
+        if settings.monitor_address is not None:
+            member = replace(member, written_monitor_address=check_text("address", settings.monitor_address))
         if settings.monitor_address:
             settings = replace(settings, monitor_address=self._address(settings.monitor_address))
         return with_settings(member, settings)
@@ -264,6 +268,7 @@ class Editor:
         if not (port := wanted.port or usual_port):
             raise RequestError(f"member {short(name or address)} needs a port, because its pool has no default port")
         values = {"name": name, "address": self._address(address), "port": port, "subnet_id": subnet_id}
+        values["written_address"] = check_text("address", address)
         return self._with_member_settings(self._new(MemberRecord, id_, pool_id=pool.id, **values), wanted.settings)
 
     def _usual_port(self, pool: MemberPoolRecord) -> int:

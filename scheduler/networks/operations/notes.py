@@ -64,10 +64,10 @@ def check_text(noun: str, text: str) -> str:
     return text
 
 
-def check_tags(tags: Collection[str]) -> tuple[str, ...]:
+def check_tags(tags: Collection[str], count_max: int = TAGS_MAX) -> tuple[str, ...]:
     """Sorted, each once. Raises RequestError."""
-    if len(tags) > TAGS_MAX or not all(check_text("tag", tag) and "," not in tag for tag in tags):
-        raise RequestError(f"there can be {TAGS_MAX} tags, and none of them is empty or has a comma")
+    if len(tags) > count_max or not all(check_text("tag", tag) and "," not in tag for tag in tags):
+        raise RequestError(f"there can be {count_max} tags, and none of them is empty or has a comma")
     return tuple(sorted({*tags}))
 
 

@@ -178,10 +178,10 @@ def member(details: BalancerDetails, record: MemberRecord) -> Json:
     """What is not set is null."""
     return {
         **_common(details, record, MEMBER),
-        "address": record.address,
+        "address": record.written_address or record.address,
         "protocol_port": record.port,
         "subnet_id": record.subnet_id or None,
-        "monitor_address": record.monitor_address or None,
+        "monitor_address": record.written_monitor_address or record.monitor_address or None,
         "monitor_port": record.monitor_port or None,
         "vnic_type": "normal",
     }

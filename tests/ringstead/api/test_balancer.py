@@ -157,6 +157,18 @@ async def test_parts_read_back_as_octavia_shows_them(cloud, monkeypatch):
     ] == "ONLINE"
 
 
+async def test_a_member_keeps_its_spelling_and_its_tags(cloud):
+    """Terraform would replace a member whose IPv6 address comes back shortened. Both forms are still the same member."""
+    send = partial(sent, await cloud.user())
+    await ringstead("network create six --vlan 8 --subnet fd00::/64 --protection none --wait")
+    wanted = {"vip_network_id": "six", "pools": [{"protocol": "TCP", "lb_algorithm": "SOURCE_IP"}]}
+    [pool] = (await send("POST", "loadbalancers", 201, loadbalancer=wanted))["loadbalancer"]["pools"]
+    path, member = f"pools/{pool['id']}/members", {"address": "FD00:0::51", "monitor_address": "fd00::052"}
+    member |= {"protocol_port": 80, "tags": sorted(map(str, range(100)))}
+    assert member.items() <= (await send("POST", path, 201, member=member))["member"].items()
+    await send("POST", path, 409, member=member | {"address": "fd00::51"})
+
+
 def use_octaviaclient(client) -> None:
     def lb(command: str):
         return client.json(f"loadbalancer {command}")
