@@ -36,6 +36,7 @@ help:
 	@echo "make boot            a Debian image, built by debootstrap and booted in QEMU; for root"
 	@echo "make packages        the wheel, the sdist, the Debian package and the container, installed and used; for root"
 	@echo "make interop         Tempest's OpenStack Powered lists, on simulated pools and on libvirt hosts; for root"
+	@echo "make octavia         the API tests of Octavia's Tempest plugin, on libvirt hosts; for root"
 	@echo "make s3-tests        ceph/s3-tests for S3, IAM and STS, compared with the manual"
 	@echo "make kubernetes      Cluster API, the cloud provider and Cinder CSI against real guests; for root, needs Go"
 	@echo "make packer          Packer builds an image from a real guest; for root, needs Go and micromamba"
@@ -127,7 +128,7 @@ DEBIAN ?= 13
 PROGRAM_FOLDERS := $(CURDIR)/build/conda/bin:$(CURDIR)/build/kubernetes/bin:$(CURDIR)/build/openstack-provider
 SUITES = RINGSTEAD_PACKAGES=$(PACKAGES_FOLDER) RINGSTEAD_DEBIAN=$(DEBIAN_FOLDER)/$(DEBIAN) PATH="$$PATH:$(PROGRAM_FOLDERS)" \
 	$(BIN)/python -m tests.suites $(if $(filter-out file,$(origin JOBS)),--jobs $(JOBS))
-ALIASES := boot interop kubernetes packer s3-tests terraform
+ALIASES := boot interop kubernetes octavia packer s3-tests terraform
 
 .PHONY: suite suites long ci plan suite-times packages $(ALIASES)
 suite: $(DEV_STAMP)
@@ -249,6 +250,7 @@ build/ansible/installed: WANTED = ansible==12.3.0 openstacksdk==4.7.1
 build/bmc/installed: WANTED = sushy-tools==2.2.0 virtualbmc==3.3.0
 build/swift/installed: WANTED = swift==2.38.3
 build/tempest/installed: WANTED = tempest==47.0.0
+build/octavia/installed: WANTED = tempest==47.0.0 octavia-tempest-plugin==3.5.0
 build/trove/installed: WANTED = tempest==47.0.0 trove-tempest-plugin==2.8.0 eventlet==0.41.4 \
 	python-openstackclient==10.5.0 python-troveclient==8.11.0
 build/ironic/installed: WANTED = tempest==47.0.0 ironic-tempest-plugin==3.2.0 python-openstackclient==10.5.0 \
