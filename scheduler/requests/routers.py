@@ -120,6 +120,8 @@ class AttachFloatingIp(InProject["FloatingIpRecord"], action="floating-ip.attach
 
     server: str
     fixed_address: str = ""
+    displace: bool = False
+    """Detach the floating address that the server has there, instead of refusing."""
 
 
 class DetachFloatingIp(InProject["FloatingIpRecord"], action="floating-ip.detach"):

@@ -254,15 +254,27 @@ def create_floating(
 
 
 def attach_floating(
-    transaction: TransactionContext, floating: FloatingIpRecord, server: ServerRecord, fixed: str
-) -> None:
-    """Point a floating address at the server's first NIC that a router reaches, or at the one with the `fixed` address."""
+    transaction: TransactionContext,
+    floating: FloatingIpRecord,
+    server: ServerRecord,
+    fixed: str,
+    *,
+    displace: bool = False,
+) -> list[FloatingIpRecord]:
+    """Point a floating address at the server's first NIC that a router reaches, or at the one with the `fixed` address.
+
+    With `displace`, those that lead there now are detached and returned.
+    """
     layout = read_layout(transaction.connection)
     if server.id in layout.routers:
         raise RequestError(f"{server.name} is a router; attach the address to a server behind it")
     owner = f"server {server.name}"
-    _attach(
-        transaction, floating, owner, *route_to_address(layout, floating, owner, layout.ports.get(server.id, ()), fixed)
+    return _attach(
+        transaction,
+        floating,
+        owner,
+        *route_to_address(layout, floating, owner, layout.ports.get(server.id, ()), fixed),
+        displace=displace,
     )
 
 
@@ -282,17 +294,23 @@ def _attach(
     port: Port,
     fixed: str,
     router: RouterRecord,
-) -> None:
+    *,
+    displace: bool = False,
+) -> list[FloatingIpRecord]:
     connection = transaction.connection
     task = tasks.open_task(connection, router.id)
     if task is not None and task.kind in ("nic-add", "nic-remove", "delete"):  # the route may be about to go
         transaction.not_busy("router", router.name, router.id)
-    if others := [each for each in port.floating if each.id != floating.id and port.target_of(each) == fixed]:
-        raise InUse(f"{owner} has floating address {others[0].name} there; detach it first")
+    others = [each for each in port.floating if each.id != floating.id and port.target_of(each) == fixed]
+    for other in others:
+        if not displace or other.project != floating.project:
+            raise InUse(f"{owner} has floating address {other.name} there; detach it first")
+        ports.detach_floating(connection, id=other.id)
     if store.count_of(connection, PortForwardingRecord, floating_id=floating.id):
         raise InUse(f"floating address {floating.name} has port forwardings; remove them first")
     assign_router(connection, floating, router, port.record.id)
     store.change(connection, FloatingIpRecord, floating.id, fixed_address=fixed)
+    return others
 
 
 def assign_router(connection: Connection, floating: FloatingIpRecord, router: RouterRecord, port_id: str) -> None:

@@ -142,12 +142,18 @@ async def update_floating_ip(request: UpdateFloatingIp, context: Context) -> Flo
 @handles(AttachFloatingIp)
 async def attach_floating_ip(request: AttachFloatingIp, context: Context) -> FloatingIpRecord:
     context.require("server", request.server, request.project)
+    displaced: list[FloatingIpRecord] = []
 
     def attach(transaction: TransactionContext, floating: FloatingIpRecord) -> None:
         server = references.owned(transaction.connection, ServerRecord, request.server, request.project)
-        routers.attach_floating(transaction, floating, server, request.fixed_address)
+        displaced[:] = routers.attach_floating(
+            transaction, floating, server, request.fixed_address, displace=request.displace
+        )
 
-    return await change_floating(context, request.name, request.project, attach)
+    attached = await change_floating(context, request.name, request.project, attach)
+    if former := {each.router_id for each in displaced} - {attached.router_id}:
+        await keeper.apply_for(context.tools, former)
+    return attached
 
 
 @handles(DetachFloatingIp)

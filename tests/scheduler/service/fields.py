@@ -16,7 +16,7 @@ REFERENCES = {
     "server": "server near same_host_as different_host_from server_id vm subject ListBackups.source ScheduleSettings.servers"
     " SummarizeServers.id ListBackups.source_id",
     "volume": "volume volumes boot_volume source AdoptVolume.disk",
-    "snapshot": "snapshot SetVolumeSnapshot.name",
+    "snapshot": "snapshot SetVolumeSnapshot.name ResetVolumeSnapshot.name",
     "image": "image drivers_iso",
     "backup": "backup",
     "template": "template",
@@ -45,7 +45,7 @@ PLAIN = """
     protocol public_key public_keys range_end range_start reason remote_cidr remove_keys remove_tags required_traits restart
     algorithm allowed_cidrs codes cookie domain headers http_version NewMonitor.kind method monitor_address
     persistence provider
-    state storage tags upload_format ipv6_address_mode ipv6_ra_mode
+    state status storage tags upload_format ipv6_address_mode ipv6_ra_mode
     flavor host pool sr type zone
     StorageSpec.name StorageSpec.hosts path target initiator ceph_pool StorageSpec.user StorageChange.user secret
     access_ipv4 access_ipv6 reservation_id password for_project

@@ -140,7 +140,9 @@ async def _addressed(call: Call, server: ServerRecord, body: Fields) -> Floating
 
 async def add_floating_ip(call: Call, server: ServerRecord, body: Fields) -> None:
     key = (await _addressed(call, server, body.only("address", "fixed_address"))).record.id
-    await in_turn(call, routers.AttachFloatingIp(key, server.project, server.id, body.text("fixed_address", "")))
+    await in_turn(
+        call, routers.AttachFloatingIp(key, server.project, server.id, body.text("fixed_address", ""), displace=True)
+    )
 
 
 async def remove_floating_ip(call: Call, server: ServerRecord, body: Fields) -> None:

@@ -216,3 +216,8 @@ async def test_a_floating_ip_goes_to_a_server_and_back(demo: Demo) -> None:
     await demo.call(
         "POST", f"{path}/action", {"removeFloatingIp": {"address": floating["ip"]}}, status=409, version="2.1"
     )
+    second = (await demo.call("POST", f"{COMPUTE}/os-floating-ips", version="2.1"))["floating_ip"]
+    for each in (floating, second):
+        await demo.call("POST", f"{path}/action", {"addFloatingIp": {"address": each["ip"]}}, version="2.1")
+    listed = (await demo.call("GET", f"{COMPUTE}/os-floating-ips", version="2.1"))["floating_ips"]
+    assert [each["ip"] for each in listed if each["instance_id"]] == [second["ip"]]
