@@ -322,8 +322,13 @@ def check_name(value: str, what: str) -> None:
 
 
 def check_text(value: str, what: str) -> None:
-    """Raises InvalidUser unless it is one short line."""
-    if not _encodable(value) or len(value.encode()) > _TEXT_BYTES_MAX or any(c < " " for c in value):
+    """Raises InvalidUser unless it is one short line. A description may also have line breaks and tabs."""
+    allowed = "\t\r\n" if what == "description" else ""
+    if (
+        not _encodable(value)
+        or len(value.encode()) > _TEXT_BYTES_MAX
+        or any(c < " " for c in value if c not in allowed)
+    ):
         raise InvalidUser(f"the {what} must be at most {_TEXT_BYTES_MAX} bytes without control characters")
 
 

@@ -81,7 +81,7 @@ async def _save_endpoint(call: Call, key: str, *, is_new: bool) -> Json:
     _refuse_built_in(call, changes.get("service_id", ""))
     # As in Keystone, the older field `region` creates the region that it names.
     region = "" if changes.get("region_id") else fields.text("region", "")
-    if region:
+    if region or (fields.values.get("region") == "" and "region_id" not in changes):
         changes["region_id"] = region
     new = Endpoint(key, fields.text("service_id"), fields.text("interface"), "") if is_new else None
 

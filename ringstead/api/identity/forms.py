@@ -171,7 +171,7 @@ def common_fields(fields: Fields) -> dict[str, Any]:
             raise fields.wrong(f"options.{short(name)}", "is not supported; leave it out")
     found: dict[str, Any] = {}
     if "description" in fields:
-        found["description"] = " ".join(fields.text("description", "", chars_max=LONG_TEXT_CHARS_MAX).splitlines())
+        found["description"] = fields.text("description", "", chars_max=LONG_TEXT_CHARS_MAX)
     if fields.values.get("enabled") is not None:
         found["enabled"] = fields.flag("enabled")
     return found
