@@ -6,7 +6,8 @@ A certificate's private key is in `scheduler.records.secrets`.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 
@@ -122,6 +123,8 @@ class CertificateRecord:
     expires_s: float
     created_s: float
     display_name: str | None = None
+    labels: Mapping[str, str] = field(default_factory=dict)
+    """What a client of the Key Manager API said about it, such as `algorithm`. They change nothing."""
 
 
 Part: TypeAlias = ListenerRecord | MemberPoolRecord | MemberRecord | MonitorRecord

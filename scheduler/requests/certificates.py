@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import field
 from typing import TYPE_CHECKING
 
@@ -18,6 +19,7 @@ class CreateCertificate(InProject["CertificateRecord"], action="certificate.crea
     content: bytes = field(default=b"", repr=False)
     passphrase: str = field(default="", repr=False)
     any_name: bool = False
+    labels: Mapping[str, str] = field(default_factory=dict)
     id: str = field(default="", kw_only=True)
 
 

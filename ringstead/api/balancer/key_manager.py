@@ -47,14 +47,17 @@ async def versions(call: Call) -> Json:
 
 
 def _secret(call: Call, record: CertificateRecord) -> Json:
+    labels = record.labels
     return {
-        **dict.fromkeys(("algorithm", "bit_length", "mode", "creator_id")),
+        **{name: labels.get(name) for name in ("algorithm", "mode")},
+        "bit_length": int(labels["bit_length"]) if "bit_length" in labels else None,
+        "creator_id": None,
         **dict.fromkeys(("created", "updated"), time_text(record.created_s)),
         "secret_ref": f"{call.url}/keymanager/v1/secrets/{record.id}",
         "name": displayed(record),
         "status": "ACTIVE",
-        "secret_type": "opaque",
-        "content_types": {"default": "application/octet-stream"},
+        "secret_type": labels.get("secret_type", "opaque"),
+        "content_types": {"default": labels.get("payload_content_type", "application/octet-stream")},
         "expiration": time_text(record.expires_s),
     }
 
@@ -89,7 +92,11 @@ async def create_secret(call: Call) -> Response:
         content = body.binary("payload", BODY_BYTES_MAX)
     else:
         content = body.text("payload", chars_max=BODY_BYTES_MAX).encode()
-    record = await call.ask(CreateCertificate(body.text("name", ""), call.project, content, any_name=True))
+    given = (name for name in _LABELS if body.values.get(name))
+    labels = {name: str(body.integer(name)) if name == "bit_length" else body.text(name) for name in given}
+    record = await call.ask(
+        CreateCertificate(body.text("name", ""), call.project, content, any_name=True, labels=labels)
+    )
     url = _secret(call, record)["secret_ref"]
     return json_response({"secret_ref": url}, 201, {"Location": url})
 

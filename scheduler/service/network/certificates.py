@@ -60,6 +60,7 @@ async def create_certificate(request: CreateCertificate, context: Context) -> Ce
             fingerprint=bundle.fingerprint,
             expires_s=bundle.expires_s,
             created_s=transaction.now_s,
+            labels=request.labels,
         )
         record = add_record(transaction, record, any_name=request.any_name)
         context.secrets.seal_certificate(transaction.connection, record.id, bundle.pem)
