@@ -95,7 +95,7 @@ class Port:
                 others = ()
             addresses.append(GuestAddress(own, None if gateway in ("", each.address) else ip_address(gateway), others))
             servers += subnet.dns or filter(None, [service])
-        dns = tuple(map(ip_address, dict.fromkeys(servers)))
+        dns = tuple(dict.fromkeys(map(ip_address, servers)))
         return GuestInterface(self.record.mac, tuple(addresses), dns, self.network.mtu, domain)
 
 

@@ -64,6 +64,8 @@ async def _show(call: Call) -> Json:
 @routes.put("/{aggregate}", Rule.ADMIN)
 async def _update(call: Call) -> Json:
     record, body = (await _find(call)).record, (await call.body("aggregate")).only("name", _ZONE)
+    if body.values.get("name") == "":
+        raise body.wrong("name", "must not be empty")
     change = SetAggregate(record.id, body.text("name", ""), wanted_zone(body) if _ZONE in body else None)
     return {"aggregate": _view(call, await call.ask(change))}
 

@@ -36,7 +36,8 @@ async def list_members(call: Call) -> Json:
 @routes.post("", Rule.MEMBER)
 async def add_member(call: Call) -> Json:
     """Glance takes any text. Here a project's ID is its first name, so a later project would get the image."""
-    image, project = await image_of(call), (await call.body()).text("member")
+    image = await image_of(call)
+    project = (await call.body()).only("member", image_id=image.id, status="pending").text("member")
     add = AddImageMember(image.id, searched_project(call), project)
     if not call.admin and image.project != call.project:
         return _document(await call.ask(add))  # the service refuses, and does not tell whether the project exists

@@ -39,7 +39,8 @@ def _ranges(body: Fields) -> list[tuple[str, str]] | None:
 
 
 def _routes(body: Fields) -> tuple[tuple[str, str], ...]:
-    return tuple((each.text("destination"), each.text("nexthop")) for each in body.parts("host_routes"))
+    parts = (each.only("destination", "nexthop") for each in body.parts("host_routes"))
+    return tuple((each.text("destination"), each.text("nexthop")) for each in parts)
 
 
 async def _read(call: Call, wanted: Wanted) -> list[Json]:

@@ -48,7 +48,8 @@ def _setting(body: Fields, name: str, *, existing: bool) -> SetQosSpec:
     for key in body.values.keys() - {*_KEYS, "consumer", *(() if existing else ("name",))}:
         raise body.wrong(key[:60], f"is not supported; there are {' and '.join(_KEYS)}")
     iops, bytes_per_s = (body.integer(key, maximum=RATE_MAX) if key in body else None for key in _KEYS)
-    return SetQosSpec(name, iops, bytes_per_s, body.text("consumer", "") or None, existing)
+    consumer = None if body.values.get("consumer") is None else body.text("consumer")
+    return SetQosSpec(name, iops, bytes_per_s, consumer, existing)
 
 
 @routes.get("", Rule.ADMIN)

@@ -336,7 +336,9 @@ def checked_values(block: Block, wanted: NewSubnet) -> dict[str, Any]:
     (start, end), *more = [(str(block[2]), str(block[1]))] if wanted.no_ranges else _checked_ranges(block, written)
     if len(wanted.dns) > DNS_SERVERS_MAX:
         raise RequestError(f"a subnet has at most {DNS_SERVERS_MAX} DNS servers")
-    dns = tuple(str(parse_address(each)) for each in wanted.dns)
+    for server in wanted.dns:
+        parse_address(server)
+    dns = tuple(each.strip() for each in wanted.dns)  # as they were written, which clients compare
     return {
         "gateway": gateway,
         "range_start": start,

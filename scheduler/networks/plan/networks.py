@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
+from ipaddress import ip_address
 from typing import Final
 
 from scheduler.drivers.network_plan import Network, Port, Route, Subnet
@@ -57,7 +58,7 @@ def subnet_part(records: PlanRecords, subnet: SubnetRecord) -> Subnet:
         subnet.cidr,
         subnet.gateway,
         records.services.addresses.get(subnet.id, ""),
-        dns=subnet.dns,
+        dns=tuple(str(ip_address(each)) for each in subnet.dns),
         routes=tuple(Route(*each) for each in subnet.routes),
         slaac=subnet.is_autoconfigured,
     )
