@@ -49,15 +49,15 @@ Index("ix_tasks_subject_state", TASKS.c.subject, TASKS.c.state)
 _LIST_KEYS: Final = {
     "addresses": ("address",),
     "floating_ips": ("project", "name project"),
-    "networks": ("name project", "display_name project name", "shared", "external"),
+    "networks": ("name project", "display_name project name id", "shared", "external"),
     "ports": ("project", "name project", "device_id"),
     "qos_policies": ("project", "name project", "shared"),
-    "routers": ("name project", "display_name project name", "network_id"),
-    "security_groups": ("name project", "display_name project name"),
+    "routers": ("name project", "display_name project name id", "network_id"),
+    "security_groups": ("name project", "display_name project name id"),
     "subnet_pools": ("project", "name project", "shared"),
-    "subnets": ("name project", "display_name project name", "cidr", "subnet_pool_id"),
+    "subnets": ("name project", "display_name project name id", "cidr", "subnet_pool_id"),
 }
-"""Further indexes, for `scheduler.service.network.lists`. Without `name`, SQLite would prefer an index that sorts by it."""
+"""Further indexes, for `scheduler.service.network.lists`. Without `name id`, SQLite prefers an index in that order."""
 for _name, _keys in _LIST_KEYS.items():
     for _columns in map(str.split, _keys):
         Index(f"ix_{_name}_{'_'.join(_columns)}", *METADATA.tables[_name].c[tuple(_columns)])
