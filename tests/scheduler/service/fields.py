@@ -44,7 +44,7 @@ PLAIN = """
     device dns fixed_address forbidden_traits format gateway hostname mac new_name policy
     protocol public_key public_keys range_end range_start reason remote_cidr remove_keys remove_tags required_traits restart
     algorithm allowed_cidrs codes cookie domain headers http_version NewMonitor.kind method monitor_address
-    persistence provider
+    persistence provider written_headers
     state status storage tags upload_format ipv6_address_mode ipv6_ra_mode
     flavor host pool sr type zone
     StorageSpec.name StorageSpec.hosts path target initiator ceph_pool StorageSpec.user StorageChange.user secret
