@@ -250,6 +250,7 @@ build/ansible/installed: WANTED = ansible==12.3.0 openstacksdk==4.7.1
 build/bmc/installed: WANTED = sushy-tools==2.2.0 virtualbmc==3.3.0
 build/swift/installed: WANTED = swift==2.38.3
 build/tempest/installed: WANTED = tempest==47.0.0
+build/openstacksdk/installed: WANTED = openstacksdk==4.27.0 oslotest==6.2.0 testscenarios==0.7.0
 build/octavia/installed: WANTED = tempest==47.0.0 octavia-tempest-plugin==3.5.0
 build/trove/installed: WANTED = tempest==47.0.0 trove-tempest-plugin==2.8.0 eventlet==0.41.4 \
 	python-openstackclient==10.5.0 python-troveclient==8.11.0

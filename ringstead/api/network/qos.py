@@ -42,7 +42,6 @@ _LIMIT: Final = ("direction", "max_kbps", "max_burst_kbps")
 def _limit(record: BandwidthLimitRecord) -> Json:
     return {
         "id": record.id,
-        "qos_policy_id": record.policy_id,
         "type": _TYPE,
         "direction": record.direction.value,
         "max_kbps": record.rate_kbps,
@@ -51,7 +50,7 @@ def _limit(record: BandwidthLimitRecord) -> Json:
 
 
 def _policy(details: QosPolicyDetails) -> Json:
-    record, rules = details.record, [_limit(each) for each in details.limits]
+    record, rules = details.record, [_limit(each) | {"qos_policy_id": each.policy_id} for each in details.limits]
     return {**common_fields(record), "shared": record.shared, "is_default": record.is_default, "rules": rules}
 
 
@@ -60,7 +59,9 @@ async def _read_policies(call: Call, wanted: Wanted) -> list[Json]:
 
 
 async def _read_limits(call: Call, wanted: Wanted) -> list[Json]:
-    return list((await POLICIES.find(call))["rules"])
+    """As in Neutron, a rule names its policy only inside it. openstacksdk takes a rule that does for another."""
+    rules = (await POLICIES.find(call))["rules"]
+    return [{name: value for name, value in rule.items() if name != "qos_policy_id"} for rule in rules]
 
 
 POLICIES: Final = Collection(
@@ -122,7 +123,7 @@ async def create_limit(call: Call) -> Json:
 async def update_limit(call: Call) -> Json:
     """Answered when the hosts enforce it."""
     policy, item = await POLICIES.find(call), await LIMITS.find(call)
-    body = (await LIMITS.body(call)).only(*_LIMIT, **item)
+    body = (await LIMITS.body(call)).only(*_LIMIT, **item, qos_policy_id=policy["id"])
     rate, burst = (body.integer(name) if name in body else None for name in ("max_kbps", "max_burst_kbps"))
     direction = _direction(body, item["direction"]) if "direction" in body else None
     update = qos.UpdateBandwidthLimit(*key_of(policy), item["id"], direction, rate, burst)
