@@ -16,6 +16,7 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered, ordered, page
 from ringstead.api.core.routes import Api, Routes, Rule
 from ringstead.api.network.collection import scope
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.records.balancers import CertificateRecord
 from scheduler.requests.answers.octavia import time_text
 from scheduler.requests.certificates import CreateCertificate, DeleteCertificate, ListCertificates
@@ -94,9 +95,13 @@ async def create_secret(call: Call) -> Response:
         content = body.text("payload", chars_max=BODY_BYTES_MAX).encode()
     given = (name for name in _LABELS if body.values.get(name))
     labels = {name: str(body.integer(name)) if name == "bit_length" else body.text(name) for name in given}
-    record = await call.ask(
-        CreateCertificate(body.text("name", ""), call.project, content, any_name=True, labels=labels)
-    )
+    wanted = CreateCertificate(body.text("name", ""), call.project, content, any_name=True, labels=labels)
+    try:
+        record = await call.ask(wanted)
+    except ServiceError as error:
+        if error.kind is not ErrorKind.INVALID:
+            raise
+        raise ApiError(400, f"secrets here are only TLS certificates with their keys: {error}") from None
     url = _secret(call, record)["secret_ref"]
     return json_response({"secret_ref": url}, 201, {"Location": url})
 
@@ -119,6 +124,12 @@ async def delete_secret(call: Call) -> None:
     """Delete a secret that no listener uses."""
     record = await _find(call)
     await call.ask(DeleteCertificate(record.id, record.project))
+
+
+@routes.get("/v1/containers", Rule.READER)
+async def list_containers(call: Call) -> Json:
+    """There are none. After a 404, `openstack project cleanup` would skip the secrets too."""
+    return {"containers": [], "total": 0}
 
 
 API: Final = Api("keymanager", [routes], barbican_body)

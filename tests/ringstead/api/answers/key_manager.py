@@ -38,6 +38,7 @@ ANSWERS = {
     ),
     "GET /v1/secrets/{secret}": Answer(200, SECRET),
     "GET /v1/secrets/{secret}/payload": Answer(403, ERROR),
+    "GET /v1/containers": Answer(200, {"containers": list, "total": int}),
     "DELETE /v1/secrets/{secret}": Answer(204),
 }
 
@@ -46,6 +47,8 @@ async def tour(t: Tour) -> None:
     for name in ("one", "two"):
         made = await t.call("POST /v1/secrets", {"name": name, "payload": certificate_pem().decode()})
         assert t.last.headers["location"] == made["secret_ref"]
+    refused = await t.alice.post("/keymanager/v1/secrets", json={"payload": "a password"})
+    assert "only TLS certificates" in refused.json()["description"]
     t.ids["secret"] = made["secret_ref"].rpartition("/")[2]
     assert "next" in await t.call("GET /v1/secrets", params={"limit": 1})
     for route in ANSWERS:
