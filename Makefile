@@ -246,7 +246,7 @@ build/terraform/openstack: build/terraform/installed build/openstack-provider/in
 # These programs need other versions of some libraries than ours, so each gets its own environment.
 build/kubernetes/installed: WANTED = kubernetes-validate==1.37.0
 build/horizon/installed: WANTED = horizon==27.0.0
-build/ansible/installed: WANTED = ansible==12.3.0 openstacksdk==4.7.1
+build/ansible/installed: WANTED = ansible==12.3.0 openstacksdk==4.7.1 boto3==1.45.2 botocore==1.45.2
 build/bmc/installed: WANTED = sushy-tools==2.2.0 virtualbmc==3.3.0
 build/swift/installed: WANTED = swift==2.38.3
 build/tempest/installed: WANTED = tempest==47.0.0
