@@ -13,7 +13,7 @@ from tests.support.guest import demo_image
 
 FLAVORS = {"tiny": (192, 1), "small": (2048, 1), "medium": (4096, 2), "large": (8192, 4), "xlarge": (16384, 8)}
 MEMBERS = {"devstack": "demo", "devstack-alt": "alt_demo"}
-PASSWORD = "not a secret at all"  # noqa: S105  of a cluster that only the tests can reach
+PASSWORD = "not a secret at all"
 
 
 def prepare(cluster: GuestCluster, folder: Path) -> None:
