@@ -18,9 +18,9 @@ from scheduler.errors import RequestError
 from scheduler.first_boot.devices import tag_devices
 from scheduler.first_boot.servers import forget_first_boot, record_first_boot
 from scheduler.lifecycle.images.image_catalog import check_minimums, firmware_named, inherited_metadata
+from scheduler.lifecycle.servers.device_aliases import set_device_alias
 from scheduler.lifecycle.servers.labels import Labels, changed_metadata, check_description, labelled
 from scheduler.lifecycle.servers.new_server import BlockDevice, NewServer
-from scheduler.lifecycle.volumes.device_aliases import set_device_alias
 from scheduler.networks import ports
 from scheduler.placement.request import DISKS_MAX
 from scheduler.records import store

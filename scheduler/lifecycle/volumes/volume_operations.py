@@ -23,9 +23,9 @@ from scheduler.lifecycle.images.image_catalog import (
     pass_firmware_to_volumes,
 )
 from scheduler.lifecycle.servers import default_flavors
+from scheduler.lifecycle.servers.device_aliases import set_device_alias
 from scheduler.lifecycle.servers.labels import Labels, changed_metadata, check_description
 from scheduler.lifecycle.servers.server_operations import migrate_server
-from scheduler.lifecycle.volumes.device_aliases import set_device_alias
 from scheduler.placement.request import MEMORY_MIB_MAX, VCPUS_MAX
 from scheduler.placement.resources import Sr
 from scheduler.pools.placement_requests import type_on
