@@ -20,7 +20,7 @@ async def test_a_large_project_is_shown_without_reading_its_buckets_each_time():
     """A small one is exact at once. In a large one, current objects follow the updater, and older versions later."""
     async with site_of() as site:
         store = await site.proxy()
-        shown = ShownUsage(store)
+        shown = ShownUsage(store.accounts, store.containers)
 
         async def overwrite():
             await store.put_object(PROJECT, b"kept", b"key", BytesBody(b"12345"), PutObjectRequest())

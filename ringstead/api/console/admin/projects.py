@@ -156,7 +156,7 @@ async def delete(visit: Visit) -> Done:
 
 
 def _shown_usage(backend: Backend) -> ShownUsage:
-    return ShownUsage(backend.store)
+    return ShownUsage(backend.store.accounts, backend.store.containers)
 
 
 async def _limits(visit: Visit) -> list[Limit]:
