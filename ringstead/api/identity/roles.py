@@ -32,7 +32,7 @@ _DESCRIPTIONS: Final = {
 def shown_role(call: Call, registry: Registry, role_id: str) -> Json:
     custom = registry.roles.get(role_id)
     description = (custom.description or None) if custom else _DESCRIPTIONS[BUILT_IN_ROLES[role_id]]
-    fields = {"name": registry.role_name(role_id), "description": description, "domain_id": None, "options": {}}
+    fields: Json = {"name": registry.role_name(role_id), "description": description, "domain_id": None, "options": {}}
     return entity(call, "roles", role_id, custom.attributes if custom else "", **fields)
 
 

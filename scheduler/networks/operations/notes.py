@@ -29,18 +29,17 @@ CHARACTERS_MAX: Final = 255
 TAGS_MAX: Final = 50
 
 N = TypeVar("N", NetworkRecord, SubnetRecord)
-R = TypeVar(
-    "R",
-    NetworkRecord,
-    SubnetRecord,
-    PortRecord,
-    SecurityGroupRecord,
-    RouterRecord,
-    RuleRecord,
-    FloatingIpRecord,
-    QosPolicyRecord,
-    SubnetPoolRecord,
+Named = (
+    NetworkRecord
+    | SubnetRecord
+    | PortRecord
+    | SecurityGroupRecord
+    | RouterRecord
+    | FloatingIpRecord
+    | QosPolicyRecord
+    | SubnetPoolRecord
 )
+R = TypeVar("R", bound=Named | RuleRecord)
 
 
 @dataclass(frozen=True, slots=True)

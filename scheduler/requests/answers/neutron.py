@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from scheduler.drivers.network_plan import ANY
 from scheduler.networks.addresses import version_of
-from scheduler.networks.operations.notes import R
+from scheduler.networks.operations.notes import Named
 from scheduler.networks.ports import WantedAddress
 from scheduler.networks.router_config import UNCONFIRMED
 from scheduler.public_names import time_z
@@ -57,7 +57,7 @@ def owned_by(project: str) -> Json:
     return dict.fromkeys(OWNER, project)
 
 
-def common_fields(record: R) -> Json:
+def common_fields(record: Named) -> Json:
     return {
         "id": record.id,
         "name": record.name,

@@ -13,7 +13,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any, Final, TypeVar
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, Index
+from sqlalchemy.schema import ColumnCollectionConstraint
 
 from ring.messages import short
 from scheduler.errors import RequestError
@@ -71,9 +72,10 @@ def candidates(connection: Connection, kind: type[R], project: str, record_id: s
 
 def _is_key(kind: type[Any], field: str) -> bool:
     table = store.TABLES[kind]
-    return (kind, field) in _JOINS or any(
-        each.columns.keys()[:1] == [field] for each in (*table.indexes, *table.constraints)
+    keys = (
+        each for each in (*table.indexes, *table.constraints) if isinstance(each, Index | ColumnCollectionConstraint)
     )
+    return (kind, field) in _JOINS or any(each.columns.keys()[:1] == [field] for each in keys)
 
 
 def _named(connection: Connection, kind: type[R], field: str, name: str, project: str) -> list[R]:

@@ -158,11 +158,11 @@ async def require_reach(context: Context, router: RouterRecord, network: Network
 
 async def _check_subnets(context: Context, external: NetworkRecord) -> None:
     """Release 0.3 can't show a router whose gateway has no address yet."""
-    if is_upgraded(context.tools) or await context.read(
-        lambda c: store.count_of(c, SubnetRecord, network_id=external.id)
-    ):
-        return
-    raise RequestError(f"network {external.name} has no subnet; create one first, or run `ringstead upgrade finish`")
+    count = await context.read(lambda c: store.count_of(c, SubnetRecord, network_id=external.id))
+    if not count and not is_upgraded(context.tools):
+        raise RequestError(
+            f"network {external.name} has no subnet; create one first, or run `ringstead upgrade finish`"
+        )
 
 
 def _network_of(connection: Connection, subnet: str, project: str) -> NetworkRecord:

@@ -169,6 +169,7 @@ def _wanted(visit: Visit) -> volumes.CreateVolume:
         visit.size_bytes("size"),
         notes=Notes(visit.text("new_name")),
         with_others=False,
+        bootable=False,
         **{name: visit.text(name, "") for name in ("zone", "type", "image", "near", "storage", "id")},
     )
 
