@@ -14,6 +14,7 @@ from proxy.identity.profiles import BUILT_IN_ROLES, ProjectRole
 from proxy.identity.registry import Registry
 from proxy.identity.scopes import Login
 from proxy.identity.users import UserRecord
+from proxy.store.data_format import has_format_4
 from ring.messages import short
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
@@ -188,6 +189,9 @@ async def entity_body(call: Call, noun: str, *names: str, **harmless: object) ->
     fields.only(*names, *extra, **harmless)
     if any(value is not None for value in extra.values()):
         call.backend.identity.require_format_4("extra attributes")
+    if isinstance(text := fields.values.get("description"), str) and not has_format_4(call.backend.store.cluster):
+        # Release 0.3 would refuse every later change of an entity with a second line.
+        fields.values = {**fields.values, "description": " ".join(text.splitlines()).expandtabs()}
     return fields, {"attributes": extra} if extra else {}
 
 

@@ -73,13 +73,7 @@ class Migrations:
                 await hide(self._store, ObjectName(account, bucket, key.encode()), version)
             sealed = seal(source, self._key, account, bucket, os.urandom(NONCE_BYTES))
             await self._store.update_container(account, bucket, {SOURCE: sealed})
-        await self._recall([(account, plan.pair.target.encode()) for plan in plans])
-
-    async def _recall(self, buckets: Sequence[tuple[str, bytes]]) -> None:
-        """Wait until every proxy has the new settings of these buckets."""
-        async with trio.open_nursery() as nursery:
-            for account, bucket in buckets:
-                nursery.start_soon(self._store.catalogs.recall, account, bucket, CACHE_S)
+        await trio.sleep(CACHE_S)
 
     async def buckets(self) -> list[ContainerSettings]:
         """All buckets that have a source or had one."""
@@ -116,7 +110,7 @@ class Migrations:
                 )
         for settings in chosen:
             await self._store.update_container(settings.account, settings.container, {SOURCE: "", MIGRATED: "1"})
-        await self._recall([(settings.account, settings.container) for settings in chosen])
+        await trio.sleep(CACHE_S)
         for settings in chosen:
             with suppress(NoSuchContainer):
                 await self._drop(settings.account, whiteouts_container(settings.container))

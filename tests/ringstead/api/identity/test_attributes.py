@@ -6,6 +6,7 @@ import pytest
 
 from proxy.identity import identity as identity_module
 from proxy.identity import projects
+from ringstead.api.identity import forms
 from tests.ringstead.api.identity.support import Caller
 
 pytestmark = pytest.mark.slow
@@ -46,6 +47,13 @@ async def test_attributes_wait_for_the_end_of_the_upgrade(root: Caller, monkeypa
     monkeypatch.setattr(identity_module, "has_format_4", lambda _: False)
     assert "upgrade finish" in (await root.send("PATCH users/lab:bob", {"user": EXTRA})).text
     await root("PATCH users/lab:bob", department=None)
+
+
+async def test_a_description_has_one_line_until_the_end_of_the_upgrade(root: Caller, monkeypatch) -> None:
+    """A node of release 0.3 could otherwise not disable the project."""
+    assert (await root("POST projects", name="new", description="a\nb"))["description"] == "a\nb"
+    monkeypatch.setattr(forms, "has_format_4", lambda _: False)
+    assert (await root("POST projects", name="old", description="a\nb"))["description"] == "a b"
 
 
 @pytest.mark.parametrize("plural", ["projects", "domains"])
