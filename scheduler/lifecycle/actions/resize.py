@@ -137,13 +137,14 @@ async def resize_server(job: Job) -> Outcome:
 
 
 async def restore_size(job: Job) -> Outcome:
-    """Give the VM the memory, vCPUs and swap disk that it had."""
+    """Give the VM the memory, vCPUs and flavor's disks that it had."""
     server, wanted = await _before_and_after(job)
     with contextlib.suppress(Gone):
         verbs = change_verbs(job.tools.pools.hypervisor(server.pool_id))
         await verbs.resize(server.id, server.memory_mib * MIB, server.vcpus)
     with contextlib.suppress(Gone, NextHost, NextSr, Refused, WrongState):  # the rollback must end, even without swap
-        await flavor_disks.provide(job, server, erase=_other_swap(server, wanted))
+        added = wanted.flavor_disks.keys() - server.flavor_disks.keys()
+        await flavor_disks.provide(job, server, erase={*added, *_other_swap(server, wanted)})
     return Outcome()
 
 

@@ -28,6 +28,7 @@ from scheduler.errors import NoValidSr
 from scheduler.lifecycle.actions.backups import assert_content, part_of, room_by_sr
 from scheduler.lifecycle.actions.volumes import read_volume
 from scheduler.lifecycle.backups.operations import scratch_id
+from scheduler.lifecycle.servers.hardware_choice import is_upgraded
 from scheduler.placement import reasons
 from scheduler.placement.claim import Batch, Claim, Role
 from scheduler.placement.request import LOCAL, SHARED
@@ -116,6 +117,8 @@ async def _best_sr(job: Job, volume: VolumeRecord, suitable: list[Sr], size_byte
     if suitable and not allowing:
         raise NoValidSr(f"volume {volume.name} cannot move there: {reasons.advice([reasons.DISK_SIZE])}", {})
     snapshots_bytes = sum(each.size_bytes for each in await _snapshots(job))
+    if snapshots_bytes and not is_upgraded(job.tools):  # release 0.3 would end the move without them
+        raise NoValidSr(f"volume {volume.name} has snapshots, which move only after `ringstead upgrade finish`", {})
     fitting = [sr for sr in allowing if room.get(sr.sr_id, 0) >= size_bytes + snapshots_bytes]
     if not fitting:
         kind = f" of type {data.volume_type}" if data.volume_type else ""
@@ -138,22 +141,29 @@ async def copy_volume(job: Job) -> Outcome:
     for disk_id in (*frozen, new):  # of an earlier attempt
         await target.delete_disk(disk_id)
     originals: list[SnapshotRecord | VolumeRecord] = [*snapshots, volume]
+    contents = []
     for index, original in enumerate(originals):
         source, progress = job.tools.pools.hypervisor(original.pool_id), part_of(job.progress, index, len(originals))
         if index == 0:
-            await _copy_disk(source, original.id, target, spec, progress)
+            contents.append(await _copy_disk(source, original.id, target, spec, progress))
         else:
             staged = scratch_id(job.task, _STAGED)
             await target.delete_disk(staged)
-            await _copy_disk(source, original.id, target, replace(spec, disk_id=staged), progress)
+            contents.append(await _copy_disk(source, original.id, target, replace(spec, disk_id=staged), progress))
             await backup_verbs(target).replace_disk(new, staged)
         if original is not volume:
             await target.snapshot_disk(new, frozen[index], original.name)
+    # Last of all: a late request of an earlier attempt may have taken a snapshot of other content.
+    for disk_id, digests in zip((*frozen, new), contents, strict=True):
+        await assert_content(target, disk_id, digests)
     await _assert_detached(job, volume)
     return Outcome(data=replace(data, snapshots=tuple(each.id for each in snapshots)))
 
 
-async def _copy_disk(source: Hypervisor, disk_id: str, target: Hypervisor, spec: DiskSpec, progress: Progress) -> None:
+async def _copy_disk(
+    source: Hypervisor, disk_id: str, target: Hypervisor, spec: DiskSpec, progress: Progress
+) -> dict[int, bytes]:
+    """Returns the digests of the blocks that are not zero."""
     async with exported(source, disk_id) as table:  # an import has to say its length first
         size_bytes, indexes = table.size_bytes, list(table.offsets)
     digests: dict[int, bytes] = {}
@@ -168,7 +178,7 @@ async def _copy_disk(source: Hypervisor, disk_id: str, target: Hypervisor, spec:
     await target.create_disk(
         replace(spec, size_bytes=size_bytes, image=VhdImage(size_bytes, indexes, blocks)), progress
     )
-    await assert_content(target, spec.disk_id, digests)
+    return digests
 
 
 async def _assert_detached(job: Job, volume: VolumeRecord) -> None:

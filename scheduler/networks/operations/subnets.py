@@ -278,10 +278,20 @@ def create_subnet(
         ipv6_ra_mode=wanted.ipv6_ra_mode,
         subnet_pool_id=pool_id,
     )
+    _check_gateway_holder(transaction.connection, subnet, subnet.gateway)
     store.add(transaction.connection, subnet)
     dhcp.set_service_address(transaction.connection, subnet, required=wanted.dhcp_required)
     quotas.check(transaction.connection, network.project, "subnets")
     return subnet
+
+
+def _check_gateway_holder(connection: Connection, subnet: SubnetRecord, gateway: str) -> None:
+    """GatewayInUse if it is an address of another subnet whose holder could then read this subnet's traffic."""
+    held = store.find(connection, AddressRecord, f"{subnet.network_id}/{gateway}")
+    if held is not None and held.subnet_id != subnet.id:
+        port = store.find(connection, PortRecord, held.owner_id)
+        if port is None or port.project != subnet.project:
+            raise GatewayInUse(f"{gateway} is in use, and not by a port of this project; choose another gateway")
 
 
 def _drawn(connection: Connection, network: NetworkRecord, wanted: NewSubnet) -> tuple[str, str]:
@@ -304,6 +314,8 @@ def change_subnet(connection: Connection, subnet: SubnetRecord, change: SubnetCh
     values = _changed_values(subnet, change)
     is_in_use = dhcp.is_in_use(connection, subnet)
     was_served = bool(store.count_of(connection, AddressRecord, owner_id=subnet.id))
+    if values["gateway"] != subnet.gateway:
+        _check_gateway_holder(connection, subnet, values["gateway"])
     if values["gateway"] != subnet.gateway and is_in_use:
         if not (was_served and values["dhcp_asked"]):
             raise GatewayInUse(f"subnet {subnet.name} is in use, and its guests would not learn of another gateway")

@@ -195,3 +195,18 @@ async def test_openstacksdk_finds_providers_and_the_tags_of_policies(api):
     policy = (await root.send("POST", "qos/policies", 201, {"policy": {"name": "slow"}}))["policy"]["id"]
     await root.send("PUT", f"policies/{policy}/tags", 200, {"tags": ["a"]})
     assert (await root.send("GET", f"qos/policies/{policy}"))["policy"]["tags"] == ["a"]
+
+
+async def test_a_gateway_outside_is_no_address_of_another_project(api, hosts):
+    """Its holder would get the traffic of the subnet. A port of the network's own project may be the gateway."""
+    root, alice = Neutron(await api.user("ops", "root", admin=True)), Neutron(await api.user())
+    network = (await root.create("network", shared=True))["id"]
+    await root.create("subnet", network_id=network, cidr="10.9.0.0/24")
+    for who in (alice, root):
+        await who.create("port", network_id=network)
+    ports = {port["project_id"]: port for port in (await root.send("GET", "ports"))["ports"]}
+    theirs, own = (ports[project]["fixed_ips"][0]["ip_address"] for project in ("demo", "ops"))
+    second = {"network_id": network, "cidr": "10.9.1.0/24"}
+    assert "in use" in message(await root.create("subnet", 409, **second, gateway_ip=theirs))
+    subnet = await root.create("subnet", **second, gateway_ip=own)
+    assert "in use" in message(await root.update("subnet", subnet["id"], 409, gateway_ip=theirs))

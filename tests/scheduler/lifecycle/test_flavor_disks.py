@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from scheduler.drivers.hypervisor import NextSr
+from scheduler.drivers.hypervisor import NextSr, Refused
 from scheduler.lifecycle.clones.request import NewClone
 from scheduler.lifecycle.servers.new_server import BlockDevice, NewServer
 from scheduler.records.types import ServerRecord, ServerState, TaskState
@@ -147,6 +147,22 @@ async def test_a_failed_resize_gives_the_swap_disk_back(site: Site, monkeypatch:
     monkeypatch.setattr(Changes, "make_disk", only_small)
     assert (await site.attempt(server_changes.ResizeServer(*WEB, "roomy"))).state is TaskState.FAILED
     assert (sizes(site), site.records(ServerRecord)[0].state) == ({"swap0": 2 * MIB}, ServerState.ACTIVE)
+
+
+async def test_a_failed_resize_takes_a_new_ephemeral_disk_back(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It was attached before the swap disk was refused, and has no claim any more."""
+    await site.server("web")
+    driver = type(site.tools.pools.hypervisor("p1"))
+    attach_disk = driver.attach_disk
+
+    async def no_swap(self, server_id: str, disk_id: str, **how):
+        if disk_id.endswith("swap0"):
+            raise Refused("there is no free device")
+        return await attach_disk(self, server_id, disk_id, **how)
+
+    monkeypatch.setattr(driver, "attach_disk", no_swap)
+    assert (await site.attempt(server_changes.ResizeServer(*WEB, "roomy"))).state is TaskState.FAILED
+    assert sizes(site) == {}
 
 
 async def test_they_need_room(site: Site) -> None:

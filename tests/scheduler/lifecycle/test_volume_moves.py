@@ -99,3 +99,25 @@ async def test_snapshots_move_within_a_pool_and_stay_if_the_move_fails(site: Sit
     await site.do(volumes.MoveVolume("data", "demo", sr=other))
     await assert_whole(site, contents, "p1")
     assert {disk.sr for disk in site.tools.pools.seen("p1").disks if disk.disk_id in contents} == {other}
+
+
+async def test_a_snapshot_of_other_content_stops_the_move(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A late request of an earlier attempt takes the second snapshot while the copy still holds the first."""
+    contents, target = await with_two_snapshots(site), site.tools.pools.hypervisor("p2")
+    snapshot_disk = type(target).snapshot_disk
+
+    async def also_the_next(self, disk_id: str, snapshot_id: str, name: str):
+        if name == site.records(SnapshotRecord)[0].name:
+            await snapshot_disk(self, disk_id, snapshot_id[:-1] + str(int(snapshot_id[-1]) + 1), name)
+        return await snapshot_disk(self, disk_id, snapshot_id, name)
+
+    monkeypatch.setattr(type(target), "snapshot_disk", also_the_next)
+    assert (await site.attempt(volumes.MoveVolume("data", "demo", zone="z2"))).state is TaskState.FAILED
+    await assert_whole(site, contents, "p1")
+
+
+async def test_snapshots_move_only_after_the_upgrade(site: Site) -> None:
+    """Release 0.3 would end the move without them."""
+    await with_two_snapshots(site)
+    vars(site.tools)["has_format_4"] = lambda: False
+    assert "upgrade finish" in await site.refused(volumes.MoveVolume("data", "demo", zone="z2"))
