@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -14,8 +15,10 @@ from scheduler.records.types import ServerRecord, ServerState, TaskState
 from scheduler.requests import backups, images, server_changes, servers
 from scheduler.tasks.tools import Job, Outcome
 from scheduler.xen.verbs.changes import Changes
+from tests.scheduler.backups.test_volume_content import Death
 from tests.scheduler.site import Site, running_site
 from tests.scheduler.xen.simulated import MIB
+from tests.support.sizes import FULL_SIZE
 from tests.support.task_actions import ACTION_NAMES, ACTIONS
 
 pytestmark = pytest.mark.slow
@@ -176,3 +179,18 @@ async def test_they_need_room(site: Site) -> None:
         assert "disk" in await site.refused(images.CreateFlavor("bad", 256, 1, 0, **bad))
     vars(site.tools)["has_format_4"] = lambda: False
     assert "upgrade finish" in await site.refused(images.CreateFlavor("early", 256, 1, 0, swap_bytes=MIB))
+
+
+async def test_a_resize_survives_a_death_of_the_controller(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The swap disk is made anew each time, and the ephemeral disk keeps its content. At full size it dies after every call."""
+    await site.server("web", flavor="roomy", zone="z1")
+    mark(site)
+    death = Death(site, monkeypatch, "resize")
+    for at in itertools.count(1, 1 if FULL_SIZE else 11):
+        death.at, death.struck = at, False
+        flavor, swap_bytes = ("larger", 8 * MIB) if at % 2 else ("roomy", 4 * MIB)
+        await site.do(server_changes.ResizeServer(*WEB, flavor))
+        assert (sizes(site), is_marked(site)) == ({"ephemeral0": 2 * GIB, "swap0": swap_bytes}, True), at
+        if not death.struck:
+            break
+    assert at > 5

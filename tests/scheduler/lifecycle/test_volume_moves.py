@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import itertools
+
 import pytest
 
 from scheduler.records import store
 from scheduler.records.types import SnapshotRecord, TaskState, VolumeRecord
 from scheduler.requests import servers, storage, volumes
+from tests.scheduler.backups.test_volume_content import Death
 from tests.scheduler.site import Site
-from tests.support.sizes import full_size_only
+from tests.support.sizes import FULL_SIZE, full_size_only
 
 pytestmark = pytest.mark.slow
 
@@ -121,3 +124,21 @@ async def test_snapshots_move_only_after_the_upgrade(site: Site) -> None:
     await with_two_snapshots(site)
     vars(site.tools)["has_format_4"] = lambda: False
     assert "upgrade finish" in await site.refused(volumes.MoveVolume("data", "demo", zone="z2"))
+
+
+@pytest.mark.timeout(1200)
+async def test_a_move_with_snapshots_survives_a_death_of_the_controller(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """To and fro within a pool, where the copies replace the originals. At full size it dies after every call."""
+    contents = await with_two_snapshots(site)
+    here = site.records(VolumeRecord)[0].sr_id
+    other = next(sr.id for sr in await site.ask(storage.ListStorage()) if sr.pool == "p1" and sr.id != here)
+    death = Death(site, monkeypatch, "volume-move")
+    for at in itertools.count(1, 1 if FULL_SIZE else 23):
+        death.at, death.struck = at, False
+        await site.do(volumes.MoveVolume("data", "demo", sr=other if at % 2 else here))
+        if not death.struck:
+            break
+    assert at > 10
+    await assert_whole(site, contents, "p1")
