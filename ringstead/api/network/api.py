@@ -43,7 +43,7 @@ EXTENSIONS: Final = {
     "standard-attr-timestamp": "Times of creation and of the last change",
     "subnet-external-network": "Subnets of external networks are visible to all projects",
     "subnet_allocation": "Subnet pools",
-    "tag-creation": "Tags in requests that create resources",
+    "tag-creation": "Adding several tags at once",
 }
 
 _UPDATED: Final = "2026-12-29T00:00:00-00:00"

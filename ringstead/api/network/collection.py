@@ -111,7 +111,8 @@ class Collection:
         """The table, with the routes for the items' tags added."""
         tags = f"/{{{self.noun}}}/tags"
         routes.get(tags, Rule.READER)(self._tags)
-        routes.put(tags, Rule.MEMBER)(self._replace_tags)
+        routes.put(tags, Rule.MEMBER)(self._write_tags)
+        routes.post(tags, Rule.MEMBER, 201)(self._write_tags)
         routes.delete(tags, Rule.MEMBER, 204)(self._clear_tags)
         routes.get(tags + "/{tag}", Rule.READER, 204)(self._check_tag)
         routes.put(tags + "/{tag}", Rule.MEMBER, 201)(self._add_tag)
@@ -130,11 +131,13 @@ class Collection:
     async def _tags(self, call: Call) -> Json:
         return {"tags": (await self.find(call))["tags"]}
 
-    async def _replace_tags(self, call: Call) -> Json:
+    async def _write_tags(self, call: Call) -> Json:
+        """PUT replaces them, and POST adds to them."""
         item, body = await self.find(call), await call.body()
         if "tags" not in body:
             raise body.wrong("tags", "is required")
-        await self._annotate(call, item, Notes(tags=body.texts("tags")))
+        tags = body.texts("tags")
+        await self._annotate(call, item, Notes(tags=tags) if call.request.method == "PUT" else Notes(add_tags=tags))
         return await self._tags(call)
 
     async def _clear_tags(self, call: Call) -> None:

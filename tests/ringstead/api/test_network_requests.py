@@ -217,6 +217,8 @@ async def test_groups_as_cluster_api_makes_and_deletes_them(api, hosts):
         "port", network_id=network, fixed_ips=[{"subnet_id": subnet}], security_groups=[a["id"]], **wanted
     )
     assert await neutron.send("PUT", f"ports/{port['id']}/tags", 200, {"tags": ["k8s"]}) == {"tags": ["k8s"]}
+    assert await neutron.send("POST", f"ports/{port['id']}/tags", 201, {"tags": ["a"]}) == {"tags": ["a", "k8s"]}
+    await neutron.send("DELETE", f"ports/{port['id']}/tags/a", 204)
     assert (await neutron.send("DELETE", f"security-groups/{a['id']}", 409))["NeutronError"][
         "type"
     ] == "SecurityGroupInUse"

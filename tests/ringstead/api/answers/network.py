@@ -189,6 +189,7 @@ WITHOUT_TAGS = ("security_group_rule", "port_forwarding", "bandwidth_limit_rule"
 OF_ADMINS = ("policy", "bandwidth_limit_rule")
 TAGS = {
     "PUT {}/tags": Answer(200, {"tags": [str]}),
+    "POST {}/tags": Answer(201, {"tags": [str]}),
     "GET {}/tags": Answer(200, {"tags": [str]}),
     "PUT {}/tags/{{tag}}": Answer(201),
     "GET {}/tags/{{tag}}": Answer(204),
@@ -275,7 +276,9 @@ async def _visit(t: Tour, noun: str, **fields: Any) -> None:
         change = {"max_kbps": 9} if noun == "bandwidth_limit_rule" else {"description": "changed"}
         await t.call(f"PUT {one}", {noun: change}, admin=admin)
     for route in () if noun in WITHOUT_TAGS else TAGS:
-        await t.call(route.format(one), {"tags": ["a"]} if route == "PUT {}/tags" else None, admin=admin)
+        await t.call(
+            route.format(one), {"tags": ["a"]} if route in ("PUT {}/tags", "POST {}/tags") else None, admin=admin
+        )
     await t.call(f"GET {one}")
     await t.call(f"GET {path}", admin=True, params={"limit": 1})
 
@@ -301,7 +304,7 @@ async def tour(t: Tour) -> None:
     await _visit(t, "port_forwarding", internal_port_id=ids["port"], internal_port=22, external_port=22)
     await _visit(t, "policy", name="gold")
     for each in POLICY_TAGS:
-        await t.call(each, {"tags": ["a"]} if each == "PUT /v2.0/policies/{policy}/tags" else None, admin=True)
+        await t.call(each, {"tags": ["a"]} if each[0] == "P" and each.endswith("/tags") else None, admin=True)
     await _visit(t, "bandwidth_limit_rule", max_kbps=1000)
     for noun, fields in {"network": {}, "security_group": {}, "security_group_rule": rule}.items():
         await t.call(f"POST {COLLECTIONS[noun][0]} bulk", {_plural(noun): [fields]})
