@@ -54,6 +54,7 @@ EXCEPTIONS = {
     },
     "an empty value asks for the default, or changes nothing": {
         "compute": "servers/OS-DCF:diskConfig:not-emptied",
+        "network": "tags/tags:not-emptied",  # POST adds tags
         "baremetal": "nodes/*_interface:not-emptied",
         "alarming": "alarms/severity:not-emptied alarms/state:not-emptied",
         "balancer": "loadbalancers/vip_vnic_type:not-emptied listeners/client_authentication:not-emptied",
