@@ -182,7 +182,7 @@ async def test_they_need_room(site: Site) -> None:
 
 
 async def test_a_resize_survives_a_death_of_the_controller(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The swap disk is made anew each time, and the ephemeral disk keeps its content. At full size it dies after every call."""
+    """Swap is made anew, and the ephemeral disk keeps its content. At full size it dies after every call."""
     await site.server("web", flavor="roomy", zone="z1")
     mark(site)
     death = Death(site, monkeypatch, "resize")
