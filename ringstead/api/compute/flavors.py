@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from ringstead.api.compute.versions import PREFIX, at_least, links, offered, since
@@ -31,12 +31,15 @@ _SORT_KEYS: Final = {"flavorid": "id", "memory_mb": "ram", "root_gb": "disk", "e
 routes = Routes(f"{PREFIX}/flavors")
 
 
-def extra_specs(of: FlavorRecord | ServerOptions) -> dict[str, str]:
-    """The notes, and what a host must have in Nova's words."""
-    specs = dict(of.extra_specs)
-    specs.update((_TRAIT + name, "required") for name in of.required_traits)
-    specs.update((_TRAIT + name, "forbidden") for name in of.forbidden_traits)
-    return specs | {_AGGREGATE + key: value for key, _, value in (tag.partition("=") for tag in of.required_tags)}
+def extra_specs(required: Iterable[str], forbidden: Iterable[str], tags: Iterable[str]) -> dict[str, str]:
+    """What a host must have, in Nova's words."""
+    specs = {_TRAIT + name: "required" for name in required} | {_TRAIT + name: "forbidden" for name in forbidden}
+    return specs | {_AGGREGATE + key: value for key, _, value in (tag.partition("=") for tag in tags)}
+
+
+def all_specs(of: FlavorRecord | ServerOptions) -> dict[str, str]:
+    """The notes, and what a host must have."""
+    return dict(of.extra_specs) | extra_specs(of.required_traits, of.forbidden_traits, of.required_tags)
 
 
 def _view(call: Call, flavor: FlavorRecord) -> Json:
@@ -53,7 +56,7 @@ def _view(call: Call, flavor: FlavorRecord) -> Json:
         "OS-FLV-DISABLED:disabled": False,
         "links": links(call, f"flavors/{flavor.id}"),
         **since(call, 55, description=flavor.description or None),
-        **since(call, 61, extra_specs=extra_specs(flavor)),
+        **since(call, 61, extra_specs=all_specs(flavor)),
     }
 
 
@@ -164,7 +167,7 @@ async def _change_specs(call: Call, specs: Mapping[str, str | None]) -> None:
 
 @routes.get("/{flavor}/os-extra_specs", Rule.READER)
 async def _list_specs(call: Call) -> Json:
-    return {"extra_specs": extra_specs(await _find(call))}
+    return {"extra_specs": all_specs(await _find(call))}
 
 
 @routes.post("/{flavor}/os-extra_specs", Rule.ADMIN)
@@ -176,7 +179,7 @@ async def _set_specs(call: Call) -> Json:
 
 @routes.get("/{flavor}/os-extra_specs/{key}", Rule.READER)
 async def _show_spec(call: Call) -> Json:
-    key, specs = call.path("key"), extra_specs(await _find(call))
+    key, specs = call.path("key"), all_specs(await _find(call))
     if key not in specs:
         raise ApiError(404, f"the flavor has no extra spec {key!r}")
     return {key: specs[key]}

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from orjson import Fragment, dumps
 
-from ringstead.api.compute.flavors import extra_specs
+from ringstead.api.compute.flavors import all_specs
 from ringstead.api.compute.versions import at_least, links, reference, since
 from ringstead.api.core.call import Call, Json, time_us, time_z
 from ringstead.api.core.cloud import (
@@ -277,7 +277,7 @@ def _flavor(record: ServerRecord) -> Json:
         "disk": 0 if record.boots_from_volume else gibibytes(record.disk_bytes),
         "ephemeral": gibibytes(record.options.ephemeral_bytes),
         "swap": record.options.swap_bytes >> 20,
-        "extra_specs": extra_specs(record.options),
+        "extra_specs": all_specs(record.options),
     }
 
 
