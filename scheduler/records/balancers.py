@@ -123,7 +123,7 @@ class CertificateRecord:
     expires_s: float
     created_s: float
     display_name: str | None = None
-    labels: Mapping[str, str] = field(default_factory=dict)
+    labels: Mapping[str, str] = field(default_factory=dict, hash=False)
     """What a client of the Key Manager API said about it, such as `algorithm`. They change nothing."""
 
 

@@ -316,7 +316,7 @@ class ServerOptions(JsonFields):
     """Ask `ServerRecord.flavor_id`."""
     flavor_name: str = field(default="", metadata=OMIT_DEFAULT)
     """The name that `flavor_id` belongs to. An earlier release resizes a server without changing either."""
-    extra_specs: Mapping[str, str] = field(default_factory=dict, metadata=OMIT_DEFAULT)
+    extra_specs: Mapping[str, str] = field(default_factory=dict, hash=False, metadata=OMIT_DEFAULT)
     """Its flavor's, when it got that flavor."""
     ephemeral_bytes: int = field(default=0, metadata=OMIT_DEFAULT)
     swap_bytes: int = field(default=0, metadata=OMIT_DEFAULT)
