@@ -57,6 +57,7 @@ from scheduler.pools.links import PoolLink
 from scheduler.pools.storage_choice import ring_problem
 from scheduler.records import store
 from scheduler.records.guest_services import GuestServicesRecord
+from scheduler.records.origin import settle_origin
 from scheduler.records.secrets import PoolSecrets, login_stamp
 from scheduler.records.server_cache import ServerCache
 from scheduler.records.types import PoolRecord, TaskRecord, TaskState
@@ -139,6 +140,8 @@ class Controller:
         self.monitor = Monitor(tools)
         """Measures only while somebody runs it."""
         self.room = RoomCheck(tools)
+        self.is_from_before_0_4 = False
+        """Known once it has started."""
         self._scopes: dict[str, trio.CancelScope] = {}
         self._nursery: trio.Nursery | None = None
 
@@ -149,6 +152,7 @@ class Controller:
         await self._until_answered(
             lambda: database.transact(lambda c: store_settings(c, self._settings.guest_services))
         )
+        self.is_from_before_0_4 = await self._until_answered(lambda: database.transact(settle_origin))
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             audit = StoreAudit(self.tools)
@@ -176,12 +180,11 @@ class Controller:
         """Give a new cloud its flavors. Like the other steps of the start, this waits for a database that fails."""
         await self._until_answered(lambda: self.tools.database.transact(add_to_new_cloud))
 
-    async def _until_answered(self, step: Callable[[], Awaitable[object]]) -> None:
+    async def _until_answered(self, step: Callable[[], Awaitable[T]]) -> T:
         """Repeat a step of the start while the database fails, as when another controller holds a lock for too long."""
         while True:
             try:
-                await step()
-                return
+                return await step()
             except DBAPIError as error:
                 log.warning("the database cannot be used now", reason=str(error.orig))
             await trio.sleep(self._settings.look_s)

@@ -253,6 +253,10 @@ class CloudService:
         """The tools for `consoles.open_console`, which has a token instead of a caller."""
         return self._parts[0].tools
 
+    @property
+    def is_from_before_0_4(self) -> bool:
+        return self._parts[0].is_from_before_0_4
+
     @cached_property
     def stacks(self) -> Engine:
         """Stacks make progress only while somebody runs it."""

@@ -21,6 +21,7 @@ from scheduler.placement.settings import PlacementSettings
 from scheduler.pools.chooser import RingChooser, TrackedClaims
 from scheduler.pools.links import Pools
 from scheduler.records import store
+from scheduler.records.origin import settle_origin
 from scheduler.records.schema import open_database, sqlite_url
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord, TaskRecord, TaskState
@@ -112,6 +113,7 @@ async def served_cloud(folder: Path, may=lambda *question: True) -> AsyncIterato
 
         engine, shelf = open_database(sqlite_url(folder / "controller.db"), one_connection=True), Shelf()
         with engine.begin() as connection:
+            settle_origin(connection)  # a new cloud's controller starts before it has pools
             for zone in (1, 2):
                 store.add(connection, PoolRecord(f"p{zone}", f"p{zone}", "simulated", "root", "off", 1, zone, 0.0))
         claims = SqlClaims(engine, time.time)

@@ -185,7 +185,7 @@ def _lasting_fields(call: Call, server: ServerSummary, admin: bool) -> Json:
             {"id": key} | since(call, 3, delete_on_termination=deleted) for key, deleted in server.volumes.items()
         ],
     }
-    if server.security_groups:
+    if server.security_groups or call.keeps_old_forms:
         view["security_groups"] = [{"name": name} for name in server.security_groups]
     if at_least(call, 63):
         view["trusted_image_certificates"] = None

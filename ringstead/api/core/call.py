@@ -60,6 +60,11 @@ class Call:
     def admin(self) -> bool:
         return is_admin(self.user)
 
+    @property
+    def keeps_old_forms(self) -> bool:
+        """Whether answers stay as release 0.3 gave them, where that was not OpenStack's form."""
+        return self.backend.cloud is not None and self.backend.cloud.is_from_before_0_4
+
     @cached_property
     def url(self) -> str:
         """The root of the HTTP service, for links."""

@@ -103,9 +103,9 @@ async def _list_zones(call: Call) -> Json:
     return {"availabilityZoneInfo": await availability_zones(call)}
 
 
-def service_host(pool: str, zone: str) -> str:
+def service_host(call: Call, pool: str, zone: str) -> str:
     """Cinder's HOST@BACKEND. Clients find a service by it, so it is unique."""
-    return f"{pool}@{zone_label(zone)}"
+    return pool if call.keeps_old_forms else f"{pool}@{zone_label(zone)}"
 
 
 def _is_on(host: str, wanted: str) -> bool:
@@ -117,7 +117,7 @@ async def _services(call: Call) -> list[Json]:
     services = {
         (host.pool, host.zone): {
             "binary": "cinder-volume",
-            "host": service_host(host.pool, host.zone),
+            "host": service_host(call, host.pool, host.zone),
             "zone": zone_label(host.zone),
             "status": "enabled",
             "state": "down" if host.state == "pool down" else "up",
@@ -164,7 +164,7 @@ async def _show_host(call: Call) -> Json:
     host = call.path("host")
     if not any(_is_on(service["host"], host) for service in await _services(call)):
         raise ApiError(404, f"there is no host {host!r}; name a pool, or POOL@ZONE")
-    volumes = [each for each in await call.ask(ListVolumes()) if _is_on(service_host(each.pool, each.zone), host)]
+    volumes = [each for each in await call.ask(ListVolumes()) if _is_on(service_host(call, each.pool, each.zone), host)]
 
     def resource(project: str, held: list[VolumeDetails]) -> Json:
         snapshots = [snapshot for each in held for snapshot in each.snapshots]

@@ -129,9 +129,8 @@ def _read_view(call: Call, volume: VolumeDetails) -> Json:
     if described := image_metadata(record):
         view["volume_image_metadata"] = described
     if call.admin:
-        view["os-vol-host-attr:host"] = (
-            f"{service_host(volume.pool, volume.zone)}#{record.sr_id}" if volume.pool else None
-        )
+        host = service_host(call, volume.pool, volume.zone) + ("" if call.keeps_old_forms else f"#{record.sr_id}")
+        view["os-vol-host-attr:host"] = host if volume.pool else None
         view |= dict.fromkeys(("os-vol-mig-status-attr:migstat", "os-vol-mig-status-attr:name_id"))
     return view
 
