@@ -51,15 +51,15 @@ class ListenerRecord(Common):
     connections_max: int = -1
     """0 and -1 are no limit."""
     headers: tuple[str, ...] = ()
-    written_headers: tuple[tuple[str, str], ...] = ()
-    """Octavia's `insert_headers` as it was written, which clients compare. It also has the headers that are off."""
     client_timeout_ms: int = 50_000
     connect_timeout_ms: int = 5_000
     member_timeout_ms: int = 50_000
-    inspect_timeout_ms: int = 0
-    """The longest wait for content that a rule inspects. No rule does, so no connection waits."""
     certificates: tuple[tuple[str, str], ...] = ()
     """The id of each, and the reference as it was written, which clients compare. The first is the default."""
+    written_headers: tuple[tuple[str, str], ...] = ()
+    """Octavia's `insert_headers` as it was written, which clients compare. It also has the headers that are off."""
+    inspect_timeout_ms: int = 0
+    """The longest wait for content that a rule inspects. No rule does, so no connection waits."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

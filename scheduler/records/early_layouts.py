@@ -1,6 +1,7 @@
 """Where the tables of earlier releases differ from the rules of `scheduler.records.columns`.
 
 These tables exist in users' databases, and a new database must equal an upgraded one. New tables and fields need no entry.
+A new field goes after `defaults_after`: a column without a default can't be added to a table that has rows.
 """
 
 from collections.abc import Mapping

@@ -15,6 +15,7 @@ from sqlalchemy import Connection, Engine, inspect, text
 
 import scheduler.claims.tables
 import scheduler.records.store  # noqa: F401 (tables register themselves)
+from scheduler.records.early_layouts import EARLY_LAYOUTS
 from scheduler.records.schema import DatabaseUnusable, open_database, sqlite_url
 from scheduler.records.tables import TABLES
 from scheduler.sql.metadata import METADATA
@@ -40,6 +41,12 @@ def test_derived_tables_have_the_defaults_of_the_migrations(engine: Engine) -> N
             table.drop(connection)
             table.create(connection)
         assert defaults(connection) == migrated
+
+
+def test_released_tables_get_no_column_without_a_default() -> None:
+    """It could not be added to a table with rows, and the previous release could not insert any."""
+    columns = [column for table in TABLES.values() if table.name in EARLY_LAYOUTS for column in table.c]
+    assert sum(not column.nullable and column.server_default is None for column in columns) == 354
 
 
 def test_opening_again_changes_nothing(engine: Engine) -> None:
