@@ -14,6 +14,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+import trio
+
 from proxy.audit.requests import Unchanged
 from proxy.http.message import HeaderList, Response
 from proxy.s3.acls import ACL_HEADERS, Acls
@@ -54,12 +56,22 @@ from proxy.store.bucket_settings.settings import (
     VERSIONING,
     ContainerSettings,
 )
-from proxy.store.model import ListedContainer, ListQuery, NoSuchAccount, NoSuchContainer, ObjectListing, StoreError
+from proxy.store.model import (
+    ListedContainer,
+    ListQuery,
+    NoSuchAccount,
+    NoSuchContainer,
+    ObjectListing,
+    StoreError,
+    Unavailable,
+)
 from proxy.store.names import CONTAINER, container_key
 from proxy.store.store import ObjectStore
 from storage_node.timestamp import microseconds
 
 LOCATION = "sys:location"
+DROP_UPLOADS_S_MAX = 5.0
+"""How long a deletion drops uploads before it answers. A client that times out repeats it, and gets NoSuchBucket."""
 _LOCATION_CHARS_MAX = 64
 _LOCATION_CHARS = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_")
 
@@ -199,8 +211,15 @@ class Buckets:
     async def delete(self, account: str, bucket: bytes) -> None:
         """Delete an empty bucket with its unfinished uploads, and free its name. Raises StoreError."""
         await self._store.delete_container(account, bucket)
+        deadline = trio.current_time() + DROP_UPLOADS_S_MAX
+
+        async def in_time() -> None:
+            await trio.lowlevel.checkpoint()
+            if trio.current_time() > deadline:
+                raise Unavailable("the bucket has too many unfinished uploads for one request")
+
         with suppress(StoreError):  # the aborter does the rest
-            await self._uploads.drop_all(account, bucket)
+            await self._uploads.drop_all(account, bucket, in_time)
         await self._registry.release_deleted(bucket, account)
 
     async def get_location(self, call: Call) -> Response:

@@ -6,10 +6,12 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
+from proxy.s3.buckets import buckets
 from proxy.s3.objects.unfinished import Unfinished
+from proxy.s3.objects.upload_store import uploads_container
 from proxy.store.bucket_settings.settings import POLICY
 from proxy.store.listings import catalogs
-from proxy.store.model import ContainerNotEmpty, NameInvalid, PutObjectRequest, Unavailable
+from proxy.store.model import ContainerNotEmpty, ListQuery, NameInvalid, NoSuchContainer, PutObjectRequest, Unavailable
 from proxy.store.names import CONTAINER, container_key
 from proxy.store.replicas import quorum
 from proxy.store.streams import BytesBody
@@ -95,6 +97,20 @@ async def test_a_deletion_on_one_replica_ends_no_upload(looks):
         site.elapsed_s += LATER_S
         assert (await complete()).status == 200
         assert (await first.s3("GET", "/bucket/large")).body == b"part"
+
+
+async def test_a_deletion_out_of_time_leaves_the_uploads_to_the_aborter(monkeypatch):
+    """It is answered before the client gives up."""
+    monkeypatch.setattr(buckets, "DROP_UPLOADS_S_MAX", -1.0)
+    async with with_bucket() as (_, first):
+        markers = (ACCOUNT, uploads_container(b"bucket"), ListQuery())
+        await first.s3("DELETE", "/bucket/key")
+        await first.s3("POST", "/bucket/left", query="uploads")
+        assert (await first.s3("DELETE", "/bucket")).status == 204
+        assert len((await first.store.list_objects(*markers)).items) == 1
+        await maintain(first.store)
+        with pytest.raises(NoSuchContainer):
+            await first.store.list_objects(*markers)
 
 
 async def test_an_undone_deletion_brings_back_nothing_of_an_earlier_bucket():
