@@ -100,10 +100,11 @@ def has_ended(connection):
         return True
 
 
-def test_a_gateway_outside_the_external_subnet_is_reached(site):
+def test_a_gateway_outside_the_external_subnet_is_reached(site, request):
     """Hosters assign such gateways, for IPv6 also link-local ones. Packets go out and come in through them."""
-    site.world.ip("address add 192.0.2.254/32 dev eth0", "address add 2001:db8:9::1/128 dev eth0 nodad")
-    site.world.ip("address add fe80::1/64 dev eth0 nodad")
+    added = ("192.0.2.254/32 dev eth0", "2001:db8:9::1/128 dev eth0 nodad", "fe80::1/64 dev eth0 nodad")
+    site.world.ip(*(f"address add {each}" for each in added))
+    request.addfinalizer(lambda: site.world.ip(*(f"address delete {each.removesuffix(' nodad')}" for each in added)))
     for hop in ("fe80::1", "2001:db8:9::1"):
         site.route(routes=(Route("0.0.0.0/0", "192.0.2.254"), Route("::/0", hop)))
         assert site.b.ask("tcp", "198.51.100.1", 80) == f"world sees {OWN}"
