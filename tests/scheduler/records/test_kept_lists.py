@@ -20,7 +20,9 @@ from scheduler.records.zones import ReportedZonesRecord
 from scheduler.tasks import tasks
 
 ODD = 'a "b", \\ ü\n[😀]'
-CALLS = [SimpleNamespace(version=(2, minor), admin=minor > 1, url="http://cloud") for minor in (1, 79)]
+CALLS = [
+    SimpleNamespace(version=(2, minor), admin=minor > 1, url="http://cloud", keeps_old_forms=False) for minor in (1, 79)
+]
 
 
 def server(key, project="demo"):
