@@ -140,7 +140,7 @@ async def _read(operation: Operation, service: Service, call: Call, given: str) 
             raise _with_headers(marker, [] if given else [(VERSION_ID, b"null")]) from marker
         raise _with_headers(marker, [(b"Content-Type", SWIFT_MARKER_TYPE.encode()), _echoed(given)]) from marker
     except (NoSuchObject, SwiftError) as error:
-        if given and isinstance(error, SwiftError) and error.status == 416:
+        if given and "part-number" in call.parameters and isinstance(error, SwiftError) and error.status == 416:
             raise _with_headers(error, [_echoed(given)]) from error
         if given:
             raise
