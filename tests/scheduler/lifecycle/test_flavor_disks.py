@@ -28,7 +28,7 @@ MARK_AT = 5 * MIB
 
 
 @pytest.fixture
-async def site(tmp_path: Path) -> AsyncIterator[Site]:
+async def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Site]:
     """With the flavors `roomy` and `larger`. Every action runs twice, as after a kill."""
     async with running_site(tmp_path) as made:
         await made.ask(images.CreateFlavor("roomy", 256, 1, 8 * MIB, ephemeral_bytes=GIB, swap_bytes=4 * MIB))
@@ -40,11 +40,10 @@ async def site(tmp_path: Path) -> AsyncIterator[Site]:
             await action(job)
             return await action(job)
 
-        with pytest.MonkeyPatch.context() as patch:
-            for kind in ("build", "resize", "rebuild"):
-                for name in ACTION_NAMES[kind].values():
-                    patch.setitem(ACTIONS, name, twice)
-            yield made
+        for kind in ("build", "resize", "rebuild"):
+            for name in ACTION_NAMES[kind].values():
+                monkeypatch.setitem(ACTIONS, name, twice)
+        yield made
         assert await made.leftovers() == []
 
 
