@@ -1,4 +1,4 @@
-"""Whether release 0.3 or an earlier one made this cloud. The scripts of such a cloud expect the answers that they have had."""
+"""Whether release 0.3 or an earlier one made this cloud. Its scripts expect the answers that they have always had."""
 
 from __future__ import annotations
 
