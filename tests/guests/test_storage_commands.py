@@ -54,12 +54,8 @@ def test_storage_is_added_used_and_removed(tmp_path: Path) -> None:
         storage("set", "san", "--tag", "gold")
         assert storage() == storage("list")
         cluster.run("volume", "create", "data", "--size", "1G", "--type", "gold", "--wait")
-
-        def use_of_san() -> tuple[list[str], int]:
-            (san,) = (each for each in cluster.json("volume", "storage") if each["name"] == "san")
-            return san["types"], san["size_bytes"] - san["free_bytes"]
-
-        until(lambda: use_of_san() == (["gold"], 1 << 30), "the next poll counts the volume")
+        (san,) = (each for each in cluster.json("volume", "storage") if each["name"] == "san")
+        assert (san["types"], san["size_bytes"] - san["free_bytes"]) == (["gold"], 1 << 30)
         assert "still has volumes" in storage("remove", "san", code=1)
         tgt.kill()
         until(lambda: "storage san cannot be used by host host-3" in storage("list"), "it is listed", poll_s=5)
