@@ -42,6 +42,9 @@ def test_storage_is_added_used_and_removed(tmp_path: Path) -> None:
             assert not code or done.stderr.count("\n") == 1
             return done.stdout + done.stderr
 
+        def listed() -> dict:
+            return {each["name"]: each for each in cluster.json("volume", "storage", "list")}
+
         tgt.new_lun(2 << 30)
         (secret := tmp_path / "chap").write_text(f"{tgt.PASSWORD}\n")
         lun = ("--portal", tgt.address, "--target", tgt.TARGET, "--lun", "1", "--user", tgt.USER)
@@ -54,8 +57,11 @@ def test_storage_is_added_used_and_removed(tmp_path: Path) -> None:
         storage("set", "san", "--tag", "gold")
         assert storage() == storage("list")
         cluster.run("volume", "create", "data", "--size", "1G", "--type", "gold", "--wait")
-        (san,) = (each for each in cluster.json("volume", "storage") if each["name"] == "san")
-        assert (san["types"], san["size_bytes"] - san["free_bytes"]) == (["gold"], 1 << 30)
+        until(lambda: listed()["san"]["used_bytes"], "a host has reported the volume", poll_s=2)
+        san = listed()["san"]
+        assert san["types"] == ["gold"]
+        taken_mib = (san["size_bytes"] - san["free_bytes"]) / 2**20
+        assert round(taken_mib) == 1024 + 4  # each extent has a fixed overhead
         assert "still has volumes" in storage("remove", "san", code=1)
         tgt.kill()
         until(lambda: "storage san cannot be used by host host-3" in storage("list"), "it is listed", poll_s=5)
@@ -64,6 +70,6 @@ def test_storage_is_added_used_and_removed(tmp_path: Path) -> None:
         cluster.run("volume", "delete", "data", "--wait")
         for name in ("san", "ssd"):
             storage("remove", name)
-        assert not {"san", "ssd"} & {each["name"] for each in cluster.json("volume", "storage", "list")}
+        assert not {"san", "ssd"} & listed().keys()
         assert "there is no" in storage("remove", "san", code=2)
         assert tgt.PASSWORD not in cluster.logs()
