@@ -310,14 +310,24 @@ class Containers:
         account, container, _ = target
         if internal(container):
             return
+        settings = self.cached_settings(account, container) or await self._confirmed(account, container)
+        if settings.versioning == ENABLED or (settings.archive is not None and not archived):
+            raise Unavailable("the container's versioning was changed during this request; retry")
+
+    async def check_no_object_lock(self, target: ObjectName) -> None:
+        """Like `check_replaceable`, for a version that is deleted without taking its lock."""
+        account, container, _ = own_name(target)
+        if (await self._confirmed(account, container)).object_lock is not None:
+            raise Unavailable("the container's object lock was enabled during this request; retry")
+
+    async def _confirmed(self, account: str, container: bytes) -> ContainerSettings:
         settings = self.cached_settings(account, container)
         if settings is None:
             await self.settings(account, container)
             settings = self.cached_settings(account, container)
             if settings is None:
                 raise Unavailable("the container's settings could not be confirmed in time; retry")
-        if settings.versioning == ENABLED or (settings.archive is not None and not archived):
-            raise Unavailable("the container's versioning was changed during this request; retry")
+        return settings
 
     def last_settings(self, target: ObjectName) -> ContainerSettings:
         """What was read last of a container's settings, also where `target` is a version in it."""
@@ -415,9 +425,10 @@ class Containers:
         self._home_cache.pop(place, None)
 
     def drop(self, key: bytes) -> None:
-        """Obey a recall: `expire` the container with this key; with b"", all."""
+        """Obey a recall: `expire` the container with this key, and its listing of versions; with b"", all."""
         account, _, container = key[1:].partition(b"/")
-        for place in [(account.decode(errors="replace"), container)] if key else list(self._cache):
+        named = [(account.decode(errors="replace"), each) for each in (container, versions_container(container))]
+        for place in named if key else list(self._cache):
             self.expire(*place)
 
     async def put_row(

@@ -438,7 +438,8 @@ class Writes:
 
             timestamp, result = await self._commits.put_held_tombstone(stored, check)
         else:
-            timestamp, result = await self._commits.put_tombstone(stored, found.placement)
+            confirm = partial(self._containers.check_no_object_lock, target)
+            timestamp, result = await self._commits.put_tombstone(stored, found.placement, confirm)
         degraded = await self._versions.unlist(stored, timestamp, found.entry.timestamp)
         await self._leftover_segments.after(stored.key, noted, result)
         on_handoffs = (timestamp, 0) if result.degraded else None

@@ -23,6 +23,8 @@ from tests.support.small_cluster import CLUSTER_KEY, small_cluster
 
 BUCKET = container_key(ACCOUNT, b"bucket")
 HOUR_S = 3_600.0
+LOCK = b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>"
+HOLD = b"<LegalHold><Status>ON</Status></LegalHold>"
 
 
 @pytest.fixture
@@ -149,6 +151,38 @@ async def test_a_write_that_missed_a_recalled_change_is_not_acknowledged(devices
         monkeypatch.setattr(second.store.writes, "put_object", overtaken)
         with pytest.raises(Unavailable, match="versioning was changed"):
             await second.store.put_object(ACCOUNT, b"bucket", b"key", BytesBody(b"new"), PutObjectRequest())
+
+
+async def test_a_deletion_under_way_obeys_a_legal_hold_in_a_newly_locked_bucket(devices_clock, monkeypatch):
+    """It has read the version, and the bucket's settings, before either was locked."""
+    async with two_proxies(devices_clock) as (_, first, second):
+        await first.s3("PUT", "/bucket", VERSIONS, query="versioning")
+        info = await second.store.put_object(ACCOUNT, b"bucket", b"key", BytesBody(b"held"), PutObjectRequest())
+        commits, version = second.store.writes._commits, f"versionId={info.version}"
+        find = commits.find_entry_to_delete
+
+        async def overtaken(*arguments):
+            found = await find(*arguments)
+            assert (await first.s3("PUT", "/bucket", LOCK, query="object-lock")).status == 200
+            assert (await first.s3("PUT", "/bucket/key", HOLD, query="legal-hold")).status == 200
+            return found
+
+        monkeypatch.setattr(commits, "find_entry_to_delete", overtaken)
+        assert (await second.s3("DELETE", "/bucket/key", query=version)).status == 503
+        assert (await first.s3("GET", "/bucket/key", query=version)).body == b"held"
+
+
+async def test_a_recall_covers_the_listing_of_versions(devices_clock):
+    """The other proxy has seen that of an earlier bucket, and must create it again."""
+    async with two_proxies(devices_clock) as (_, first, second):
+        await first.s3("PUT", "/bucket", VERSIONS, query="versioning")
+        info = await second.store.put_object(ACCOUNT, b"bucket", b"key", BytesBody(b"new"), PutObjectRequest())
+        for version in (info.version, "null"):
+            await first.s3("DELETE", "/bucket/key", query=f"versionId={version}")
+        assert (await first.s3("DELETE", "/bucket")).status == 204
+        await first.s3("PUT", "/bucket")
+        await first.s3("PUT", "/bucket", VERSIONS, query="versioning")
+        assert (await second.s3("PUT", "/bucket/key", b"again")).status == 200
 
 
 async def test_an_account_is_recalled_too(devices_clock):
