@@ -250,13 +250,16 @@ class Multipart:
     async def list_uploads(self, call: Call) -> Response:
         """The S3 operation ListMultipartUploads."""
         request = parse_list_uploads(call.parameters)
-        await self._store.head_container(call.account, call.bucket, totals=False)
+        created = (await self._store.head_container(call.account, call.bucket, totals=False)).timestamp
         entries: list[tuple[bytes, bytes] | bytes] = []
         marker, truncated = request.start(), True
         while truncated and len(entries) <= request.max_uploads:
             items, truncated = await self._uploads.list_markers(call.account, call.bucket, request.prefix, marker)
             for item in items:
                 key, upload_id = split_marker(item.name)
+                if item.timestamp < created and not await self._uploads.find(call.account, call.bucket, key, upload_id):
+                    marker = max(marker, item.name)  # an earlier bucket of this name has left it
+                    continue
                 rolled = request.rolled_up(key)
                 if rolled is None:
                     entries.append((key, upload_id))

@@ -83,6 +83,8 @@ _PINNED_ETAG = "sys:upload-etag"
 _BUCKET_CREATED = "sys:upload-bucket-created"
 _OF_THE_UPLOAD = frozenset((ALGORITHM, CHECKSUM_TYPE, INITIATOR, OF_CIPHERTEXT, _PINNED_ETAG, _BUCKET_CREATED))
 
+_DROP_BATCH = 100
+"""Parts that are deleted between two chances to stop."""
 _PAGE = 1000
 _OPEN = b""
 _CLAIM_RANDOM_BYTES = 16
@@ -315,23 +317,26 @@ class UploadStore:
             await self._clear(upload, noted)
         return True
 
-    async def discard(self, upload: Upload) -> None:
+    async def discard(self, upload: Upload, take: Take = trio.lowlevel.checkpoint) -> None:
         """Remove an upload that has outlived its bucket, whoever holds its claim. Raises StoreError."""
         noted = await self._note(upload, upload.marker.timestamp)
         await self.drop(upload.account, uploads_container(upload.bucket), marker_name(upload.key, upload.upload_id))
-        await self._clear(upload, noted)
+        await self._clear(upload, noted, take)
 
     async def _note(self, upload: Upload, timestamp: int) -> Leftover:
         leftover = Leftover(marker_key(upload.target, upload.upload_id), timestamp)
         await self._store.leftover_segments.note_segments(leftover, ())
         return leftover
 
-    async def _clear(self, upload: Upload, noted: Leftover) -> None:
+    async def _clear(self, upload: Upload, noted: Leftover, take: Take = trio.lowlevel.checkpoint) -> None:
         """Delete the unused parts of an upload that has ended, if that can be done now. Otherwise the expirer does."""
         with suppress(StoreError):
             unused = await self._store.leftover_segments.unused(noted)
             if unused is not None:
-                await self.drop_parts(upload.account, upload.bucket, [segment.name for segment in unused])
+                names = [segment.name for segment in unused]
+                for start in range(0, len(names), _DROP_BATCH):
+                    await take()
+                    await self.drop_parts(upload.account, upload.bucket, names[start : start + _DROP_BATCH])
                 await self._store.leftover_segments.forget(noted)
 
     async def _remove_marker(self, upload: Upload) -> bool:
@@ -445,7 +450,7 @@ class UploadStore:
                 await take()
                 upload = await self.find_listed(account, bucket, item.name)
                 if upload is not None and upload.outlived(catalog):
-                    await self.discard(upload)
+                    await self.discard(upload, take)
         if is_live(catalog):
             return
         marker = b""

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import contextmanager, suppress
+from types import SimpleNamespace
 
 import pytest
+import trio
 
 from proxy.s3.buckets import buckets
 from proxy.s3.objects.unfinished import Unfinished
-from proxy.s3.objects.upload_store import uploads_container
+from proxy.s3.objects.upload_store import UploadStore, parts_container, uploads_container
 from proxy.store.bucket_settings.settings import POLICY
 from proxy.store.listings import catalogs
 from proxy.store.model import ContainerNotEmpty, ListQuery, NameInvalid, NoSuchContainer, PutObjectRequest, Unavailable
@@ -111,6 +114,44 @@ async def test_a_deletion_out_of_time_leaves_the_uploads_to_the_aborter(monkeypa
         await maintain(first.store)
         with pytest.raises(NoSuchContainer):
             await first.store.list_objects(*markers)
+
+
+async def test_a_new_bucket_lists_nothing_of_the_uploads_that_were_left(monkeypatch):
+    """Their keys appear neither as prefixes nor as markers."""
+    monkeypatch.setattr(buckets, "DROP_UPLOADS_S_MAX", -1.0)
+    async with with_bucket() as (_, first):
+        await first.s3("DELETE", "/bucket/key")
+        await first.s3("POST", "/bucket/left/over", query="uploads")
+        await first.s3("DELETE", "/bucket")
+        await first.s3("PUT", "/bucket")
+        await first.s3("POST", "/bucket/new", query="uploads")
+        for query in ("uploads&delimiter=%2F", "uploads&max-uploads=1"):
+            listed = (await first.s3("GET", "/bucket", query=query)).body
+            assert (b"<Key>new<" in listed, b"left" in listed) == (True, False)
+
+
+async def test_a_deletion_can_run_out_of_time_within_one_upload(monkeypatch):
+    """An upload has up to 10,000 parts."""
+    clock, drop_parts = SimpleNamespace(current_time=lambda: 0.0, lowlevel=trio.lowlevel), UploadStore.drop_parts
+
+    async def slowly(*arguments):
+        clock.current_time = lambda: 60.0
+        await drop_parts(*arguments)
+
+    monkeypatch.setattr(buckets, "trio", clock)
+    monkeypatch.setattr(UploadStore, "drop_parts", slowly)
+    monkeypatch.setattr("proxy.s3.objects.upload_store._DROP_BATCH", 1)
+    async with with_bucket() as (_, first):
+        parts = (ACCOUNT, parts_container(b"bucket"), ListQuery())
+        await first.s3("DELETE", "/bucket/key")
+        upload = re.search(r"<UploadId>(.*?)<", (await first.s3("POST", "/bucket/left", query="uploads")).body.decode())
+        for number in (1, 2, 3):
+            await first.s3("PUT", "/bucket/left", b"part", query=f"partNumber={number}&uploadId={upload[1]}")
+        assert (await first.s3("DELETE", "/bucket")).status == 204
+        assert len((await first.store.list_objects(*parts)).items) == 2
+        await maintain(first.store)
+        with pytest.raises(NoSuchContainer):
+            await first.store.list_objects(*parts)
 
 
 async def test_an_undone_deletion_brings_back_nothing_of_an_earlier_bucket():
