@@ -70,6 +70,7 @@ class Projects:
     async def create(self, project: Project) -> Project:
         """Create a project without users."""
         _check(project)
+        self._check_lines(project.description)
         _check_new_name(project.name)
         await self._drop_orphaned_roles(project.name)
         exists = await self._identity.users.has_project(project.name)
@@ -88,10 +89,16 @@ class Projects:
         """
         new_name = changes.pop("new_name", None)
         _check(with_changes(await self.get(name), changes))
+        self._check_lines(changes.get("description", ""))
         project = await self.register(name)
         if new_name is not None:
             await self._rename(project, new_name)
         return (await self._change(partial(_updated, project, changes))).project(name)
+
+    def _check_lines(self, description: str) -> None:
+        """Release 0.3 would refuse every later change of such a project."""
+        if any(character < " " for character in description):
+            self._identity.require_format_4("descriptions with line breaks or tabs")
 
     async def set_tag(self, name: str, tag: str, *, present: bool) -> None:
         """Add one tag to a project, or remove it."""

@@ -56,6 +56,13 @@ async def test_a_description_has_one_line_until_the_end_of_the_upgrade(root: Cal
     assert (await root("POST projects", name="old", description="a\nb"))["description"] == "a b"
 
 
+async def test_other_front_ends_are_refused_a_second_line_until_then(root: Caller, monkeypatch) -> None:
+    """The command and the console pass the text on as it is."""
+    monkeypatch.setattr(identity_module, "has_format_4", lambda _: False)
+    assert await root.status("POST projects", name="new", description="a\nb") == 400
+    assert await root.status("PATCH projects/lab", description="a\tb") == 400
+
+
 @pytest.mark.parametrize("plural", ["projects", "domains"])
 async def test_only_new_names_are_limited(root: Caller, monkeypatch, plural: str) -> None:
     """What an earlier release has named can still be changed and renamed."""
