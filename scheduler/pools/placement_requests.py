@@ -14,7 +14,7 @@ from typing import Final
 from ring.messages import short
 from scheduler.disk_ids import data_disk_id
 from scheduler.drivers.overhead import qemu_growth_mib
-from scheduler.drivers.replication import RING
+from scheduler.drivers.replication import RING, RING_SR
 from scheduler.errors import RequestError
 from scheduler.placement.claim import Claim
 from scheduler.placement.request import LOCAL, Disk, Flavor, Membership, Nearness, Policy, ServerRequest, VolumeRequest
@@ -66,7 +66,6 @@ def request_of(
     own = Disk(server.disk_id, server.disk_bytes, image_id=server.image_id or None, storage=storage)
     sizes = enumerate(server.options.data_disk_bytes, 1)
     further = [Disk(data_disk_id(server.disk_id, number), size, storage=storage) for number, size in sizes]
-    extra = [Disk(kind.of(server.disk_id), size, storage=storage) for kind, size in server.flavor_disks.items()]
     there = [
         Disk(volume.id, volume.size_bytes, near=Nearness.HOST, volume=True, sr_id=volume.sr_id)
         if volume.sr_id
@@ -77,6 +76,10 @@ def request_of(
         )
         for volume in volumes
     ]
+    boot = next((disk for disk in there if disk.disk_id == server.disk_id), own)
+    if boot.sr_id == RING_SR or RING in (boot.storage, boot.volume_type):  # one disk off the ring prevents failover
+        storage = storage or RING
+    extra = [Disk(kind.of(server.disk_id), size, storage=storage) for kind, size in server.flavor_disks.items()]
     return _request(
         server,
         (*there, *extra) if server.boots_from_volume else (own, *extra, *further, *there),

@@ -20,7 +20,19 @@ from sqlalchemy import Connection
 
 from scheduler.disk_ids import Companion
 from scheduler.drivers.changes import ChangeVerbs, change_verbs
-from scheduler.drivers.hypervisor import DiskFacts, Gone, Hardware, Hypervisor, HypervisorError, PowerAction, VmFacts
+from scheduler.drivers.hypervisor import (
+    DiskFacts,
+    Gone,
+    Hardware,
+    Hypervisor,
+    HypervisorError,
+    NextHost,
+    NextSr,
+    PowerAction,
+    Refused,
+    VmFacts,
+    WrongState,
+)
 from scheduler.first_boot import servers as first_boot
 from scheduler.first_boot.guest import Guest
 from scheduler.lifecycle.actions.drive import present_guest
@@ -34,7 +46,7 @@ from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.hardware import VirtualHardware
 from scheduler.records.types import ImageRecord, ServerRecord, ServerState, TaskData, VolumeRecord
-from scheduler.tasks.machine import DONE, FAILED, step, until_done
+from scheduler.tasks.machine import DONE, FAILED, Event, step, until_done
 from scheduler.tasks.task_data.backups import RestoreData
 from scheduler.tasks.task_data.common import StartData
 from scheduler.tasks.task_data.servers import ImageData, RebuildData
@@ -186,7 +198,11 @@ async def configure_rebuilt(job: Job) -> Outcome:
     subject, image = await Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
     server, hardware = subject.server, _rebuilt_hardware(subject, image)
     await subject.verbs.set_hardware(server.id, hardware)
-    await flavor_disks.provide(job, server, erase=server.flavor_disks)
+    outcome = Outcome()
+    try:
+        await flavor_disks.provide(job, server, erase=server.flavor_disks)
+    except (NextHost, NextSr, Refused, WrongState) as error:  # go on, or the new system would get the old keys
+        outcome = Outcome(Event.IMPOSSIBLE, f"its ephemeral or swap disk was not replaced: {error}; rebuild it again")
     if image.is_iso:
         await subject.verbs.boot_from(server.id, server.disk_id, cd=subject.disk(Companion.ISO))
     has_drive = job.data(RebuildData).drive or await subject.guest() is not None
@@ -195,7 +211,9 @@ async def configure_rebuilt(job: Job) -> Outcome:
     changes = await subject.hardware_changes(
         hardware.virtual or server.options.hardware, server.options.chosen_hardware
     )
-    return Outcome(changes=[*changes, subject.change(firmware=hardware.firmware), lambda c: settle(c, server.id)])
+    return replace(
+        outcome, changes=[*changes, subject.change(firmware=hardware.firmware), lambda c: settle(c, server.id)]
+    )
 
 
 async def configure_restored(job: Job) -> Outcome:

@@ -123,7 +123,11 @@ async def stop_for_resize(job: Job) -> Outcome:
     if _size(server) == _size(wanted):
         return Outcome()
     await switch(job, server, PowerAction.SHUT_DOWN)
-    return Outcome(changes=[lambda c: store.change(c, ServerRecord, server.id, state=ServerState.STOPPED)])
+    data = job.data(ResizeData)
+    if FlavorDisk.EPHEMERAL in wanted.flavor_disks.keys() - server.flavor_disks.keys():
+        present = {disk.disk_id for disk in (await job.tools.pools.poll(server.pool_id, fresh=True)).disks}
+        data = replace(data, adds_ephemeral=FlavorDisk.EPHEMERAL.of(server.disk_id) not in present)
+    return Outcome(data=data, changes=[lambda c: store.change(c, ServerRecord, server.id, state=ServerState.STOPPED)])
 
 
 async def resize_server(job: Job) -> Outcome:
@@ -143,7 +147,8 @@ async def restore_size(job: Job) -> Outcome:
         verbs = change_verbs(job.tools.pools.hypervisor(server.pool_id))
         await verbs.resize(server.id, server.memory_mib * MIB, server.vcpus)
     with contextlib.suppress(Gone, NextHost, NextSr, Refused, WrongState):  # the rollback must end, even without swap
-        added = wanted.flavor_disks.keys() - server.flavor_disks.keys()
+        data = job.data(ResizeData)  # a task that was held may have ended once, and the guest may have used the disk
+        added = [FlavorDisk.EPHEMERAL] if data.adds_ephemeral and not data.was_held else []
         await flavor_disks.provide(job, server, erase={*added, *_other_swap(server, wanted)})
     return Outcome()
 

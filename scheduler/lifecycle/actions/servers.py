@@ -80,10 +80,10 @@ async def apply_size(job: Job, server: ServerRecord, *, erase: Collection[Flavor
     hypervisor = job.tools.pools.hypervisor(server.pool_id)
     if can_change(hypervisor):
         await change_verbs(hypervisor).resize(server.id, server.memory_mib * MIB, server.vcpus)
+    await flavor_disks.provide(job, server, erase=erase)
     for disk in (await job.tools.pools.poll(server.pool_id, fresh=True)).disks:
         if disk.disk_id == server.disk_id and disk.size_bytes < server.disk_bytes:
             await hypervisor.resize_disk(server.disk_id, server.disk_bytes)
-    await flavor_disks.provide(job, server, erase=erase)
 
 
 __getattr__ = renamed_in(__name__)

@@ -48,6 +48,7 @@ async def provide(job: Job, server: ServerRecord, *, erase: Collection[FlavorDis
     held, _ = await job.holds(server.id)
     shares = {share.disk_id: share for share in held.disks} if held else {}
     present = {disk.disk_id: disk for disk in (await job.tools.pools.poll(server.pool_id, fresh=True)).disks}
+    too_small = {}
     for kind, size_bytes in server.flavor_disks.items():
         disk_id = kind.of(server.disk_id)
         if (disk := present.get(disk_id)) is None or disk.unfinished:
@@ -56,6 +57,7 @@ async def provide(job: Job, server: ServerRecord, *, erase: Collection[FlavorDis
             spec = _spec(server, kind, share.sr_id, share.copies_for_new_disk)
             await change_verbs(hypervisor).make_disk(server.id, spec, job.progress)
         elif disk.size_bytes < size_bytes:
-            await hypervisor.resize_disk(disk_id, size_bytes)
-    for kind in server.flavor_disks:  # last, so that a failed resize leaves no disk without a claim in the VM
-        await hypervisor.attach_disk(server.id, kind.of(server.disk_id))
+            too_small[disk_id] = size_bytes
+        await hypervisor.attach_disk(server.id, disk_id)
+    for disk_id, size_bytes in too_small.items():  # last, because it cannot be undone
+        await hypervisor.resize_disk(disk_id, size_bytes)

@@ -136,6 +136,8 @@ class ResizeData(StartData, StopData, MoveData):
     """It undoes the resize before it."""
     action: str = ""
     """`UNSHELVE` if it brings back an offloaded server. Lists of servers read this key, as of a `power` task."""
+    adds_ephemeral: bool = field(default=False, metadata=OMIT_DEFAULT)
+    """The pool had no ephemeral disk when the server stopped. Records can't tell: a restored database may lack one."""
 
     @property
     def unshelves(self) -> bool:

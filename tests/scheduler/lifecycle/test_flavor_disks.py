@@ -5,12 +5,15 @@ from __future__ import annotations
 import itertools
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from scheduler.drivers.hypervisor import NextSr, Refused
+from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.clones.request import NewClone
 from scheduler.lifecycle.servers.new_server import BlockDevice, NewServer
+from scheduler.records import store
 from scheduler.records.types import ServerRecord, ServerState, TaskState
 from scheduler.requests import backups, images, server_changes, servers
 from scheduler.tasks.tools import Job, Outcome
@@ -165,6 +168,40 @@ async def test_a_failed_resize_takes_a_new_ephemeral_disk_back(site: Site, monke
     monkeypatch.setattr(driver, "attach_disk", no_swap)
     assert (await site.attempt(server_changes.ResizeServer(*WEB, "roomy"))).state is TaskState.FAILED
     assert sizes(site) == {}
+
+
+async def storage_is_full(self: Changes, server_id: str, spec, progress, make_disk=Changes.make_disk) -> None:
+    if spec.disk_id.endswith("swap0"):
+        raise NextSr("the storage is full")
+    await make_disk(self, server_id, spec, progress)
+
+
+async def test_a_failed_resize_keeps_an_ephemeral_disk_that_the_records_lack(site: Site) -> None:
+    """The database is from before the resize that added it. No disk has grown, and the next resize takes it back in."""
+    await site.ask(images.CreateFlavor("grown", 256, 1, 64 * MIB, ephemeral_bytes=2 * GIB, swap_bytes=2 * MIB))
+    await site.server("web")
+    (old,) = site.records(ServerRecord)
+    await site.do(server_changes.ResizeServer(*WEB, "roomy"))
+    mark(site)
+    await site.controller.request(lambda t: store.change(t.connection, ServerRecord, old.id, options=old.options))
+    with patch.object(Changes, "make_disk", storage_is_full):
+        assert (await site.attempt(server_changes.ResizeServer(*WEB, "grown"))).state is TaskState.FAILED
+    assert (is_marked(site), files(site, "web")["ephemeral0"].stat().st_size) == (True, GIB)
+    assert int(site.vdi("web")["virtual_size"]) == old.disk_bytes
+    await site.do(server_changes.ResizeServer(*WEB, "grown"))
+    assert (sizes(site), is_marked(site)) == ({"ephemeral0": 2 * GIB, "swap0": 2 * MIB}, True)
+
+
+async def test_a_rebuild_without_room_for_swap_still_replaces_the_user_data(site: Site) -> None:
+    """It fails, and the next one makes the disks."""
+    await site.server("web", flavor="roomy", first_boot=FirstBoot(user_data=b"#!/bin/old"))
+    with patch.object(Changes, "make_disk", storage_is_full):
+        task = await site.attempt(server_changes.RebuildServer(*WEB, first_boot=FirstBoot(user_data=b"#!/bin/new")))
+    assert (task.state, "rebuild it again" in task.error) == (TaskState.FAILED, True)
+    (drive,) = (vdi.ref.partition(":")[2] for vdi in site.rows("VDI") if vdi["name_label"] == "web config drive")
+    assert b"#!/bin/new" in (site.sim.folder / "disks" / f"{drive}.raw").read_bytes()
+    await site.do(server_changes.RebuildServer(*WEB))
+    assert sizes(site) == {"ephemeral0": GIB, "swap0": 4 * MIB}
 
 
 async def test_they_need_room(site: Site) -> None:
