@@ -30,7 +30,7 @@ from scheduler.lifecycle.actions.volumes import read_volume
 from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.servers.hardware_choice import is_upgraded
 from scheduler.placement import reasons
-from scheduler.placement.claim import Batch, Claim, Role
+from scheduler.placement.claim import Batch, Claim, DiskShare, Role
 from scheduler.placement.request import LOCAL, SHARED
 from scheduler.placement.resources import Sr, zone_name
 from scheduler.pools.placement_requests import volume_request_of
@@ -100,6 +100,7 @@ async def claim_volume_target(job: Job) -> Outcome:
             bare = replace(volume, size_bytes=share.size_bytes, zone="", type="")  # `_suits` has checked zone and type
             request = volume_request_of(bare, data.near_host, storage=RING)
             share = replace(share, sr_id=RING_SR, copies=job.tools.chooser.place_volume(request).copies)
+            await _check_stores(job, share)
         else:
             best = await _best_sr(job, volume, [sr for sr in suitable if sr is not ring], share.size_bytes)
             share = replace(share, sr_id=best.sr_id, copies=())
@@ -108,6 +109,13 @@ async def claim_volume_target(job: Job) -> Outcome:
         await job.tools.database.block(lambda: job.tools.claims.commit(batch, guard=job.fenced))
     sr_id = target.disks[0].sr_id
     return Outcome(data=replace(data, sr=sr_id, pool=job.tools.pools.pool_of_sr(sr_id)))
+
+
+async def _check_stores(job: Job, share: DiskShare) -> None:
+    """NoValidSr unless the chosen stores of the ring have room for the snapshots too. Those that are away do not count."""
+    snapshots_bytes, room = sum(each.size_bytes for each in await _snapshots(job)), await room_by_sr(job)
+    if snapshots_bytes and any(room[key] < share.size_bytes + snapshots_bytes for key in room.keys() & share.copies):
+        raise NoValidSr("the ring has no room for a full copy of each snapshot; see `ringstead volume storage`", {})
 
 
 async def _best_sr(job: Job, volume: VolumeRecord, suitable: list[Sr], size_bytes: int) -> Sr:

@@ -149,6 +149,16 @@ def snapshots_that_came_along(
     }
 
 
+def snapshots_beside_volumes(
+    snapshots: Iterable[SnapshotRecord], volumes: Iterable[VolumeRecord], pools: Mapping[str, PoolInventory]
+) -> dict[str, str]:
+    """The same for the snapshots of these volumes. A restored database may not know of their move."""
+    homes = {volume.id: volume.pool_id for volume in volumes}
+    apart = {(each.id, home) for each in snapshots if (home := homes.get(each.volume_id, each.pool_id)) != each.pool_id}
+    there = ((disk.disk_id, key) for key, pool in pools.items() for disk in pool.disks if not disk.unfinished)
+    return dict(apart.intersection(there)) if apart else {}
+
+
 def booted(hosts: Iterable[HostRecord], pools: Mapping[str, PoolInventory]) -> dict[str, float]:
     """The boot time of each host that has another one than is recorded. A host that was never seen has none."""
     known = {host.id: host.booted_s for host in hosts}

@@ -28,6 +28,7 @@ from scheduler.lifecycle.observed.changes import (
     booted,
     returns,
     server_changes,
+    snapshots_beside_volumes,
     snapshots_that_came_along,
     volume_changes,
     without_vm,
@@ -79,6 +80,8 @@ class Watcher:
         changes = list(new_uuids(records, known.pools.values()))
         changes += _new_device_places(records, known.pools)
         came = snapshots_that_came_along(records.snapshots, records.servers, known.pools)
+        idle = (volume for volume in records.volumes if volume.id not in records.busy)
+        came |= snapshots_beside_volumes(records.snapshots, idle, known.pools)
         changes += [(SnapshotRecord, snapshot, {"pool_id": pool_id}) for snapshot, pool_id in came.items()]
         if changes:
             await tools.database.transact(lambda c: _write(c, changes))

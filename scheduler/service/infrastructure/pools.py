@@ -28,7 +28,7 @@ from scheduler.records import store
 from scheduler.records.host_failures import HostFailuresRecord
 from scheduler.records.pool_notes import forget_notes
 from scheduler.records.secrets import PoolSecrets, login_stamp
-from scheduler.records.types import HostRecord, PoolRecord, ServerRecord, SrRecord, VolumeRecord
+from scheduler.records.types import HostRecord, PoolRecord, ServerRecord, SnapshotRecord, SrRecord, VolumeRecord
 from scheduler.requests.answers.pools import Finding, NetworkDetails, PoolDetails, Reconciled
 from scheduler.requests.pools import AddPool, ListPoolNetworks, ListPools, Reconcile, RemovePool, SetPool
 from scheduler.service.repeats import repeatable
@@ -282,6 +282,12 @@ def _removable(request: RemovePool, transaction: TransactionContext) -> PoolReco
     volumes = store.count_of(transaction.connection, VolumeRecord, pool_id=pool.id)
     if servers or volumes:
         raise InUse(f"pool {pool.name} has {servers} servers and {volumes} volumes; drain or delete them first")
+    snapshots = store.all_of(transaction.connection, SnapshotRecord, pool_id=pool.id)
+    if left := store.find_all(transaction.connection, VolumeRecord, {each.volume_id for each in snapshots}):
+        raise InUse(
+            f"pool {pool.name} has snapshots of volume {left[0].name} in project {left[0].project}; delete them, or move"
+            " that volume to other storage, which takes them along"
+        )
     return pool
 
 

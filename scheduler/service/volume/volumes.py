@@ -366,6 +366,10 @@ def submit_revert(request: RevertVolume, transaction: TransactionContext) -> tup
     if newest is None or newest.id != request.snapshot:
         raise RequestError(f"{short(request.snapshot)!r} is not the newest snapshot of volume {volume.name}")
     check_unmarked("snapshot", newest.name, newest.marked_status)
+    if newest.pool_id != volume.pool_id:
+        raise RequestError(
+            f"snapshot {newest.name} stayed in another pool when its volume's server migrated; make a new volume from it"
+        )
     data = VolumeRevertData(snapshot=newest.id, scratch=transaction.new_id(), pool=volume.pool_id)
     return volume, transaction.submit("volume-revert", volume.id, volume.project, **data)
 

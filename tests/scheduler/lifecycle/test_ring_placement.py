@@ -12,11 +12,12 @@ from scheduler.drivers.hypervisor import Refused
 from scheduler.drivers.replication import RING_SR, CopyFacts, CopyState
 from scheduler.errors import ServiceError
 from scheduler.lifecycle.servers.default_flavors import add_to_new_cloud
-from scheduler.lifecycle.servers.new_server import BlockDevice
+from scheduler.lifecycle.servers.new_server import BlockDevice, NewServer
 from scheduler.pools.storage_choice import read_default
 from scheduler.records.types import TaskRecord
 from scheduler.requests import servers, volumes
 from scheduler.requests.hosts import EvacuateHost
+from scheduler.requests.images import CreateFlavor
 from scheduler.requests.projects import ShowStatistics
 from scheduler.requests.storage import ListStorage, SetDefaultStorage, SetVolumeType
 from scheduler.testing.hypervisor_memory import no_fault
@@ -274,3 +275,22 @@ async def test_the_automatic_default_needs_three_zones(cloud: SpanningCloud) -> 
     await cloud.ask(SetDefaultStorage("ring"))
     with pytest.raises(ServiceError, match="or use `--storage local`"):
         await cloud.new_volume("data")
+
+
+@pytest.mark.parametrize("is_new", [False, True])
+async def test_a_flavors_disks_follow_a_boot_volume_to_the_ring(cloud: SpanningCloud, is_new: bool) -> None:
+    """The ring is not the default here. With local swap the server could not fail over."""
+    await cloud.ask(CreateFlavor("swapping", 256, 1, GIB, swap_bytes=MIB))
+    await cloud.new_volume("system", storage="ring", image="debian")
+    boot = BlockDevice(image="debian", type="ring", boot=True) if is_new else BlockDevice(volume="system", boot=True)
+    await cloud.do(servers.CreateServer(NewServer("web", "demo", "swapping", "", block_devices=[boot])))
+    assert places(cloud)["web swap"] == ALL
+
+
+async def test_a_move_to_the_ring_needs_room_for_the_snapshots(cloud: SpanningCloud) -> None:
+    """Each becomes a full copy in three stores."""
+    await cloud.do(volumes.CreateVolume("data", "demo", 15 * GIB, zone="z2"))
+    await cloud.do(volumes.SnapshotVolume("data", "demo", "then"))
+    with pytest.raises(ServiceError, match="no room for a full copy of each snapshot"):
+        await cloud.do(volumes.MoveVolume("data", "demo", storage="ring"))
+    assert claimed_gib(cloud) == {"h2-local": 15}

@@ -6,9 +6,10 @@ import itertools
 
 import pytest
 
+from scheduler.lifecycle.observed.watch import Watcher
 from scheduler.records import store
 from scheduler.records.types import SnapshotRecord, TaskState, VolumeRecord
-from scheduler.requests import servers, storage, volumes
+from scheduler.requests import pools, servers, storage, volumes
 from tests.scheduler.backups.test_volume_content import Death
 from tests.scheduler.site import Site
 from tests.support.sizes import FULL_SIZE, full_size_only
@@ -117,6 +118,34 @@ async def test_a_snapshot_of_other_content_stops_the_move(site: Site, monkeypatc
     monkeypatch.setattr(type(target), "snapshot_disk", also_the_next)
     assert (await site.attempt(volumes.MoveVolume("data", "demo", zone="z2"))).state is TaskState.FAILED
     await assert_whole(site, contents, "p1")
+
+
+async def test_the_records_of_snapshots_follow_their_volume(site: Site) -> None:
+    """A database from before a move names the old pool."""
+    older, *_ = await with_two_snapshots(site)
+    await site.controller.request(lambda t: store.change(t.connection, SnapshotRecord, older, pool_id="p2"))
+    await site.controller.refresher.poll()
+    await Watcher(site.tools).poll()
+    assert {each.pool_id for each in site.records(SnapshotRecord)} == {"p1"}
+
+
+async def test_a_pool_is_kept_for_the_snapshots_that_a_migration_left(site: Site) -> None:
+    """The advice works: a move of the volume takes them along."""
+    contents = await with_two_snapshots(site)
+    await site.controller.request(lambda t: store.change(t.connection, VolumeRecord, [*contents][-1], zone=""))
+    await site.server("web", zone="z1")
+    await site.do(volumes.AttachVolume("data", "demo", "web", bring=True))
+    await site.do(servers.MigrateServer("web", "demo", zone="z2"))
+    await site.do(volumes.DetachVolume("data", "demo"))
+    assert "has snapshots of volume data" in await site.refused(pools.RemovePool("p1"))
+    newer = [*contents][1]
+    assert "stayed in another pool" in await site.refused(volumes.RevertVolume("data", "demo", newer))
+    await site.do(volumes.CreateVolume("copy", "demo", snapshot=newer))
+    assert site.read("copy") == contents[newer]
+    here = site.records(VolumeRecord, name="data")[0].sr_id
+    other = next(sr.id for sr in await site.ask(storage.ListStorage()) if sr.pool == "p2" and sr.id != here)
+    await site.do(volumes.MoveVolume("data", "demo", sr=other))
+    await assert_whole(site, contents, "p2")
 
 
 async def test_snapshots_move_only_after_the_upgrade(site: Site) -> None:
