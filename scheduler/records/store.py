@@ -12,6 +12,7 @@ Statements are built once for each shape and take their values as parameters: bu
 from __future__ import annotations
 
 import dataclasses
+import json
 import typing
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager, nullcontext
@@ -55,6 +56,8 @@ TABLES: Final = tables.TABLES
 NOUNS: Final[Mapping[type[Any], str]] = {kind.record: kind.noun for kind in KINDS if kind.stored}
 PREFIX_CHARACTERS_MIN: Final = 8
 _ID_CHARACTERS: Final = 36
+_SEARCHES_MAX: Final = 32
+"""Texts in one `find_containing`. Each makes the statement deeper, which SQLite limits."""
 
 Watcher = Callable[[Connection, type[Any] | None, str], None]
 """Is told the kind and id of a record that is used, and may raise. Without a kind, the id is used in another way."""
@@ -152,6 +155,20 @@ def find_by(connection: Connection, kind: type[R], column: str, wanted: Collecti
     """The records that have one of these values in the column, in any order."""
     queries = _lookup(TABLES[kind], key=column).queries(wanted)
     return [record for query, values in queries for record in _records(connection, kind, query, values)]
+
+
+def find_containing(connection: Connection, kind: type[R], column: str, wanted: Collection[str]) -> list[R]:
+    """The records that have one of these texts in the column's list, in any order.
+
+    No index covers a list. But the database searches its JSON text much faster than records are built.
+    """
+    texts = set(wanted)
+    if len(texts) > _SEARCHES_MAX:
+        found = all_of(connection, kind)
+    else:
+        values = {f"text{index}": json.dumps(text) for index, text in enumerate(texts)}
+        found = _records(connection, kind, _select_containing(TABLES[kind], column, *values), values) if texts else []
+    return [record for record in found if not texts.isdisjoint(getattr(record, column))]
 
 
 def all_of(connection: Connection, kind: type[R], /, **where: Any) -> list[R]:
@@ -271,6 +288,13 @@ def _select(table: Table, *where: str, lock: bool = False) -> Executable:
     order = [table.c.name, table.c.id] if "name" in table.c else [table.c.id]
     query = select(table).where(*(table.c[name] == bindparam(name) for name in where)).order_by(*order)
     return query.with_for_update() if lock else query
+
+
+@cache
+def _select_containing(table: Table, column: str, *names: str) -> Executable:
+    """Both databases have `replace`, and unlike LIKE it has no special characters."""
+    text = table.c[column].cast(String)
+    return select(table).where(or_(*(func.replace(text, bindparam(name, type_=String), "") != text for name in names)))
 
 
 @cache

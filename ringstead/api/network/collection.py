@@ -24,6 +24,7 @@ from scheduler.requests.base import Request as Operation
 
 NOTES: Final = ("description", "tags")
 BY_NAME: Final = {"name": "name display_name"}
+_BY_TAG: Final = {"tags": "tags", "tags-any": "tags"}
 _ADDRESS_KEYS: Final = {"ip_address": "address", "subnet_id": "subnet_id"}
 
 
@@ -123,7 +124,8 @@ class Collection:
         query = call.request.query_params
         owners = {value for name in OWNER for value in query.getlist(name)}
         project = owners.pop() if call.admin and len(owners) == 1 else scope(call)
-        found = (_keys(name, fields, query.getlist(name)) for name, fields in {"id": "id", **self.keys}.items())
+        keys = {"id": "id", **self.keys, **(_BY_TAG if self.update else {})}
+        found = (_keys(name, fields, query.getlist(name)) for name, fields in keys.items())
         return neutron_listing(
             call, self.plural, await self.read(call, Wanted(project, "", next(filter(None, found), ())))
         )
@@ -165,6 +167,8 @@ def _keys(name: str, fields: str, values: Sequence[str]) -> Keys:
         terms = [(_ADDRESS_KEYS.get(key), value) for key, _, value in (each.partition("=") for each in values)]
         found = (tuple((field, value) for key, value in terms if key == field) for field in fields.split())
         return next(filter(None, found), ())
+    if name in _BY_TAG:
+        values = [tag for each in values for tag in each.split(",")]
     if name == "device_id":
         values = [*values, *(each.removeprefix(VIP_PREFIX) for each in values)]
     if fields in ("shared", "external") and not all(each.lower() in ("true", "1") for each in values):

@@ -58,6 +58,7 @@ _KEYS: Final = {
     "name": "name",
     "fixed_ips": "address subnet_id",
     "network_id": "network_id",
+    "security_groups": "group_ids",
 }
 PORTS: Final = Collection("port", "Port", _read, ports.UpdatePort, keys=_KEYS)
 routes = PORTS.routes()

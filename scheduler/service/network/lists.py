@@ -35,6 +35,8 @@ R = TypeVar("R")
 _FLAGS: Final = ("shared", "external")
 """Records with one of these are listed for all projects. As a key, its value does not count."""
 _NAMES: Final = ("name", "display_name")
+_LISTS: Final = ("tags", "group_ids")
+"""Keys that match any element of a list."""
 _JOINS: Final[Mapping[tuple[type[Any], str], tuple[type[Any], str, str, str]]] = {
     (PortRecord, "address"): (AddressRecord, "address", "owner_id", "id"),
     (PortRecord, "subnet_id"): (AddressRecord, "subnet_id", "owner_id", "id"),
@@ -83,6 +85,8 @@ def _named(connection: Connection, kind: type[R], field: str, name: str, project
 
 
 def _matching(connection: Connection, kind: type[R], field: str, values: Collection[str]) -> list[R]:
+    if field in _LISTS and field in store.TABLES[kind].c:
+        return store.find_containing(connection, kind, field, values)
     if not _is_key(kind, field):
         raise RequestError(f"{short(field)!r} is not a key of this list; leave it out")
     if join := _JOINS.get((kind, field)):

@@ -147,6 +147,7 @@ async def test_filtered_network_lists_cost_the_same_among_many(tmp_path, monkeyp
         for path, names in FILTERS.items():
             items = await listed(member, path)
             assert items, path
+            assert await listed(member, f"{path}?tags=none") == []
             for name, value in ((name, item[name]) for name in names for item in items if item[name]):
                 expected[f"{path}?{name}={value}"] = [each["id"] for each in items if each[name] == value]
             if owner == "blue":

@@ -9,6 +9,7 @@ import pytest
 from sqlalchemy import Engine, text
 
 from scheduler.records import store
+from scheduler.records.networks import SecurityGroupRecord
 from scheduler.records.secrets import PoolSecrets, SecretUnreadable
 from scheduler.records.types import (
     FlavorRecord,
@@ -223,3 +224,14 @@ def test_a_password_is_sealed_and_opened(engine: Engine) -> None:
         secrets.forget(connection, "p2")
         with pytest.raises(SecretUnreadable, match="add it again"):
             secrets.open(connection, "p2")
+
+
+def test_records_are_found_by_an_element_of_a_list(engine: Engine) -> None:
+    """Only a whole element matches, whatever JSON or SQL would escape in it."""
+    tags = ["a", "A", "ab", "%", "ü", 'b"a', "\\", "😀"]
+    with engine.begin() as connection:
+        for index, tag in enumerate(tags):
+            store.add(connection, SecurityGroupRecord(str(index), str(index), "demo", tags=("all", tag)))
+        for wanted in ([], [", "], *([tag] for tag in tags), tags[:3], ["a", *map(str, range(2000))]):
+            found = store.find_containing(connection, SecurityGroupRecord, "tags", wanted)
+            assert sorted(each.tags[1] for each in found) == sorted({*wanted} & {*tags})
