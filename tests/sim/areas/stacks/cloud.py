@@ -28,6 +28,7 @@ from scheduler.stacks.engine import run, runner
 from scheduler.tasks import executor, periodic
 from scheduler.testing.hypervisor_memory import MemoryHypervisor
 from scheduler.testing.networking_memory import MemoryNetworking
+from scheduler.testing.pool_memory import MemoryPool
 from tests.scheduler.lifecycle import world as records
 from tests.sim.world import World
 
@@ -42,9 +43,9 @@ SETTINGS = controller.ControllerSettings(
 
 
 @cache
-def _first() -> tuple[records.World, bytes, Any]:
+def _first(pool_count: int) -> tuple[records.World, bytes, Any]:
     """One engine for all runs, since it keeps the compiled statements."""
-    first = records.World(zones=1, hosts=1, memory_gib=16, sr_gib=100, engine=_engine())
+    first = records.World(zones=pool_count, hosts=1, memory_gib=16, sr_gib=100, engine=_engine())
     return first, first.save(), first.pools
 
 
@@ -62,13 +63,12 @@ class Process:
     def __init__(self, cloud: Cloud, name: str) -> None:
         self.cloud, self.name, self.scope, self.stalled_until_s = cloud, name, trio.CancelScope(), 0.0
         self.is_ready = trio.Event()
-        hypervisor = MemoryHypervisor(cloud.pool, step=self._step)
-        hypervisor.networking = MemoryNetworking(cloud.pool, self._step)
+        drivers = {key: cloud.connect(pool, self._step) for key, pool in cloud.database.pools.items()}
         tools, chooser = cloud.database.tools(self._step)
         tools.pools.links.clear()
         buckets = cloud.buckets and partial(cloud.buckets, self)
         self.controller = controller.Controller(
-            name, replace(tools, secrets=SECRETS, buckets=buckets), chooser, lambda _: hypervisor, SETTINGS
+            name, replace(tools, secrets=SECRETS, buckets=buckets), chooser, lambda pool: drivers[pool.id], SETTINGS
         )
         self.service = cloud.database.service(self.controller, may)
         self.service.present_rights = cloud.present_rights
@@ -98,9 +98,11 @@ class Process:
 class Cloud:
     """`active` takes the requests. `on_change` is called after each commit, and at each step of a change of the pool."""
 
+    pool_count = 1
+
     def __init__(self, world: World, nursery: trio.Nursery, buckets: Callable | None) -> None:
         self.world, self.nursery, self.buckets = world, nursery, buckets
-        self.database, empty, pools = _first()
+        self.database, empty, pools = _first(self.pool_count)
         self.database.go_back(empty)
         self.database.pools = deepcopy(pools)
         self.database.claims = SqlClaims(self.database.engine, self.database.now_s)
@@ -111,6 +113,11 @@ class Cloud:
         self.has_rights, self._change_count = True, -1
         self.processes: list[Process] = []
         self.start()
+
+    def connect(self, pool: MemoryPool, step: records.Step) -> MemoryHypervisor:
+        hypervisor = MemoryHypervisor(pool, step=step)
+        hypervisor.networking = MemoryNetworking(pool, step)
+        return hypervisor
 
     def start(self, name: str = "") -> None:
         self.active = Process(self, name or f"controller{len(self.processes)}")
@@ -172,9 +179,9 @@ def failing_on_defects(world: World, *modules: ModuleType, expected: tuple[type,
 
 
 @asynccontextmanager
-async def model_cloud(world: World, buckets: Callable | None = None) -> AsyncIterator[Cloud]:
+async def model_cloud(world: World, buckets: Callable | None = None, kind: type[Cloud] = Cloud) -> AsyncIterator[Cloud]:
     """`buckets` is `Tools.buckets`, given the process first."""
     with failing_on_defects(world, controller, executor, periodic, run, runner):
         async with trio.open_nursery() as nursery:
-            yield Cloud(world, nursery, buckets)
+            yield kind(world, nursery, buckets)
             nursery.cancel_scope.cancel()
