@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final, TypeVar, cast
 
 import structlog
@@ -275,11 +276,14 @@ class Controller:
 
     async def request(self, work: Callable[[TransactionContext], T]) -> T:
         """Carry out a request in one transaction, and wake the executor."""
-        zones, problem = self.tools.pools.zones(), ring_problem(self.tools.pools)
+        tools = self.tools
+        zones, problem, upgraded = tools.pools.zones(), ring_problem(tools.pools), partial(is_upgraded, tools)
 
         def carry_out(connection: Connection) -> T:
             return work(
-                TransactionContext(connection, self.tools.now_s(), self.tools.new_id, zones, ring_problem=problem)
+                TransactionContext(
+                    connection, tools.now_s(), tools.new_id, zones, ring_problem=problem, is_upgraded=upgraded
+                )
             )
 
         answer = await self.tools.database.transact(carry_out)

@@ -13,7 +13,7 @@ whatever is open and comes after it.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from sqlalchemy import Connection, func, select
@@ -92,6 +92,8 @@ class TransactionContext:
     secrets: PoolSecrets | None = None
     ring_problem: str = ""
     """Why no disk can ask for the ring; empty if one can."""
+    is_upgraded: Callable[[], bool] = field(default=lambda: True)
+    """Whether no node can go back to release 0.3."""
 
     def require_ring(self) -> None:
         """WrongStateForThis without the ring. Earlier releases would misread a record or task that names it."""

@@ -22,6 +22,7 @@ from scheduler.errors import RequestError
 from scheduler.networks.addresses import (
     Block,
     gateway_address,
+    has_outer_gateway,
     has_ranges,
     host_address,
     host_range,
@@ -278,11 +279,18 @@ def create_subnet(
         ipv6_ra_mode=wanted.ipv6_ra_mode,
         subnet_pool_id=pool_id,
     )
+    check_outer_gateway(transaction, subnet)
     _check_gateway_holder(transaction.connection, subnet, subnet.gateway)
     store.add(transaction.connection, subnet)
     dhcp.set_service_address(transaction.connection, subnet, required=wanted.dhcp_required)
     quotas.check(transaction.connection, network.project, "subnets")
     return subnet
+
+
+def check_outer_gateway(transaction: TransactionContext, subnet: SubnetRecord) -> None:
+    """RequestError while a host can run release 0.3, whose routers and guests would get no default route."""
+    if has_outer_gateway(subnet) and not transaction.is_upgraded():
+        raise RequestError("a gateway outside its subnet works only after `ringstead upgrade finish`")
 
 
 def _check_gateway_holder(connection: Connection, subnet: SubnetRecord, gateway: str) -> None:

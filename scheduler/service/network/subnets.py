@@ -93,6 +93,7 @@ async def update_subnet(request: UpdateSubnet, context: Context) -> SubnetRecord
             check_backups_go_on(connection, request.project, "switching DHCP off", subnet_id=subnet.id)
         new = subnets.change_subnet(connection, subnet, request.change)
         if new.gateway != subnet.gateway:
+            subnets.check_outer_gateway(transaction, new)
             for router in store.all_of(connection, RouterRecord, network_id=new.network_id):
                 routers.check_gateways(connection, router.id)
         if new.ranges != subnet.ranges:

@@ -79,6 +79,15 @@ async def test_no_port_gets_the_gateway_of_a_neighbouring_subnet(api):
     assert port["fixed_ips"][0]["ip_address"] == "10.9.0.3"
 
 
+async def test_an_outer_gateway_waits_for_the_end_of_the_upgrade(api, monkeypatch):
+    """Hosts of release 0.3 would set no route to it."""
+    monkeypatch.setattr("scheduler.lifecycle.controller.is_upgraded", lambda _: False)
+    neutron = Neutron(await api.user())
+    subnet = await new_subnet(neutron, cidr="10.9.0.0/24")
+    assert "upgrade finish" in message(await neutron.create("subnet", 400, network_id=subnet["network_id"], **HOSTED))
+    assert "upgrade finish" in message(await neutron.update("subnet", subnet["id"], 400, gateway_ip="192.0.2.254"))
+
+
 async def test_a_router_gets_its_gateway_before_the_subnet(api, hosts, monkeypatch):
     """It takes an address once there is one, and routes through a gateway outside that no inner subnet may hide."""
     neutron, root = Neutron(await api.user()), await administrator(api)
@@ -170,7 +179,11 @@ async def test_no_filter_lists_another_projects_resources(api):
     port = await neutron.create("port", network_id=network)
     floating = await neutron.create("floatingip", floating_network_id=api.public, port_id=port["id"])
     group, other = port["security_groups"][0], Neutron(await api.user("blue"))
+    await neutron.send("PUT", f"networks/{network}/tags", 200, {"tags": ["a", "b"]})
     for query in (
+        "networks?tags=a,b",
+        "networks?tags-any=c,b",
+        f"ports?security_groups={group}",
         f"networks?id={network}",
         f"subnets?network_id={network}",
         f"ports?device_id={router}",
