@@ -138,7 +138,9 @@ def check_iso(head: bytes, size_bytes: int) -> None:
 
 def needs_uefi(head: bytes) -> bool:
     """Whether a disk has an EFI system partition and no boot code for a BIOS."""
-    return head.startswith(b"EFI PART", SECTOR_BYTES) and _EFI_SYSTEM_PARTITION in head and not any(head[:440])
+    in_gpt = head.startswith(b"EFI PART", SECTOR_BYTES) and _EFI_SYSTEM_PARTITION in head
+    in_mbr = head.startswith(b"\x55\xaa", 510) and 0xEF in head[450:510:16]  # the types of its four partitions
+    return (in_gpt or in_mbr) and not any(head[:440])
 
 
 def _is_text(head: bytes) -> bool:

@@ -157,10 +157,11 @@ def test_any_bytes_can_be_a_raw_disk(tmp_path: Path) -> None:
     assert prepared(tmp_path, ISO).format == "iso"
 
 
-def test_a_disk_without_bios_code_needs_uefi(tmp_path: Path) -> None:
+@pytest.mark.parametrize("table", ["gpt", "dos"])
+def test_a_disk_without_bios_code_needs_uefi(tmp_path: Path, table: str) -> None:
     """One that boots both ways keeps the default."""
-    (path := tmp_path / "gpt").write_bytes(bytes(4 * MIB))
-    run("sfdisk", "--no-tell-kernel", path, given=b"label: gpt\n,,U\n")
+    (path := tmp_path / table).write_bytes(bytes(4 * MIB))
+    run("sfdisk", "--no-tell-kernel", path, given=f"label: {table}\n,,U\n".encode())
     assert prepared(tmp_path, converted(tmp_path, "qcow2", path.read_bytes())).firmware is Firmware.UEFI
     assert prepared(tmp_path, b"\xeb\x63" + path.read_bytes()[2:]).firmware is Firmware.DEFAULT
 
