@@ -119,7 +119,7 @@ def volume_show(found: Fields) -> Pairs:
 @task_command
 def attach(session: Session, **wanted: Any) -> None:
     """Attach a volume to SERVER, running or not."""
-    session.run(AttachVolume(**wanted), "volume")
+    session.run(AttachVolume(**wanted, bring=True), "volume")
 
 
 @volume.command()

@@ -158,8 +158,8 @@ def test_the_demonstration(own_cloud: Cloud) -> None:
     assert len({member["host"] for member in members}) == 3
     assert len({member["zone"] for member in members}) == 3
 
-    # A volume, attached while the server runs.
-    cloud.run("volume", "create", "data", "--size", "1G", "--near", "web1", "--wait")
+    # A volume, attached while the server runs. It has to come from another pool.
+    cloud.run("volume", "create", "data", "--size", "1G", "--near", "web3", "--wait")
     attached = cloud.run("volume", "attach", "data", "web1", "--wait")["volume"]
     assert (attached["state"], attached["server"]) == ("in-use", "web1")
 
