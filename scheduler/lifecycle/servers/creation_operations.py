@@ -153,11 +153,15 @@ def _boot_volume(connection: Connection, wanted: NewServer) -> VolumeRecord | No
     if wanted.image or wanted.template or wanted.disk_bytes or (wanted.storage and not is_new):
         raise RequestError("a server that boots from a volume takes no image, template, disk size or kind of storage")
     volume = references.owned(connection, VolumeRecord, wanted.boot_volume, wanted.project)
+    _check_bootable(volume)
+    return volume
+
+
+def _check_bootable(volume: VolumeRecord) -> None:
     if volume.blank and not volume.bootable:
         raise RequestError(
             f"volume {volume.name} is empty and not bootable; create it from an image, or as bootable to install a system"
         )
-    return volume
 
 
 def _group(transaction: TransactionContext, wanted: NewServer) -> tuple[GroupRecord | None, int]:
@@ -251,6 +255,8 @@ def new_volume(transaction: TransactionContext, name: str, project: str, device:
     snapshot, parent = volume_snapshot(connection, device.snapshot, project) if device.snapshot else (None, None)
     if snapshot:
         check_readable(connection, snapshot)
+    if parent and device.boot:
+        _check_bootable(parent)
     if image and image.is_iso:
         raise RequestError(f"image {image.name} is an ISO: create the server from it without a new volume")
     needed = max(image.disk_bytes, image.min_disk_bytes) if image else snapshot.size_bytes if snapshot else 0

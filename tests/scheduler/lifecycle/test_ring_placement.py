@@ -294,3 +294,12 @@ async def test_a_move_to_the_ring_needs_room_for_the_snapshots(cloud: SpanningCl
     with pytest.raises(ServiceError, match="no room for a full copy of each snapshot"):
         await cloud.do(volumes.MoveVolume("data", "demo", storage="ring"))
     assert claimed_gib(cloud) == {"h2-local": 15}
+
+
+async def test_no_server_boots_from_the_snapshot_of_an_empty_volume(cloud: SpanningCloud) -> None:
+    """It would become active without a system."""
+    await cloud.new_volume("empty")
+    await cloud.do(volumes.SnapshotVolume("empty", "demo", "then"))
+    boot = BlockDevice(snapshot=(await cloud.volume("empty")).snapshots[0].id, boot=True)
+    with pytest.raises(ServiceError, match="empty and not bootable"):
+        await cloud.do(servers.CreateServer(NewServer("web", "demo", "small", "", block_devices=[boot])))

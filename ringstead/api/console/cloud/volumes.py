@@ -157,6 +157,7 @@ async def _create_form(visit: Visit) -> Form:
         Field("size", "Size", value="10 GiB", required=True),
         *await _place_fields(visit, "Any"),
         select("image", "Content", {"": "Empty"} | await things.image_choices(visit), advanced=True),
+        Field("bootable", "Servers can boot from it, even if it is empty", "checkbox", advanced=True),
         select("storage", "Storage", STORAGES, advanced=True),
     ]
     return Form(fields, preview="/volumes/preview")
@@ -169,7 +170,7 @@ def _wanted(visit: Visit) -> volumes.CreateVolume:
         visit.size_bytes("size"),
         notes=Notes(visit.text("new_name")),
         with_others=False,
-        bootable=False,
+        bootable=visit.flag("bootable"),
         **{name: visit.text(name, "") for name in ("zone", "type", "image", "near", "storage", "id")},
     )
 
