@@ -77,7 +77,7 @@ def first_boot_with(
     if wanted.no_keys:
         record = replace(record, key_pairs=(), public_keys=(), certificates=())
     if wanted.no_user_data:
-        record = replace(record, user_data=b"")
+        record = replace(record, user_data=b"", sent_user_data=None)
     if wanted.password:
         if len(wanted.password) > PASSWORD_CHARACTERS_MAX or not wanted.password.isprintable():
             raise RequestError(f"a password has at most {PASSWORD_CHARACTERS_MAX} characters, all printable")
@@ -86,7 +86,8 @@ def first_boot_with(
     if wanted.hostname:
         record = replace(record, hostname=check_hostname(wanted.hostname))
     if wanted.user_data:
-        record = replace(record, user_data=check_user_data(wanted.user_data))
+        sent, checked = wanted.user_data, check_user_data(wanted.user_data)
+        record = replace(record, user_data=checked, sent_user_data=None if sent == checked else sent)
     if wanted.key_pairs or wanted.public_keys:
         pairs = [references.owned(connection, KeyPairRecord, name, server.project) for name in set(wanted.key_pairs)]
         pairs.sort(key=lambda pair: pair.name)

@@ -74,7 +74,7 @@ def _with_mime_version(message: bytes) -> bytes:
 def _refuse_base64(text: bytes) -> None:
     """Most clients encode user data themselves, so a file that is encoded already reaches the guest that way."""
     while (found := _BASE64.match(text)) and len(letters := b"".join(found[1].split())) >= 8:
-        text = plain_utf8(b64decode(letters + b"A" * (-len(letters) % 4))).lstrip()
+        text = plain_utf8(b64decode(letters + (b"A==" if len(letters) % 4 == 1 else b"=="))).lstrip()
         if _KNOWN_FORMAT.match(text) or _MULTIPART.match(text) or _is_for_cloud_init(text):
             raise RequestError("the guest would ignore this user data: it is still base64-encoded; give it decoded")
 

@@ -39,6 +39,8 @@ class FirstBootRecord:
     user_data: bytes = field(default=b"", repr=False)
     certificates: tuple[str, ...] = ()
     sealed_password: str = field(default="", repr=False)
+    sent_user_data: bytes | None = field(default=None, repr=False)
+    """As the client sent it, if that was corrected for the guest. Clients compare it with what they read back."""
 
 
 __getattr__ = renamed_in(__name__)

@@ -186,7 +186,7 @@ def add_server(
 def _first_boot_fields(record: FirstBootRecord) -> dict[str, Any]:
     """Only fields that earlier releases know, because they fail on others. The password is not saved."""
     fields = {**asdict(record), "user_data": record.user_data.hex()}
-    del fields["certificates"], fields["sealed_password"]
+    del fields["certificates"], fields["sealed_password"], fields["sent_user_data"]
     return fields
 
 

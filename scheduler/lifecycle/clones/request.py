@@ -68,7 +68,7 @@ def clone_server(
     described, inside = describe(connection, source, inventory), vm_of(source, inventory).disks
     if described["first_boot"]:  # the user data has run on these disks already
         identity = replace(first_boot_of(connection, source), id=server.id, instance_id=server.id)
-        store.add(connection, replace(identity, hostname=hostname_for(server.name), user_data=b""))
+        store.add(connection, replace(identity, hostname=hostname_for(server.name), user_data=b"", sent_user_data=None))
     plain = tuple((nic["network"], "") for nic in described["cards"] if not nic["has_port"])
     missing = [f"volume {volumes[key].name}, which is not in the snapshot" for key in sorted(left_out) if snapshot]
     missing += [f"the CD {name}" for name in (source.iso, source.options.drivers_iso) if name]

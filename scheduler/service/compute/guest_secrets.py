@@ -21,7 +21,8 @@ async def show_user_data(request: ShowUserData, context: Context) -> bytes:
 
 
 def _user_data(connection: Connection, name: str, project: str) -> bytes:
-    return newest_first_boot(connection, references.owned(connection, ServerRecord, name, project)).user_data
+    record = newest_first_boot(connection, references.owned(connection, ServerRecord, name, project))
+    return record.sent_user_data or record.user_data
 
 
 @handles(ShowEncryptedPassword)

@@ -10,6 +10,8 @@ import trio
 
 from proxy.identity.users import ProjectRole
 from scheduler.networks.operations.subnets import NewSubnet
+from scheduler.records import store
+from scheduler.records.first_boot import FirstBootRecord
 from scheduler.requests.networks import CreateProjectNetwork
 from tests.ringstead.api.support import served_api
 from tests.ringstead.api.test_ec2 import ec2_of, routed_network, session
@@ -70,6 +72,16 @@ async def test_every_kind_keeps_and_loses_its_tags(api):
         assert await tags_of(each) == [], each
     await ec2("CreateTags", Resources=[root], Tags=TEAM)
     assert (await tags_of(root), await tags_of(instance)) == (TEAM, [])
+
+
+async def test_user_data_reads_back_as_it_was_sent(api):
+    """Only the guest gets the corrected form. Terraform would replace an instance whose user data differs."""
+    ec2, sent = await ec2_of(api), "\n#!/bin/sh\r\nls\r\n"
+    [instance] = await ec2.launch(UserData=sent)
+    shown = await ec2("DescribeInstanceAttribute", InstanceId=instance, Attribute="userData")
+    assert base64.b64decode(shown["UserData"]["Value"]).decode() == sent
+    records = await api.cloud.controller.read(lambda c: store.all_of(c, FirstBootRecord))
+    assert [each.user_data for each in records if each.sent_user_data] == [b"#!/bin/sh\nls\n"]
 
 
 async def test_an_attachment_keeps_its_device_name(api):

@@ -52,6 +52,7 @@ REFUSED = {
             CONFIG,
             JINJA + CONFIG,
             MIME,
+            *((CONFIG + b"\n" * count).decode().encode("utf-16") for count in range(3)),
             gzip.compress(CONFIG, mtime=0),
             b"\n#! /bin/sh\nls",
             b"---\n" + CONFIG,

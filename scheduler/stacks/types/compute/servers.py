@@ -303,7 +303,7 @@ async def _rebuild(step: Step, server: ServerRecord, changed: Set[str]) -> None:
         image = await resolve(step, "glance.image", step.properties["image"])
     if "user_data" in changed and step.properties["user_data_update_policy"] == "REBUILD":
         user_data = await _user_data(step)
-        if check_user_data(user_data) != await step.ask(ShowUserData(step.id, step.project)):
+        if await step.ask(ShowUserData(step.id, step.project)) not in (user_data, check_user_data(user_data)):
             boot = FirstBoot(user_data=user_data, no_user_data=not user_data)
     if image != server.image_id or boot != FirstBoot():
         await run(step, RebuildServer(step.id, step.project, image, boot))
