@@ -52,10 +52,10 @@ def deletion_drops_parts() -> AbstractContextManager[object]:
     """DeleteBucket ends by deleting all parts under the bucket's name."""
     drop_all = UploadStore.drop_all
 
-    async def drop(self: UploadStore, account: str, bucket: bytes, *take: Any) -> None:
-        if not take:
+    async def drop(self: UploadStore, account: str, bucket: bytes, take: Any) -> None:
+        if getattr(take, "__module__", "") == Buckets.__module__:  # not for the aborter
             await _drop_parts(self, account, bucket)
-        await drop_all(self, account, bucket, *take)
+        await drop_all(self, account, bucket, take)
 
     return patch.object(UploadStore, "drop_all", drop)
 
