@@ -46,6 +46,7 @@ async def test_a_guest_mounts_and_swaps(hosts: TestHosts, tmp_path: Path) -> Non
         cloud, nova = api.cloud, await api.user()
         nova.headers.update(VERSION)
         await cloud.controller.tools.database.transact(lambda c: write_default(c, RING if hosts.has_ring else "local"))
+        await cloud.controller.refresher.poll()  # placement learns of the default
         cloud.shelf.objects["demo"] = image = prepare(demo_image(), tmp_path).disks[0].path.read_bytes()
         await cloud.ask(images.RegisterImage("demo", "vhd", len(image), 96 * MIB, "demo", "md5"))
         for name, size in (("one", 1), ("two", 2)):
