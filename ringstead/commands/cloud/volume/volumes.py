@@ -116,10 +116,11 @@ def volume_show(found: Fields) -> Pairs:
 @click.argument("name")
 @click.argument("server")
 @click.option("--read-only", is_flag=True, help="The server may not write to it.")
+@click.option("--move", "bring", is_flag=True, help="Move it first if the server's host does not reach it.")
 @task_command
 def attach(session: Session, **wanted: Any) -> None:
     """Attach a volume to SERVER, running or not."""
-    session.run(AttachVolume(**wanted, bring=True), "volume")
+    session.run(AttachVolume(**wanted), "volume")
 
 
 @volume.command()

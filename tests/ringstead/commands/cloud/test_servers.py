@@ -160,7 +160,7 @@ def test_the_demonstration(own_cloud: Cloud) -> None:
 
     # A volume, attached while the server runs. It has to come from another pool.
     cloud.run("volume", "create", "data", "--size", "1G", "--near", "web3", "--wait")
-    attached = cloud.run("volume", "attach", "data", "web1", "--wait")["volume"]
+    attached = cloud.run("volume", "attach", "data", "web1", "--move", "--wait")["volume"]
     assert (attached["state"], attached["server"]) == ("in-use", "web1")
 
     # The server moves while it runs, with its disk and its volume, to a pool that shares no storage with its own.
