@@ -198,15 +198,16 @@ async def configure_rebuilt(job: Job) -> Outcome:
     subject, image = await Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
     server, hardware = subject.server, _rebuilt_hardware(subject, image)
     await subject.verbs.set_hardware(server.id, hardware)
-    outcome = Outcome()
+    outcome, has_drive = Outcome(), job.data(RebuildData).drive or await subject.guest() is not None
     try:
         await flavor_disks.provide(job, server, erase=server.flavor_disks)
-    except (NextHost, NextSr, Refused, WrongState) as error:  # go on, or the new system would get the old keys
-        outcome = Outcome(Event.IMPOSSIBLE, f"its ephemeral or swap disk was not replaced: {error}; rebuild it again")
-    if image.is_iso:
-        await subject.verbs.boot_from(server.id, server.disk_id, cd=subject.disk(Companion.ISO))
-    has_drive = job.data(RebuildData).drive or await subject.guest() is not None
-    await subject.write_drive(await subject.guest(pending=True) if has_drive else None)
+        if image.is_iso:
+            await subject.verbs.boot_from(server.id, server.disk_id, cd=subject.disk(Companion.ISO))
+        await subject.write_drive(await subject.guest(pending=True) if has_drive else None)
+    except (NextHost, NextSr, Refused, WrongState) as error:
+        with contextlib.suppress(NextHost, NextSr, Refused, WrongState):
+            await subject.remove(Companion.CONFIG_DRIVE)  # or the new system would get the old keys
+        outcome = Outcome(Event.IMPOSSIBLE, f"only its root disk was replaced: {error}; rebuild it again")
     settle = first_boot.commit_pending if has_drive else first_boot.forget_pending
     changes = await subject.hardware_changes(
         hardware.virtual or server.options.hardware, server.options.chosen_hardware
