@@ -24,6 +24,7 @@ from scheduler.lifecycle.actions.move import abort_move, claim_target, move_serv
 from scheduler.lifecycle.actions.server_power import switch
 from scheduler.lifecycle.actions.servers import apply_size, has_traits, read_server
 from scheduler.lifecycle.actions.unshelve import claim_again
+from scheduler.lifecycle.backups.description import vm_of
 from scheduler.lifecycle.servers import flavor_disks
 from scheduler.placement import reasons
 from scheduler.placement.claim import DiskShare, Size
@@ -125,7 +126,9 @@ async def stop_for_resize(job: Job) -> Outcome:
     await switch(job, server, PowerAction.SHUT_DOWN)
     data = job.data(ResizeData)
     if FlavorDisk.EPHEMERAL in wanted.flavor_disks.keys() - server.flavor_disks.keys():
-        present = {disk.disk_id for disk in (await job.tools.pools.poll(server.pool_id, fresh=True)).disks}
+        pool = await job.tools.pools.poll(server.pool_id, fresh=True)
+        present = {each.disk_id for each in pool.disks}  # not those on storage that is away
+        present |= {each.disk_id for each in vm_of(server, pool).disks}
         data = replace(data, adds_ephemeral=FlavorDisk.EPHEMERAL.of(server.disk_id) not in present)
     return Outcome(data=data, changes=[lambda c: store.change(c, ServerRecord, server.id, state=ServerState.STOPPED)])
 

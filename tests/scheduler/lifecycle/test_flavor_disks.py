@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import patch
 
@@ -13,8 +14,9 @@ from scheduler.drivers.hypervisor import NextSr, Refused
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.clones.request import NewClone
 from scheduler.lifecycle.servers.new_server import BlockDevice, NewServer
+from scheduler.pools.links import Pools
 from scheduler.records import store
-from scheduler.records.types import ServerRecord, ServerState, TaskState
+from scheduler.records.types import ServerRecord, ServerState, TaskRecord, TaskState
 from scheduler.requests import backups, images, server_changes, servers
 from scheduler.tasks.tools import Job, Outcome
 from scheduler.xen.verbs.changes import Changes
@@ -176,15 +178,23 @@ async def storage_is_full(self: Changes, server_id: str, spec, progress, make_di
     await make_disk(self, server_id, spec, progress)
 
 
-async def test_a_failed_resize_keeps_an_ephemeral_disk_that_the_records_lack(site: Site) -> None:
+@pytest.mark.parametrize("is_away", [False, True])
+async def test_a_failed_resize_keeps_an_ephemeral_disk_that_the_records_lack(site: Site, is_away: bool) -> None:
     """The database is from before the resize that added it. No disk has grown, and the next resize takes it back in."""
+    poll = Pools.poll
+
+    async def poll_without_it(*arguments, **options):
+        found = await poll(*arguments, **options)
+        hidden = is_away and any(task.stage == "stop" for task in site.records(TaskRecord))
+        return replace(found, disks=()) if hidden else found
+
     await site.ask(images.CreateFlavor("grown", 256, 1, 64 * MIB, ephemeral_bytes=2 * GIB, swap_bytes=2 * MIB))
     await site.server("web")
     (old,) = site.records(ServerRecord)
     await site.do(server_changes.ResizeServer(*WEB, "roomy"))
     mark(site)
     await site.controller.request(lambda t: store.change(t.connection, ServerRecord, old.id, options=old.options))
-    with patch.object(Changes, "make_disk", storage_is_full):
+    with patch.object(Changes, "make_disk", storage_is_full), patch.object(Pools, "poll", poll_without_it):
         assert (await site.attempt(server_changes.ResizeServer(*WEB, "grown"))).state is TaskState.FAILED
     assert (is_marked(site), files(site, "web")["ephemeral0"].stat().st_size) == (True, GIB)
     assert int(site.vdi("web")["virtual_size"]) == old.disk_bytes
@@ -192,15 +202,21 @@ async def test_a_failed_resize_keeps_an_ephemeral_disk_that_the_records_lack(sit
     assert (sizes(site), is_marked(site)) == ({"ephemeral0": 2 * GIB, "swap0": 2 * MIB}, True)
 
 
-async def test_a_rebuild_without_room_for_swap_still_replaces_the_user_data(site: Site) -> None:
+async def drive_does_not_fit(self: Changes, server_id: str, spec) -> None:
+    raise NextSr("the storage is full")
+
+
+@pytest.mark.parametrize(("verb", "fault"), [("make_disk", storage_is_full), ("write_disk", drive_does_not_fit)])
+async def test_a_rebuild_that_runs_out_of_room_leaves_no_old_user_data(site: Site, verb: str, fault) -> None:
     """It fails, and the next one makes the disks."""
     await site.server("web", flavor="roomy", first_boot=FirstBoot(user_data=b"#!/bin/old"))
-    with patch.object(Changes, "make_disk", storage_is_full):
+    with patch.object(Changes, verb, fault):
         task = await site.attempt(server_changes.RebuildServer(*WEB, first_boot=FirstBoot(user_data=b"#!/bin/new")))
     assert (task.state, "rebuild it again" in task.error) == (TaskState.FAILED, True)
+    assert "web config drive" not in {vdi["name_label"] for vdi in site.rows("VDI")}
+    await site.do(server_changes.RebuildServer(*WEB))
     (drive,) = (vdi.ref.partition(":")[2] for vdi in site.rows("VDI") if vdi["name_label"] == "web config drive")
     assert b"#!/bin/new" in (site.sim.folder / "disks" / f"{drive}.raw").read_bytes()
-    await site.do(server_changes.RebuildServer(*WEB))
     assert sizes(site) == {"ephemeral0": GIB, "swap0": 4 * MIB}
 
 
