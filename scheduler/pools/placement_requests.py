@@ -51,7 +51,7 @@ def guest_memory_mib(claimed_mib: int, vcpus: int) -> int:
 
 def request_of(
     server: ServerRecord,
-    volumes: Iterable[VolumeRecord],
+    volumes: Collection[VolumeRecord],
     group: GroupRecord | None,
     *,
     excluded: Iterable[str] = (),
@@ -77,7 +77,8 @@ def request_of(
         for volume in volumes
     ]
     boot = next((disk for disk in there if disk.disk_id == server.disk_id), own)
-    if boot.sr_id == RING_SR or RING in (boot.storage, boot.volume_type):  # one disk off the ring prevents failover
+    has_ring_type = any(each.id == server.disk_id and each.type_id == RING_SR for each in volumes)
+    if boot.sr_id == RING_SR or boot.storage == RING or has_ring_type:  # one disk off the ring prevents failover
         storage = storage or RING
     extra = [Disk(kind.of(server.disk_id), size, storage=storage) for kind, size in server.flavor_disks.items()]
     return _request(

@@ -14,7 +14,9 @@ from scheduler.errors import ServiceError
 from scheduler.lifecycle.servers.default_flavors import add_to_new_cloud
 from scheduler.lifecycle.servers.new_server import BlockDevice, NewServer
 from scheduler.pools.storage_choice import read_default
+from scheduler.records import store
 from scheduler.records.types import TaskRecord
+from scheduler.records.volume_types import VolumeTypeRecord
 from scheduler.requests import servers, volumes
 from scheduler.requests.hosts import EvacuateHost
 from scheduler.requests.images import CreateFlavor
@@ -285,6 +287,23 @@ async def test_a_flavors_disks_follow_a_boot_volume_to_the_ring(cloud: SpanningC
     boot = BlockDevice(image="debian", type="ring", boot=True) if is_new else BlockDevice(volume="system", boot=True)
     await cloud.do(servers.CreateServer(NewServer("web", "demo", "swapping", "", block_devices=[boot])))
     assert places(cloud)["web swap"] == ALL
+
+
+async def test_a_flavors_disks_stay_off_the_ring_beside_an_operators_type_of_its_name(cloud: SpanningCloud) -> None:
+    """Such a type can be older than the ring."""
+    await cloud.ask(CreateFlavor("swapping", 256, 1, GIB, swap_bytes=MIB))
+    await cloud.ask(SetVolumeType("own", srs=ALL))
+
+    def rename(transaction) -> None:
+        store.remove(transaction.connection, VolumeTypeRecord, RING_SR)
+        (own,) = store.all_of(transaction.connection, VolumeTypeRecord, name="own")
+        store.change(transaction.connection, VolumeTypeRecord, own.id, name="ring")
+
+    await cloud.controller.request(rename)
+    await cloud.poll()
+    boot = BlockDevice(image="debian", type="ring", boot=True)
+    await cloud.do(servers.CreateServer(NewServer("web", "demo", "swapping", "", block_devices=[boot])))
+    assert len(places(cloud)["web swap"]) == 1
 
 
 async def test_a_move_to_the_ring_needs_room_for_the_snapshots(cloud: SpanningCloud) -> None:
