@@ -427,6 +427,7 @@ class Writes:
         self._cluster.observe(stored.key, max(found.entry.timestamp, found.entry.meta_timestamp))
         noted = await self._leftover_segments.before(stored.key) if found.entry.manifest else None
         lockable = self._containers.last_settings(target).object_lock is not None
+        confirm = None
         if lockable or conditions or device_lock(info.metadata):
 
             def check(entry: ObjectEntry | None, now_us: int) -> None:
@@ -444,6 +445,8 @@ class Writes:
         await self._leftover_segments.after(stored.key, noted, result)
         on_handoffs = (timestamp, 0) if result.degraded else None
         await self.changes.add(target, info, Kind.DELETED, on_handoffs=on_handoffs)
+        if confirm is not None:  # again: the tombstone may have been under way for long
+            await confirm()
         return replace(info, consistency=DEGRADED) if degraded or result.degraded else info
 
     async def _delete_lost(self, stored: ObjectName, *, kept: bool) -> ObjectInfo | None:

@@ -172,6 +172,23 @@ async def test_a_deletion_under_way_obeys_a_legal_hold_in_a_newly_locked_bucket(
         assert (await first.s3("GET", "/bucket/key", query=version)).body == b"held"
 
 
+async def test_a_deletion_that_took_no_lock_is_not_acknowledged_in_a_newly_locked_bucket(devices_clock, monkeypatch):
+    """It can't tell whether a legal hold came before its tombstone."""
+    async with two_proxies(devices_clock) as (_, first, second):
+        await first.s3("PUT", "/bucket", VERSIONS, query="versioning")
+        info = await second.store.put_object(ACCOUNT, b"bucket", b"key", BytesBody(b"new"), PutObjectRequest())
+        commits = second.store.writes._commits
+        put = commits.put_tombstone
+
+        async def overtaken(*arguments):
+            done = await put(*arguments)
+            assert (await first.s3("PUT", "/bucket", LOCK, query="object-lock")).status == 200
+            return done
+
+        monkeypatch.setattr(commits, "put_tombstone", overtaken)
+        assert (await second.s3("DELETE", "/bucket/key", query=f"versionId={info.version}")).status == 503
+
+
 async def test_a_recall_covers_the_listing_of_versions(devices_clock):
     """The other proxy has seen that of an earlier bucket, and must create it again."""
     async with two_proxies(devices_clock) as (_, first, second):
