@@ -252,13 +252,21 @@ class Multipart:
         request = parse_list_uploads(call.parameters)
         created = (await self._store.head_container(call.account, call.bucket, totals=False)).timestamp
         entries: list[tuple[bytes, bytes] | bytes] = []
+        left: set[bytes] = set()  # by an earlier bucket of this name
+
+        async def check(name: bytes) -> None:
+            if not await self._uploads.find(call.account, call.bucket, *split_marker(name)):
+                left.add(name)
+
         marker, truncated = request.start(), True
         while truncated and len(entries) <= request.max_uploads:
             items, truncated = await self._uploads.list_markers(call.account, call.bucket, request.prefix, marker)
+            older = [item.name for item in items if item.timestamp < created]
+            await for_each(older, check, self._settings.part_concurrency)
             for item in items:
                 key, upload_id = split_marker(item.name)
-                if item.timestamp < created and not await self._uploads.find(call.account, call.bucket, key, upload_id):
-                    marker = max(marker, item.name)  # an earlier bucket of this name has left it
+                if item.name in left:
+                    marker = max(marker, item.name)
                     continue
                 rolled = request.rolled_up(key)
                 if rolled is None:
