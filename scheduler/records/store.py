@@ -157,17 +157,20 @@ def find_by(connection: Connection, kind: type[R], column: str, wanted: Collecti
     return [record for query, values in queries for record in _records(connection, kind, query, values)]
 
 
-def find_containing(connection: Connection, kind: type[R], column: str, wanted: Collection[str]) -> list[R]:
-    """The records that have one of these texts in the column's list, in any order.
+def find_containing(
+    connection: Connection, kind: type[R], column: str, wanted: Collection[str], /, **where: str
+) -> list[R]:
+    """Those of `all_of` that have one of these texts in the column's list, in any order.
 
     No index covers a list. But the database searches its JSON text much faster than records are built.
     """
-    texts = set(wanted)
+    if not (texts := set(wanted)):
+        return []
     if len(texts) > _SEARCHES_MAX:
-        found = all_of(connection, kind)
+        found = all_of(connection, kind, **where)
     else:
         values = {f"text{index}": json.dumps(text) for index, text in enumerate(texts)}
-        found = _records(connection, kind, _select_containing(TABLES[kind], column, *values), values) if texts else []
+        found = _records(connection, kind, _select_containing(TABLES[kind], column, (*values,), *where), values | where)
     return [record for record in found if not texts.isdisjoint(getattr(record, column))]
 
 
@@ -291,10 +294,11 @@ def _select(table: Table, *where: str, lock: bool = False) -> Executable:
 
 
 @cache
-def _select_containing(table: Table, column: str, *names: str) -> Executable:
+def _select_containing(table: Table, column: str, names: tuple[str, ...], *where: str) -> Executable:
     """Both databases have `replace`, and unlike LIKE it has no special characters."""
     text = table.c[column].cast(String)
-    return select(table).where(or_(*(func.replace(text, bindparam(name, type_=String), "") != text for name in names)))
+    contains = or_(*(func.replace(text, bindparam(name, type_=String), "") != text for name in names))
+    return select(table).where(contains, *(table.c[name] == bindparam(name) for name in where))
 
 
 @cache

@@ -56,20 +56,28 @@ def candidates(connection: Connection, kind: type[R], project: str, record_id: s
     wanted = grouped(keys or [("project", project)], lambda pair: pair[0])
     values = {field: {value for _, value in pairs if "\0" not in value} for field, pairs in wanted.items()}
     found: list[Any] = []
-    if project and values.keys() <= {*_NAMES, "project"}:
+    if project and values.keys() <= {*_NAMES, *_LISTS, "project"}:
         flags = (flag for flag in _FLAGS if _is_key(kind, flag))
         found += (
             each
             for flag in flags
             for each in _matching(connection, kind, flag, ())
-            if not keys or any(getattr(each, field, None) in values[field] for field in values)
+            if not keys or any(_has(each, field, some) for field, some in values.items())
         )
     for field, some in values.items():
-        if project and field in _NAMES and _is_key(kind, field):  # many projects use the same names
+        if field in _LISTS and field in store.TABLES[kind].c:
+            own = {"project": project} if project else {}
+            found += store.find_containing(connection, kind, field, some, **own) if project.isprintable() else []
+        elif project and field in _NAMES and _is_key(kind, field):  # many projects use the same names
             found += (each for name in some for each in _named(connection, kind, field, name, project))
         else:
             found += _matching(connection, kind, field, some)
     return sorted({each.id: each for each in found}.values(), key=lambda each: (each.name, each.id))
+
+
+def _has(record: Any, field: str, values: set[str]) -> bool:
+    value: Any = getattr(record, field, ())
+    return not values.isdisjoint(value) if field in _LISTS else value in values
 
 
 def _is_key(kind: type[Any], field: str) -> bool:
@@ -85,8 +93,6 @@ def _named(connection: Connection, kind: type[R], field: str, name: str, project
 
 
 def _matching(connection: Connection, kind: type[R], field: str, values: Collection[str]) -> list[R]:
-    if field in _LISTS and field in store.TABLES[kind].c:
-        return store.find_containing(connection, kind, field, values)
     if not _is_key(kind, field):
         raise RequestError(f"{short(field)!r} is not a key of this list; leave it out")
     if join := _JOINS.get((kind, field)):

@@ -233,6 +233,16 @@ async def test_quotas_hold_for_every_way_in(api: ServedApi, alice: Neutron) -> N
     await alice.create("port", network_id=network)
 
 
+async def test_a_filter_by_tag_finds_shared_networks_too(api: ServedApi, alice: Neutron) -> None:
+    """But not another project's private ones."""
+    root = Neutron(await api.user("ops", "root", admin=True))
+    await alice.create("network", name="own", tags=["x"])
+    for name, shared in (("shared", True), ("private", False)):
+        await root.create("network", name=name, shared=shared, tags=["x"])
+    found = (await alice.send("GET", "networks?tags=x"))["networks"]
+    assert sorted(each["name"] for each in found) == ["own", "shared"]
+
+
 async def test_lists_filter_sort_and_page(alice: Neutron) -> None:
     """Links lead through the matches in both directions."""
     network, subnet = await alice.lan()

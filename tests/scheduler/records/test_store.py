@@ -235,3 +235,8 @@ def test_records_are_found_by_an_element_of_a_list(engine: Engine) -> None:
         for wanted in ([], [", "], *([tag] for tag in tags), tags[:3], ["a", *map(str, range(2000))]):
             found = store.find_containing(connection, SecurityGroupRecord, "tags", wanted)
             assert sorted(each.tags[1] for each in found) == sorted({*wanted} & {*tags})
+            for project, expected in (("demo", len(found)), ("other", 0)):
+                assert (
+                    len(store.find_containing(connection, SecurityGroupRecord, "tags", wanted, project=project))
+                    == expected
+                )
