@@ -44,6 +44,15 @@ async def test_forms_propose_the_project_that_is_shown(api):
         assert '<option value="demo" selected' in form["html"]
 
 
+async def test_a_description_keeps_its_lines(api):
+    """A browser would drop the line breaks from a one-line field."""
+    admin = await new_visitor(api, admin=True)
+    await admin.do("/projects/edit", project="demo", description="one\r\n<two>", enabled="on")
+    form = await admin.client.get("/console/projects/edit?project=demo", headers={"Accept": "application/json"})
+    assert ">one\n&lt;two&gt;</textarea>" in form.json()["html"]
+    assert "<bdi>one\n&lt;two&gt;</bdi>" in (await admin.get("/projects/show", project="demo")).text
+
+
 async def test_the_life_of_a_user(api):
     """A made-up password signs in, a group's role takes effect, disabling ends the session, and no secret is logged."""
     admin = await new_visitor(api, admin=True)
