@@ -183,7 +183,7 @@ async def attach_volume(job: Job) -> Outcome:
     if server.pool_id != volume.pool_id:
         raise RequestError(
             f"volume {volume.name} and server {server.name} are in different pools; migrate the server, or move the "
-            "volume with `ringstead volume move --near`"
+            "volume with `ringstead volume attach --move`"
         )
     hypervisor = job.tools.pools.hypervisor(volume.pool_id)
     others = await job.tools.database.transact(lambda c: store.count_of(c, VolumeRecord, server_id=server.id))

@@ -99,7 +99,7 @@ def _check_same_disks(transaction: TransactionContext, server: ServerRecord, aft
         return
     if store.count_of(transaction.connection, SnapshotRecord, server_id=server.id):
         raise InUse(
-            f"server {server.name} has snapshots, and the flavor would add or replace a disk; delete them first"
+            f"server {server.name} has snapshots, and the flavor would change its set of disks; delete them first"
         )
 
 
