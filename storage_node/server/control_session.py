@@ -28,6 +28,7 @@ from storage_node.wire.fields import Ping
 from storage_node.wire.frames import REQUEST_FRAME_BYTES_MAX
 from storage_node.wire.hub import Hub
 from storage_node.wire.operations import (
+    SHORT_FRAGMENT_BYTES_MAX,
     Answer,
     ConfirmRecall,
     DeleteByBallot,
@@ -51,8 +52,8 @@ from storage_node.wire.remembered import is_old_copy
 from storage_node.wire.settings import ServerSettings
 from storage_node.wire.transport import Transport
 
-RECEIVE_BYTES = 128 * 1024
-"""Requests that are taken in at a time: some hundreds of rows, two dozen small objects."""
+RECEIVE_BYTES = SHORT_FRAGMENT_BYTES_MAX + 16 * 1024
+"""Requests that are taken in at a time. A frame that comes in two reads is copied once more, and costs another wake-up."""
 SLICE_S = 0.005
 """How long reads of one client are answered before others get their turn."""
 _LISTED = frozenset((PutObject, DeleteObject, DeleteReleased, DeleteByBallot, UpdateObject, UpdateHeldObject))

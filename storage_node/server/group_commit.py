@@ -7,8 +7,9 @@ publishes, and answers them in order. Under load the groups grow by themselves; 
 
 Where the sync runs: in place while syncs are quick. A thread costs 30 to 170 us of CPU for each hop, and the interpreter's
 lock must be won back; but a slow sync in place would keep every reader of the process waiting. `InlinePolicy` decides by
-what the last ones took, not counting how long they waited for a processor (stopwatch.py). While syncs run in place,
-the hub commits right behind the sockets that were ready, and sends the answers at once. That saves a turn of the event loop.
+what the last ones took, not counting how long they waited for a processor (stopwatch.py). Either way
+the hub decides right behind the sockets that were ready, and sends the answers as soon as the sync has ended. That saves turns
+of the event loop.
 
 Rejected: a timer that holds writes back to make groups larger (adds its delay to every write, and under load groups form
 anyway); deciding the next group while one syncs (saves little: deciding is a tenth of a sync).
@@ -20,10 +21,12 @@ nothing is accepted after `stop()`; what was accepted before is committed before
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from itertools import islice
 from time import perf_counter
 from typing import Protocol
 
+import outcome
 import trio
 
 from storage_node.device.device import Batch, Device, DeviceWrite, PutBlob
@@ -108,8 +111,11 @@ class GroupCommit:
         self, device: Device, settings: ServerSettings, inline_s_max: float | None = None, hub: Hub | None = None
     ) -> None:
         self._device = device
-        # A caller's own hub may lack this method.
+        # A caller's own hub may lack these methods.
         self._call_after_input = getattr(hub, "call_after_input", lambda _: False)
+        self._call_in_thread = getattr(hub, "call_in_thread", lambda _work, _done: False)
+        self._unsynced: Batch | None = None
+        """A decided group for which the hub has no thread: the task syncs it."""
         self._watched_syncs = _WATCHED_SYNCS
         self._failure: BaseException | None = None
         self._settings = settings
@@ -121,7 +127,8 @@ class GroupCommit:
         self._bell = Doorbell()
         self._published = trio.lowlevel.ParkingLot()
         self._stopping = False
-        self._thread_since_s = 0.0
+        self._thread_since_s: float | None = None
+        """When the group that is under way was given to a thread."""
         self._limiter = trio.CapacityLimiter(1)
         self.policy = InlinePolicy(settings.inline_s_max if inline_s_max is None else inline_s_max)
         self.group_count = 0
@@ -135,8 +142,9 @@ class GroupCommit:
         return len(self._operations)
 
     def needs_event_loop(self) -> bool:
-        """Whether the device has more to do than what the hub can commit in place."""
-        return not self.policy.inline or bool(self._operations) or self._device.working
+        """Whether the device has more to do than what the hub can commit."""
+        waiting = self._unsynced is not None or (self._thread_since_s is None and bool(self._operations))
+        return waiting or self._device.working
 
     def submit(self, operation: DeviceWrite, sink: Sink, token: int) -> bool:
         """Queue a write; its answer goes to `sink` with `token`. False: not taken, too much waits or the disk hangs."""
@@ -146,7 +154,7 @@ class GroupCommit:
             len(operations) >= self._settings.pending_operations_max
             or self._pending_bytes + size_bytes > self._settings.pending_bytes_max
             or self._stopping
-            or (self._thread_since_s and perf_counter() - self._thread_since_s > self._settings.stall_s_max)
+            or (self._thread_since_s is not None and perf_counter() - self._thread_since_s > self._settings.stall_s_max)
         ):
             return False
         if not operations and not self._call_after_input(self._commit_after_input):
@@ -176,8 +184,16 @@ class GroupCommit:
                 while True:
                     if self._failure is not None:
                         raise self._failure
-                    if self._operations or self._device.wants_commit:
-                        await self._commit()
+                    if (batch := self._unsynced) is not None:
+                        self._unsynced = None
+                        sync = partial(trio.to_thread.run_sync, self._timed_sync, batch, limiter=self._limiter)
+                        self._synced(batch, await outcome.acapture(sync))
+                    elif self._thread_since_s is not None:
+                        await self._bell.wait()
+                    elif self._operations or self._device.wants_commit:
+                        self._commit()
+                        if self._operations:  # more than one group's worth waited: let the readers have their turn
+                            await trio.lowlevel.checkpoint()
                     elif self._stopping:
                         return
                     else:
@@ -197,45 +213,62 @@ class GroupCommit:
             sink.answer(token, kind(Status.UNREACHABLE, detail="this device's commits have failed"))
 
     def _commit_after_input(self) -> None:
-        """The hub's call: commit one group if that needs no thread, and leave the rest to the task."""
-        if self.policy.inline and self._failure is None:
+        """The hub's call: begin one group, and leave the rest to the task."""
+        if self._failure is None and self._thread_since_s is None:
             try:
-                self._commit_in_place()
+                self._commit()
             except Exception as error:  # run() raises it; the hub must go on, to send the last answers
                 self._failure = error
-        if self._operations or self._failure is not None:
+        if self._failure is not None or (self._operations and self._thread_since_s is None):
             self._bell.ring()
 
-    async def _commit(self) -> None:
-        if self.policy.inline:
-            self._commit_in_place()
-        else:
-            self._under_way = self._take()
-            batch = self._device.decide(self._under_way[0])
-            if batch.needs_sync:
-                await self._sync_in_thread(batch)
-            self._publish(batch)
-        if self._operations:  # more than one group's worth waited: let the readers have their turn
-            await trio.lowlevel.checkpoint()
-
-    def _commit_in_place(self) -> None:
+    def _commit(self) -> None:
+        """Decide the next group. It is published on return, unless its sync runs in a thread."""
         self._under_way = self._take()
         batch = self._device.decide(self._under_way[0])
+        if batch.needs_sync and not self.policy.inline:
+            self._thread_since_s = perf_counter()
+            sync, synced = partial(self._timed_sync, batch), partial(self._synced, batch)
+            if not self._call_in_thread(sync, synced):
+                self._unsynced = batch
+                self._bell.ring()
+            return
         if batch.needs_sync:
-            watch = Stopwatch() if self._watched_syncs else None
-            began_s = perf_counter()
-            self._device.sync(batch)
-            took_s = perf_counter() - began_s
-            if took_s > self.policy.inline_s_max:
-                self._watched_syncs = _WATCHED_SYNCS
-                if watch is not None:
-                    took_s = watch.blocked_s()
-                elif took_s < _AT_ONCE * self.policy.inline_s_max:  # it may only have waited for a processor
-                    took_s = self.policy.inline_s_max
-            elif watch is not None:
-                self._watched_syncs -= 1
-            self.policy.record(took_s)
+            self._sync_in_place(batch)
         self._publish(batch)
+
+    def _sync_in_place(self, batch: Batch) -> None:
+        watch = Stopwatch() if self._watched_syncs else None
+        began_s = perf_counter()
+        self._device.sync(batch)
+        took_s = perf_counter() - began_s
+        if took_s > self.policy.inline_s_max:
+            self._watched_syncs = _WATCHED_SYNCS
+            if watch is not None:
+                took_s = watch.blocked_s()
+            elif took_s < _AT_ONCE * self.policy.inline_s_max:  # it may only have waited for a processor
+                took_s = self.policy.inline_s_max
+        elif watch is not None:
+            self._watched_syncs -= 1
+        self.policy.record(took_s)
+
+    def _timed_sync(self, batch: Batch) -> float:
+        """In a thread: sync, and say for how many seconds that was blocked."""
+        watch = Stopwatch()
+        self._device.sync(batch)
+        return watch.blocked_s()
+
+    def _synced(self, batch: Batch, blocked_s: outcome.Outcome[float]) -> None:
+        """The thread has ended."""
+        self._thread_since_s = None
+        try:
+            self.policy.record(blocked_s.unwrap())
+            self._publish(batch)
+        except Exception as error:
+            self._failure = error
+        goes_on = bool(self._operations) and self._call_after_input(self._commit_after_input)
+        if not goes_on and (self._operations or self._stopping or self._failure or self._device.wants_commit):
+            self._bell.ring()
 
     def _publish(self, batch: Batch) -> None:
         operations, sinks = self._under_way
@@ -249,18 +282,6 @@ class GroupCommit:
             sink.answer(token, answer)
         if self._published:
             self._published.unpark_all()
-
-    async def _sync_in_thread(self, batch: Batch) -> None:
-        def sync() -> float:
-            watch = Stopwatch()
-            self._device.sync(batch)
-            return watch.blocked_s()
-
-        self._thread_since_s = perf_counter()
-        try:
-            self.policy.record(await trio.to_thread.run_sync(sync, limiter=self._limiter))
-        finally:
-            self._thread_since_s = 0.0
 
     def _take(self) -> tuple[list[DeviceWrite], list[tuple[Sink, int]]]:
         operations, sinks = self._operations, self._sinks
