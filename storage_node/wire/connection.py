@@ -22,6 +22,8 @@ from storage_node.wire.transport import Transport
 
 RECEIVE_BYTES = 256 * 1024
 """Most that one system call reads: a batch of thousands of answers."""
+_PARTS_MAX = 512
+"""Buffers for one system call; Linux takes 1,024."""
 
 
 class Connection:
@@ -32,6 +34,8 @@ class Connection:
         "_backlog_bytes",
         "_events",
         "_fd",
+        "_framed",
+        "_framed_bytes",
         "_hub",
         "_on_drained",
         "_on_lost",
@@ -66,6 +70,9 @@ class Connection:
         self._transport = transport
         self._reader = FrameReader(payload_bytes_max)
         self._outbox = Outbox()
+        self._framed: list[Buffer] = []
+        """The parts of long messages, and of the frames that were queued before them."""
+        self._framed_bytes = 0
         self._backlog: deque[memoryview] = deque()
         self._backlog_bytes = 0
         self._on_payload = on_payload
@@ -89,11 +96,20 @@ class Connection:
     @property
     def unsent_bytes(self) -> int:
         """What the peer has not taken, and what is queued for it."""
-        return self._outbox.waiting_bytes + self._backlog_bytes
+        return self._outbox.waiting_bytes + self._framed_bytes + self._backlog_bytes
 
     def queue(self, message: bytes) -> None:
         """Send a packed message at the end of this turn."""
         self._outbox.add(message)
+        if not self.flush_asked:
+            self.flush_asked = True
+            self._hub.call_later(self.flush)
+
+    def send_long(self, head: bytes, data: Buffer) -> None:
+        """`queue` for a message that ends with `data`, which is not copied and must not change."""
+        for part in self._outbox.take(), lone_frame_head(head, data), data:
+            self._framed.append(part)
+            self._framed_bytes += len(part)
         if not self.flush_asked:
             self.flush_asked = True
             self._hub.call_later(self.flush)
@@ -103,47 +119,30 @@ class Connection:
         self.flush_asked = False
         if self.closed:
             return
-        data = self._outbox.take()
-        if not data:
+        last = self._outbox.take()
+        parts, size_bytes, count = self._framed, self._framed_bytes + len(last), 0
+        if not size_bytes:
             return
+        if parts:
+            self._framed, self._framed_bytes = [], 0
         if not self._backlog:
             try:
-                count = self._transport.try_send(data)
+                transport = self._transport
+                count = transport.try_send_vector([*parts, last][:_PARTS_MAX]) if parts else transport.try_send(last)
             except OSError:
                 self._transport.shut_down()  # epoll then reports it as readable, and on_ready finds it broken
                 return
             self.sent_bytes += count
-            if count == len(data) and not self._transport.holds_output:
+            if count == size_bytes and not self._transport.holds_output:
                 if not self._reading:
                     self._on_drained()
                 return
-            self._backlog.append(memoryview(data)[count:])
-            self._backlog_bytes += len(data) - count
-        else:
-            self._backlog.append(memoryview(data))
-            self._backlog_bytes += len(data)
-        self._wait_for(self._events | WRITABLE)
-
-    def send_long(self, head: bytes, data: Buffer) -> None:
-        """Send a message now, behind what is queued. Its `data` is not copied, and must not change."""
-        self.flush()
-        if self.closed:
-            return
-        parts, count = (lone_frame_head(head, data), data), 0
-        if not self._backlog:
-            try:
-                count = self._transport.try_send_vector(parts)
-            except OSError:
-                self._transport.shut_down()
-                return
-            self.sent_bytes += count
-        for part in parts:
+        self._backlog_bytes += size_bytes - count
+        for part in *parts, last:
             if count < len(part):
                 self._backlog.append(memoryview(part)[count:])
-                self._backlog_bytes += len(part) - count
             count = max(0, count - len(part))
-        if self._backlog or self._transport.holds_output:
-            self._wait_for(self._events | WRITABLE)
+        self._wait_for(self._events | WRITABLE)
 
     def pause_reading(self) -> None:
         """Read no more for now: what the peer sends piles up at the peer."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 import trio
@@ -20,6 +21,7 @@ from proxy.store.policies.durability import is_safe
 from proxy.store.policies.policy import StoragePolicy
 from proxy.store.policies.stripes import Striper
 from proxy.store.replicas.cluster import Cluster, Replica
+from proxy.store.replicas.quorum import Waiter
 from proxy.store.replicas.sender import COMMIT_TIMEOUT_S, Sender, Target
 from proxy.store.replicas.short_write import ShortWrite
 from ring.topology import Device
@@ -27,7 +29,7 @@ from storage_node.fragments import BODY_ID_BYTES, fragment_key
 from storage_node.wire.bulk import Block, make_block
 from storage_node.wire.client import BulkFailed, PutBlobHeader
 from storage_node.wire.frames import Buffer
-from storage_node.wire.operations import SHORT_FRAGMENT_BYTES_MAX, Status
+from storage_node.wire.operations import SHORT_FRAGMENT_BYTES_MAX, Status, Written
 
 STRAGGLER_S: Final = 3.0
 """How long further devices are waited for once K have answered. The record's lock must outlast it."""
@@ -129,27 +131,45 @@ class FragmentUpload(Sender):
         """
         body, key, data_count = self.body, fragment_key(record_key), self.policy.layout.data_count
         stored: list[Fragment] = []
+        waiter, unanswered, meta = Waiter(), set(self._targets), body.pack()
+        scope = trio.move_on_at(trio.current_time() + COMMIT_TIMEOUT_S)
 
-        async def commit_one(target: Target, scope: trio.CancelScope) -> None:
-            assert target.write is not None
-            header = PutBlobHeader(body.fragment_hash(target.index), key, timestamp, body.pack())
-            try:
-                answer = await target.write.commit(header)
-            except BulkFailed as error:
-                self._failed(error)
-                return
-            if answer.status != Status.APPLIED:
-                self._failures.append(answer.status)
-                return
-            stored.append(Fragment(target.replica, body, target.index, record_key, timestamp, timestamp))
-            if data_count <= len(stored) < len(self._targets):
+        def answered(target: Target, answer: Written) -> None:
+            if target not in unanswered:
+                return  # too late: the caller has judged the body without it
+            unanswered.remove(target)
+            if answer.status == Status.APPLIED:
+                stored.append(Fragment(target.replica, body, target.index, record_key, timestamp, timestamp))
+            else:
+                self._failed(BulkFailed(answer.status, answer.detail))
+            if not unanswered:
+                waiter.decide()
+            elif answer.status == Status.APPLIED and len(stored) >= data_count:
                 safe = is_safe(self.policy, [fragment.replica.device for fragment in stored])
                 scope.deadline = min(scope.deadline, trio.current_time() + (SPARE_S if safe else STRAGGLER_S))
 
-        with trio.move_on_after(COMMIT_TIMEOUT_S) as scope:
-            async with trio.open_nursery() as nursery:
+        async def commit_in_bulk(target: Target, header: PutBlobHeader) -> None:
+            assert target.write is not None
+            try:
+                answer = await target.write.commit(header)
+            except BulkFailed as error:
+                answer = Written(error.status)
+            answered(target, answer)
+
+        try:
+            with scope:
+                in_bulk = []
                 for target in self._targets:
-                    nursery.start_soon(commit_one, target, scope)
+                    write, header = target.write, PutBlobHeader(body.fragment_hash(target.index), key, timestamp, meta)
+                    if not isinstance(write, ShortWrite) or not write.try_commit(header, partial(answered, target)):
+                        in_bulk.append((target, header))
+                if in_bulk:
+                    async with trio.open_nursery() as nursery:
+                        for target, header in in_bulk:
+                            nursery.start_soon(commit_in_bulk, target, header)
+                await waiter.wait()
+        finally:
+            unanswered.clear()
         if len(stored) == len(self._targets):
             self._targets = []
         if len(stored) < data_count:

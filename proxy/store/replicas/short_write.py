@@ -9,12 +9,12 @@ bulk connection after all, so that small requests do not queue behind it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from storage_node.wire.bulk import Block
-from storage_node.wire.client import BulkFailed, DeviceClient, PutBlobHeader
-from storage_node.wire.operations import SHORT_FRAGMENT_BYTES_MAX, PutFragment, Status, Written
+from storage_node.wire.client import DeviceClient, PutBlobHeader
+from storage_node.wire.operations import SHORT_FRAGMENT_BYTES_MAX, PutFragment, Written
 
 BACKLOG_BYTES_MAX: Final = 2 * 1024 * 1024
 """The bytes of unanswered requests to one device: 17 ms at 1 Gbit/s."""
@@ -32,20 +32,21 @@ class ShortWrite:
         """Keep the next bytes, in any thread."""
         self._blocks += blocks
 
-    async def commit(self, header: PutBlobHeader) -> Written:
-        """Store the fragment. Raises BulkFailed."""
-        client, blocks = self._client, self._blocks
-        size_bytes = sum(len(block.data) for block in blocks)
-        if size_bytes > SHORT_FRAGMENT_BYTES_MAX or client.waiting_bytes > BACKLOG_BYTES_MAX:
-            write = await client.open_write()
-            write.offer(blocks)
-            return await write.commit(header)
+    def try_commit(self, header: PutBlobHeader, on_answer: Callable[[Written], None]) -> bool:
+        """Send the fragment as a request. False: it needs `commit`."""
+        blocks = self._blocks
         data = blocks[0].data if len(blocks) == 1 else b"".join([block.data for block in blocks])
+        if len(data) > SHORT_FRAGMENT_BYTES_MAX or self._client.waiting_bytes > BACKLOG_BYTES_MAX:
+            return False
         request = PutFragment(header.hash, header.key, header.timestamp, header.meta, data)
-        answer = await client.call(request, self._commit_timeout_s)
-        if answer.status == Status.UNREACHABLE:
-            raise BulkFailed(answer.status, answer.detail)
-        return answer
+        self._client.submit(request, on_answer, self._commit_timeout_s)
+        return True
+
+    async def commit(self, header: PutBlobHeader) -> Written:
+        """Store the fragment through a bulk connection. Raises BulkFailed."""
+        write = await self._client.open_write()
+        write.offer(self._blocks)
+        return await write.commit(header)
 
     async def abort(self) -> None:
         self._blocks = []

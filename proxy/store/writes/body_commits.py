@@ -47,11 +47,21 @@ class BodyCommits:
         return upload if await upload.open() else None
 
     async def put(
-        self, target: ObjectName, upload: FragmentUpload, pack: Callable[[Body | None], bytes], conditions: Conditions
+        self,
+        target: ObjectName,
+        upload: FragmentUpload,
+        pack: Callable[[Body | None], bytes],
+        conditions: Conditions,
+        on_sent: Callable[[int], None] | None = None,
     ) -> tuple[int, WriteResult, bytes]:
-        """Store what was sent as the object; its timestamp, the result, and its metadata as `pack` has made them."""
+        """Store what was sent as the object; its timestamp, the result, and its metadata as `pack` has made them.
+
+        `on_sent` gets the timestamp of each attempt, in the turn in which its data is committed.
+        """
         hold = await self._commits.hold_for_body(target, conditions)
         try:
+            if on_sent is not None:
+                on_sent(hold.timestamp)
             fragments = await upload.commit(target.key, hold.timestamp)
         except BaseException:
             await hold.release()
@@ -63,19 +73,24 @@ class BodyCommits:
         await hold.release()
         try:
             meta = pack(None)
-            return *await self._put_replicated(target, fragments, meta, conditions), meta
+            return *await self._put_replicated(target, fragments, meta, conditions, on_sent), meta
         finally:
             self._cluster.start_soon(remove_fragments, fragments)  # their record was never sent
 
     async def _put_replicated(
-        self, target: ObjectName, fragments: Sequence[Fragment], meta: bytes, conditions: Conditions
+        self,
+        target: ObjectName,
+        fragments: Sequence[Fragment],
+        meta: bytes,
+        conditions: Conditions,
+        on_sent: Callable[[int], None] | None,
     ) -> tuple[int, WriteResult]:
         body = fragments[0].body
         upload = await self._commits.open_upload(target)
         stream = BodyStream(self._cluster, body, target.key, 0, body.size_bytes, fragments)
         try:
             await upload.send_stored(StreamBody(stream, body.size_bytes))
-            return await self._commits.put_upload(target, upload, meta, conditions)
+            return await self._commits.put_upload(target, upload, meta, conditions, on_sent=on_sent)
         finally:
             await stream.aclose()
             await upload.abort()

@@ -177,8 +177,9 @@ class Commits:
         *,
         manifest: bool = False,
         confirm: Confirm | None = None,
+        on_sent: Callable[[int], None] | None = None,
     ) -> tuple[int, WriteResult]:
-        """Commit bytes that were sent."""
+        """Commit bytes that were sent. `on_sent` gets the timestamp just before."""
         key = target.key
         placement = self._cluster.place(key)
         hold = await self._hold_confirmed(target, conditions, confirm) if conditions or confirm else None
@@ -186,6 +187,8 @@ class Commits:
             await self._containers.check_replaceable(target)
         stamp = hold.timestamp if hold else self._cluster.stamp(key)
         lock = stamp if hold else None
+        if on_sent is not None:
+            on_sent(stamp)
         result = await upload.commit(PutBlobHeader(placement.hash, key, stamp, meta, manifest, lock))
         if result.newest_timestamp:
             self._cluster.observe(target.key, result.newest_timestamp)

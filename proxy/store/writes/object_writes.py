@@ -495,8 +495,7 @@ class Writes:
             await self.announce_end(target, due_s)
         noted = await self._leftover_segments.before_put(target)
         stored = data if key is None else key.encrypt(data)
-        # Versions and the queue for another site need a second round anyway.
-        pending = None if settings.versioning or settings.links else self.pending.begin(target)
+        pending = self._begin_pending(target, settings)
         try:
             on_sent = pending.announce if pending is not None else None
             timestamp, result = await self._commits.put_bytes(target, stored, meta, request.conditions, on_sent=on_sent)
@@ -505,6 +504,10 @@ class Writes:
         finally:
             if pending is not None:
                 pending.close()
+
+    def _begin_pending(self, target: ObjectName, settings: ContainerSettings) -> PendingWrite | None:
+        """None where versions or the queue for another site need a second round anyway."""
+        return None if settings.versioning or settings.links else self.pending.begin(target)
 
     async def _put_large(
         self,
@@ -517,6 +520,7 @@ class Writes:
     ) -> ObjectInfo:
         coded = None if storage.policy is None else await self._bodies.open_upload(target, storage.policy, body.length)
         upload = coded or await self._commits.open_upload(target)
+        pending = None
         try:
             if request.ciphertext is None:
                 await upload.send(pieces, body, None if key is None else key.encryptor())
@@ -528,17 +532,22 @@ class Writes:
             pack, due_s = self._seal(target, upload.md5, size_bytes, request, key)
             await self.announce_end(target, due_s)
             noted = await self._leftover_segments.before_put(target)
+            conditions = request.conditions
+            pending = None if conditions else self._begin_pending(target, self._containers.last_settings(target))
+            on_sent = pending.announce if pending is not None else None
             if isinstance(upload, Upload):
                 meta = pack(replace(storage, body=None))
-                timestamp, result = await self._commits.put_upload(target, upload, meta, request.conditions)
+                timestamp, result = await self._commits.put_upload(target, upload, meta, conditions, on_sent=on_sent)
             else:
                 timestamp, result, meta = await self._bodies.put(
-                    target, upload, lambda stored: pack(replace(storage, body=stored)), request.conditions
+                    target, upload, lambda stored: pack(replace(storage, body=stored)), conditions, on_sent
                 )
+            await upload.abort()  # the transfers of devices that were too slow
+            info = await self._finish_put(target, _Written(timestamp, result, noted, meta), size_bytes, pending)
         finally:
+            if pending is not None:
+                pending.close()
             await upload.abort()
-        written = _Written(timestamp, result, noted, meta)
-        info = await self._finish_put(target, written, size_bytes)
         await self.conversion_queue.after_write(target, info)
         return info
 
