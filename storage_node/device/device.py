@@ -334,6 +334,9 @@ class Device:
         batch.synced = True
         self._syncs += 1
         self._sync_seconds += time.perf_counter() - started
+        for offset, length in batch.uncached:
+            with suppress(OSError):
+                self._disk.start_writeback(batch.fd, offset, length)
 
     def publish(self, batch: Batch) -> list[Written | Locked]:
         """Make a synced batch visible to all readers and give the answers in the order of the operations.

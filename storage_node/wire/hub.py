@@ -26,11 +26,8 @@ rest at most, so that devices are not blamed for it.
 
 from __future__ import annotations
 
-import os
 import select
-from collections import deque
 from collections.abc import Callable
-from functools import partial
 from time import perf_counter
 from typing import Protocol, TypeVar
 
@@ -38,6 +35,7 @@ import outcome
 import trio
 
 from storage_node.polling import next_poll_s
+from storage_node.wire.threads import Threads
 
 TICK_S = 0.05
 """How often on_tick callbacks run: the precision of time-outs on the wire."""
@@ -112,41 +110,6 @@ class Hub(Protocol):
         ...
 
 
-class _Threads:
-    """Work in threads that reports its end through a descriptor, like a socket that is ready."""
-
-    def __init__(self, hub: Hub) -> None:
-        self._hub = hub
-        self._ended: deque[Callable[[], None]] = deque()
-        self._running = 0
-        self._fd = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK | os.EFD_SEMAPHORE)
-        hub.register(self._fd, self)
-
-    def start(self, work: Callable[[], Result], done: Callable[[outcome.Outcome[Result]], None]) -> None:
-        def deliver(result: outcome.Outcome[Result]) -> None:
-            self._ended.append(partial(done, result))
-            os.eventfd_write(self._fd, 1)
-
-        trio.lowlevel.start_thread_soon(work, deliver)
-        self._running += 1
-
-    def on_ready(self, events: int) -> None:
-        os.eventfd_read(self._fd)
-        self._running -= 1
-        done = self._ended.popleft()
-        if not self._hub.call_after_input(done):
-            done()
-
-    async def close(self) -> None:
-        """Waits for the work that is under way, even if cancelled."""
-        with trio.CancelScope(shield=True):
-            while self._running:
-                await trio.lowlevel.wait_readable(self._fd)
-                self.on_ready(READABLE)
-        self._hub.unregister(self._fd)
-        os.close(self._fd)
-
-
 class EpollHub(trio.abc.Instrument):
     """The kernel's sockets, by epoll. See Hub.
 
@@ -163,7 +126,7 @@ class EpollHub(trio.abc.Instrument):
         self._on_tick: dict[Callable[[], bool | None], None] = {}
         self._tick_wanted = trio.Event()
         self._failure: Exception | None = None
-        self._threads: _Threads | None = None
+        self._threads: Threads | None = None
         self.running = False
         self._ticks = 0
         self._rests_since_s: float | None = None
@@ -189,6 +152,7 @@ class EpollHub(trio.abc.Instrument):
         finally:
             threads, self._threads, self._after_input, self.running = self._threads, None, None, False
             if threads is not None:
+                self.unregister(threads.fd)
                 await threads.close()
             trio.lowlevel.remove_instrument(self)
             self._run_later()
@@ -220,14 +184,14 @@ class EpollHub(trio.abc.Instrument):
         return True
 
     def call_in_thread(self, work: Callable[[], Result], done: Callable[[outcome.Outcome[Result]], None]) -> bool:
-        """Run `work` in a thread, and then `done` as by `call_after_input`. False: the hub does not run.
-
-        trio's own way takes three turns of the event loop, which cost more than a commit.
-        """
-        if self.running:
-            self._threads = self._threads or _Threads(self)
-            self._threads.start(work, done)
-        return self.running
+        """Run `work` in a thread, and then `done` as by `call_after_input`. False: the hub does not run."""
+        if not self.running:
+            return False
+        if self._threads is None:
+            self._threads = Threads(self.call_after_input)
+            self.register(self._threads.fd, self._threads)
+        self._threads.start(work, done)
+        return True
 
     def add_tick(self, function: Callable[[], bool | None]) -> None:
         self._on_tick[function] = None

@@ -69,7 +69,7 @@ class Disk(Protocol):
         ...
 
     def start_writeback(self, fd: int, offset: int, length: int) -> None:
-        """A hint: begin to write this range, so that the fdatasync to come has less to wait for."""
+        """A hint: begin to write this range, for the fdatasync to come. Synced pages leave the page cache."""
         ...
 
     def set_direct(self, fd: int, direct: bool) -> None:
@@ -135,7 +135,7 @@ class RealDisk:
         fallocate_keep_size(fd, offset, length)
 
     def start_writeback(self, fd: int, offset: int, length: int) -> None:
-        # DONTNEED begins writeback of dirty pages and drops only clean ones: these have just been written, so none is.
+        # DONTNEED begins writeback of dirty pages, and drops clean ones.
         os.posix_fadvise(fd, offset, length, os.POSIX_FADV_DONTNEED)
 
     def set_direct(self, fd: int, direct: bool) -> None:

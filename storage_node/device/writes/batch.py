@@ -88,6 +88,7 @@ class Batch:
         "start",
         "synced",
         "toggles",
+        "uncached",
         "writers",
         "writes",
     )
@@ -122,6 +123,8 @@ class Batch:
         """Of the PutBlobs: used up, whatever became of them."""
         self.locked: list[bytes] = []
         """Hashes that operations of this batch locked."""
+        self.uncached: list[tuple[int, int]] = []
+        """Offset and length of the records that leave the page cache once they are synced."""
         self.synced = False
         self.failure: Written | None = None
         """Set where the batch could not be written or synced: what every operation of it is answered."""

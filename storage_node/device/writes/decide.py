@@ -269,6 +269,8 @@ class Decider(Applier):
             data=data,
         )
         self.apply_entry(old, batch.segment, record)
+        if record.length > SMALL_BYTES_MAX and is_fragment(key) and self._settings.direct_writes:
+            batch.uncached.append((record.offset, record.length))
         if lock is not None:
             self._locks.pop(hash_[:SHARED_BYTES], None)
         return answer
