@@ -12,6 +12,7 @@ takes the time of that end itself.
 from __future__ import annotations
 
 import json
+import math
 import select
 import socket
 import ssl
@@ -144,7 +145,7 @@ def _run_wrk(base_url: str, plan: LoadPlan, *, connections: int, seconds: float)
         script = script.replace("BODY", str(plan.body_bytes)).replace("BLOCK", str(BLOCK_BYTES))
         path = Path(folder) / "load.lua"
         path.write_text(script.replace("ONCE", "true" if plan.once else "false"))
-        command = [program("wrk"), "-t1", f"-c{connections}", f"-d{max(seconds, 1):g}s", "--timeout", f"{TIMEOUT_S}s"]
+        command = [program("wrk"), "-t1", f"-c{connections}", f"-d{math.ceil(seconds)}s", "--timeout", f"{TIMEOUT_S}s"]
         before = _children_cpu_s()
         done = subprocess.run([*command, "-s", str(path), base_url], capture_output=True, text=True, check=False)
         cpu_s = _children_cpu_s() - before

@@ -3,9 +3,9 @@
 A session holds one chunk of memory and at most one open BlobWriter or ObjectReader. Whatever ends it (the peer, a broken
 frame, a stall, the server's close), the writer is aborted: without its PutBlob nothing has a name.
 
-Data is received straight into the writer's buffer. The first full buffer goes to the disk in a thread, and that thread keeps
-the transfer while the peer keeps up (wire/bursts.py). An object that fits the buffer needs one thread for writing, syncing
-and renaming. The file is created in place while that is quick, as syncs are. Only the event loop commits.
+Data is received straight into the writer's buffer. Once it needs a file, a thread takes the transfer, and keeps it while the
+peer keeps up (wire/bursts.py). So one hand-over usually serves for creating, writing and syncing the file. Only the event
+loop commits.
 """
 
 from __future__ import annotations
@@ -18,8 +18,7 @@ import trio
 from storage_node.device.device import BlobWriter, Device, ObjectReader, PutBlob
 from storage_node.errors import CorruptData, DeviceError, DeviceFull
 from storage_node.fragments import PROTOCOL_OF_FRAGMENTS, body_id_of
-from storage_node.server.group_commit import GroupCommit, InlinePolicy
-from storage_node.server.stopwatch import Stopwatch
+from storage_node.server.group_commit import GroupCommit
 from storage_node.wire.bulk import CHUNK_BYTES, REQUESTS, BulkReader, Kind, as_bytes_view, message
 from storage_node.wire.bursts import Burst, Bursts
 from storage_node.wire.codec import VERSION, decode_message
@@ -73,7 +72,6 @@ class BulkSession:
         self._transport = transport
         self._settings = settings
         self._reader = BulkReader(transport, keep=False, before_wait=self._allow_silence)
-        self._policy = InlinePolicy(settings.inline_write_s_max)
         self._scope = trio.CancelScope()
         self.last_writes: list[tuple[bytes, bytes]] = []
         """Hash and key of the object that this client wrote here last."""
@@ -119,18 +117,22 @@ class BulkSession:
         try:
             try:
                 writer = self.device.open_write()
-                header = await self._receive(transfer_id, writer)
+                ended = await self._receive(transfer_id, writer)
             except DeviceError as error:
                 await self._send_written(transfer_id, _failure(error))
                 await self._receive(transfer_id, None)
             else:
-                await self._send_written(transfer_id, await self._commit(writer, header))
+                written = ended if isinstance(ended, Written) else await self._commit(writer, ended)
+                await self._send_written(transfer_id, written)
         finally:
             if writer is not None:
                 writer.abort()
 
-    async def _receive(self, transfer_id: int, writer: BlobWriter | None) -> PutBlobHeader:
-        """Take a write's data up to its commit; without a writer, skip it. Raises DeviceError."""
+    async def _receive(self, transfer_id: int, writer: BlobWriter | None) -> PutBlobHeader | Written:
+        """Take a write's data up to its commit; without a writer, skip it.
+
+        Gives the commit, or the answer if the file could not be finished. Raises DeviceError for a failure before the commit.
+        """
         bursts, frame_count = Bursts(), 0
         self._reader.place = None if writer is None else writer.space
         try:
@@ -141,20 +143,22 @@ class BulkSession:
                     await trio.lowlevel.checkpoint()
                 if writer is None or writer.try_write(received):
                     continue
-                if writer.fits(len(received)):
-                    await self._grow(writer, received)
-                    continue
                 self._scope.deadline = inf  # a burst ends by itself when nothing moves
-                header = await bursts.run(partial(self._pour, transfer_id, writer, received))
+                ended = await bursts.run(partial(self._pour, transfer_id, writer, received))
                 self._allow_silence()
-                if header is not None:
-                    return header
+                if ended is not None:
+                    return ended
             return received
         finally:
             self._reader.place = None
 
-    def _pour(self, transfer_id: int, writer: BlobWriter, data: memoryview, burst: Burst) -> PutBlobHeader | None:
-        """In a thread: write `data` and what follows it. A step is one buffer. Gives the commit if that has come."""
+    def _pour(
+        self, transfer_id: int, writer: BlobWriter, data: memoryview, burst: Burst
+    ) -> PutBlobHeader | Written | None:
+        """In a thread: write `data` and what follows it. A step is one buffer.
+
+        Once the commit has come, this finishes the writer, and returns as `_receive`.
+        """
         while True:
             flushes = not writer.fits(len(data))
             writer.write(data)
@@ -165,25 +169,15 @@ class BulkSession:
                     return None
             received = _of_write(transfer_id, frame)
             if isinstance(received, PutBlobHeader):
-                return received
+                return _finish(writer) or received
             data = received
-
-    async def _grow(self, writer: BlobWriter, data: memoryview) -> None:
-        """Write data that fits the buffer, but needs a file or more room in it."""
-        if self._policy.inline:
-            self._policy.record(_write(writer, data))
-        else:
-            self._policy.record(await trio.to_thread.run_sync(_write, writer, data))
 
     async def _commit(self, writer: BlobWriter, header: PutBlobHeader) -> Written:
         self._scope.deadline = inf  # the disk takes the time that it takes
-        try:
-            if writer.in_memory:
-                writer.finish()
-            else:
-                await trio.to_thread.run_sync(writer.finish)
-        except DeviceError as error:
-            return _failure(error)
+        if not writer.finished:
+            failure = _finish(writer) if writer.in_memory else await trio.to_thread.run_sync(_finish, writer)
+            if failure is not None:
+                return failure
         waiting = _Waiting()
         blob = PutBlob(
             header.hash,
@@ -267,11 +261,13 @@ def _of_write(transfer_id: int, frame: tuple[bool, memoryview] | None) -> memory
     return value
 
 
-def _write(writer: BlobWriter, data: memoryview) -> float:
-    """Write, and say for how many seconds that was blocked."""
-    watch = Stopwatch()
-    writer.write(data)
-    return watch.blocked_s()
+def _finish(writer: BlobWriter) -> Written | None:
+    """Make the writer's data durable; the answer if that fails."""
+    try:
+        writer.finish()
+    except DeviceError as error:
+        return _failure(error)
+    return None
 
 
 def _failure(error: DeviceError) -> Written:

@@ -29,7 +29,7 @@ class ServerSettings:
     """A device whose syncs take less on average is waited for in place, since handing the wait to a thread
     costs a good part of that; a slower one is waited for in a thread."""
     inline_write_s_max: float = 0.005
-    """The same for creating the file of a bulk transfer and reserving its room."""
+    """Accepted from callers of earlier releases. The file of a bulk transfer is always created in a thread."""
     stall_s_max: float = 2.0
     """While a sync has been running for longer than this, writes are answered BUSY at once."""
     silence_s_max: float = 60.0

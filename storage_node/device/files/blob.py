@@ -9,8 +9,8 @@ byte is covered. A reader reads whole chunks and verifies them before it returns
 
     data | xxh3_64 of each chunk, 8 bytes each | magic 8, chunk size 4, reserved 4, size 8, blob id 16, table checksum 8
 
-A file is written in incoming/, fdatasynced, renamed to blobs/<2 hex>/<id> and the directory synced, all before the log names
-it. Nothing in incoming/ survives the opening of a device. A small object never becomes a file: while all fits the log, it
+A file is written in incoming/, renamed to blobs/<2 hex>/<id>, and synced with its directory, all before the log names it.
+Files that the log does not name are removed after the opening of a device. A small object never becomes a file: while all fits the log, it
 stays in memory.
 
 Data is collected in a buffer and written with O_DIRECT, which takes a quarter of the processor time that filling the page
@@ -377,10 +377,10 @@ class BlobWriter:
         write_all(disk, self._fd, [rest, tail], self._written)
         if self._reserved > self.size_bytes + len(tail):
             disk.ftruncate(self._fd, self.size_bytes + len(tail))
-        disk.fdatasync(self._fd)
         target = blob_path(self._blobs, self.blob_id)
-        disk.rename(self._path, target)
+        disk.rename(self._path, target)  # first, so that both syncs share one commit of the file system's journal
         self._path = target
+        disk.fdatasync(self._fd)
         disk.sync_directory(target.rpartition("/")[0])
         fd, self._fd = self._fd, -1
         disk.close(fd)
