@@ -131,7 +131,7 @@ class BulkSession:
     async def _receive(self, transfer_id: int, writer: BlobWriter | None) -> PutBlobHeader | Written:
         """Take a write's data up to its commit; without a writer, skip it.
 
-        Gives the commit, or the answer if the file could not be finished. Raises DeviceError for a failure before the commit.
+        Gives the commit, or the answer if the file could not be finished. Raises DeviceError for an earlier failure.
         """
         bursts, frame_count = Bursts(), 0
         self._reader.place = None if writer is None else writer.space

@@ -7,9 +7,8 @@ publishes, and answers them in order. Under load the groups grow by themselves; 
 
 Where the sync runs: in place while syncs are quick. A thread costs 30 to 170 us of CPU for each hop, and the interpreter's
 lock must be won back; but a slow sync in place would keep every reader of the process waiting. `InlinePolicy` decides by
-what the last ones took, not counting how long they waited for a processor (stopwatch.py). Either way
-the hub decides right behind the sockets that were ready, and sends the answers as soon as the sync has ended. That saves turns
-of the event loop.
+what the last ones took, not counting how long they waited for a processor (stopwatch.py). Either way the hub decides
+right behind the sockets that were ready, and answers as soon as the sync has ended. That saves turns of the event loop.
 
 Rejected: a timer that holds writes back to make groups larger (adds its delay to every write, and under load groups form
 anyway); deciding the next group while one syncs (saves little: deciding is a tenth of a sync).

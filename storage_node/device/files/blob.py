@@ -10,8 +10,8 @@ byte is covered. A reader reads whole chunks and verifies them before it returns
     data | xxh3_64 of each chunk, 8 bytes each | magic 8, chunk size 4, reserved 4, size 8, blob id 16, table checksum 8
 
 A file is written in incoming/, renamed to blobs/<2 hex>/<id>, and synced with its directory, all before the log names it.
-Files that the log does not name are removed after the opening of a device. A small object never becomes a file: while all fits the log, it
-stays in memory.
+Files that the log does not name are removed after the opening of a device. A small object never becomes a file:
+while all fits the log, it stays in memory.
 
 Data is collected in a buffer and written with O_DIRECT, which takes a quarter of the processor time that filling the page
 cache does. Only the file's last partial page goes through the cache (docs/decisions/uploads-bypass-the-page-cache.md).

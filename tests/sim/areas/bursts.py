@@ -1,4 +1,4 @@
-"""Bursts of small writes that take one round, while their writers stall or die and other processes read.
+"""Bursts of writes that take one round, while their writers stall or die and other processes read.
 
 Each burst has a container and a writer of its own, so its totals are known.
 
@@ -48,7 +48,7 @@ from tests.sim.faults import DESTRUCTIVE
 from tests.sim.guests import Guest
 from tests.sim.model import NEVER, Name
 from tests.sim.shape import Shape
-from tests.sim.world import Unsettled, Violation, grid
+from tests.sim.world import SMALL_BYTES_MAX, Unsettled, Violation, grid
 
 ENDINGS = (
     "nothing",
@@ -182,7 +182,10 @@ class Bursts(Clients):
     async def _put(self, random: Random, burst: _Burst) -> None:
         name = random.choice(_NAMES)
         register = burst.names[name]
-        value = content(register.key, len(register.writes), random.randint(20, 500))
+        size_bytes = random.randint(20, 500)
+        if size_bytes % 5 == 0 and burst.ending in ("nothing", "interruption", "lost rows", "deletion"):
+            size_bytes += SMALL_BYTES_MAX  # a bulk transfer, which the other endings would not affect
+        value = content(register.key, len(register.writes), size_bytes)
         write = register.begin(value, self._world.now_s)
         if burst.ending == "refused object":
             register.refused(write)

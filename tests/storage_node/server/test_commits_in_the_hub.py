@@ -20,9 +20,9 @@ COUNT = 5
 class LoneWriter(trio.abc.Instrument):
     """Sends each write when the one before is answered, and notes the turn of each answer."""
 
-    def __init__(self, device, stays):
+    def __init__(self, device, stays, inline_s_max=3600.0):
         self.hub = hubs.EpollHub(lambda: stays and not self.done.is_set())
-        self.committer = GroupCommit(device, ServerSettings(inline_s_max=3600.0), hub=self.hub)
+        self.committer = GroupCommit(device, ServerSettings(inline_s_max=inline_s_max), hub=self.hub)
         self.near, self.far = socket.socketpair()
         self.turn, self.turns, self.statuses, self.done = 0, [], [], trio.Event()
 
@@ -66,11 +66,23 @@ async def test_a_lone_writer_takes_at_most_one_turn_for_each_write(tmp_path, mon
         assert writer.turns[-1] - writer.turns[0] == (0 if stays else COUNT - 1)
 
 
-async def test_a_bug_in_a_commit_is_answered_and_raised(tmp_path):
+async def test_a_sync_in_a_thread_takes_no_turn_either(tmp_path, monkeypatch, mock_clock):
+    """The hub waits for the thread as it waits for the next write."""
+    monkeypatch.setattr(hubs, "STAY_S", 600.0)
+    with closing(open_device(tmp_path / "d")) as device:
+        writer = LoneWriter(device, stays=True, inline_s_max=0.0)
+        await writer.run()
+        assert (writer.statuses, device.statistics().syncs) == ([Status.APPLIED] * COUNT, COUNT)
+        assert writer.turns[-1] == writer.turns[0]
+
+
+@pytest.mark.parametrize("step", ["decide", "sync", "publish"])
+@pytest.mark.parametrize("inline_s_max", [3600.0, 0.0])
+async def test_a_bug_in_a_commit_is_answered_and_raised(tmp_path, step, inline_s_max):
     """The committer's task raises it, as if it had made the commit itself."""
     with closing(open_device(tmp_path / "d")) as device:
-        device.decide = lambda _: 1 / 0
-        writer = LoneWriter(device, stays=False)
+        setattr(device, step, lambda _: 1 / 0)
+        writer = LoneWriter(device, False, inline_s_max)
         with pytest.RaisesGroup(ZeroDivisionError):
             await writer.run()
         assert writer.statuses == [Status.UNREACHABLE]

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 import os
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -399,6 +401,32 @@ async def test_a_device_that_fails_on_the_way_says_so(address: str, device: Devi
         with pytest.raises(BulkFailed, match="FENCED"):
             await send_without_end(transfer)
         await until(lambda: files_of(device) == 0)
+
+
+async def test_a_failed_sync_of_a_file_is_not_repeated(address: str, device: Device, monkeypatch) -> None:
+    """A second fdatasync could succeed without the data. The file goes, although it was renamed already."""
+    failures = [OSError(errno.EIO, "the disk says no")]
+
+    def fail_once(_: int) -> None:
+        if failures and files_of(device):
+            raise failures.pop()
+
+    monkeypatch.setattr(RealDisk, "fdatasync", staticmethod(fail_once))
+    async with serving(device, address), connected(address) as client:
+        assert (await write(client, BIG)).status == Status.FENCED
+        await until(lambda: files_of(device) == 0)
+        assert is_missing(device)
+
+
+@pytest.mark.parametrize("direct", [False, True])
+def test_only_long_fragments_leave_the_page_cache(tmp_path: Path, monkeypatch, direct: bool) -> None:
+    """Objects and short fragments of the same commit stay, and so does everything without `direct_writes`."""
+    dropped = []
+    monkeypatch.setattr(RealDisk, "start_writeback", lambda _, _fd, _offset, length: dropped.append(length // 1024))
+    fragments = [PutFragment(hash_of(kib), fragment_key(b"/a/c/o"), NOW, b"", BIG[: kib * 1024]) for kib in (64, 200)]
+    with closing(open_device(tmp_path / "d", DeviceSettings(direct_writes=direct))) as device:
+        assert {answer.status for answer in device.apply([an_object(1), *fragments])} == {Status.APPLIED}
+    assert dropped == [200] * direct
 
 
 async def test_a_rotten_chunk_is_told_in_band(address: str, device: Device) -> None:

@@ -1,7 +1,8 @@
-"""The hub's clock: it ticks for those who want it, and rests while nobody does."""
+"""The hub's clock: it ticks for those who want it, and rests while nobody does. And its calls in threads."""
 
 from __future__ import annotations
 
+import threading
 from itertools import pairwise
 
 import trio
@@ -50,3 +51,21 @@ async def test_a_hub_ticks_from_the_moment_it_is_wanted(autojump_clock: MockCloc
             assert all(later - earlier <= TICK_S + 0.002 for earlier, later in pairwise(called_s))
         nursery.cancel_scope.cancel()
     hub.close()
+
+
+async def test_a_call_that_blocks_holds_up_no_other_and_outlasts_cancellation() -> None:
+    """Each result, or error, is delivered once, and the hub ends only after its calls and threads."""
+    hub, gate, results, second = EpollHub(), threading.Event(), [], trio.Event()
+    assert not hub.call_in_thread(int, results.append)
+    before = set(threading.enumerate())
+    async with trio.open_nursery() as nursery:
+        await nursery.start(hub.run)
+        assert hub.call_in_thread(gate.wait, results.append)
+        hub.call_in_thread(lambda: 1 / 0, lambda result: (results.append(result), second.set()))
+        await second.wait()
+        nursery.cancel_scope.cancel()
+        gate.set()
+    hub.close()
+    assert isinstance(results[0].error, ZeroDivisionError)
+    assert [result.unwrap() for result in results[1:]] == [True]
+    assert set(threading.enumerate()) <= before

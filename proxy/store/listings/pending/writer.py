@@ -1,4 +1,4 @@
-"""Sends a pending entry together with each small object, and the object's row after the client has its answer.
+"""Sends a pending entry together with each object, and the object's row after the client has its answer.
 
 Problem: an object and then its row take two rounds of commits, and each row is an operation of its own.
 

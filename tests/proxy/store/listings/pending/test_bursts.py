@@ -14,9 +14,11 @@ from proxy.store.listings.pending import reader, writer
 from proxy.store.listings.pending.entries import entries_of, pending_row, removal_of
 from proxy.store.model import ContainerNotEmpty, ListQuery, NoSuchContainer, PutObjectRequest, Unavailable
 from proxy.store.names import CONTAINER, ObjectName, container_key
+from proxy.store.policies.policy import Storage, StoragePolicy
 from proxy.store.store import ObjectStore
-from proxy.store.streams import BytesStream, StreamBody
+from proxy.store.streams import BytesBody, BytesStream, StreamBody
 from proxy.store.version_names import NULL
+from ring.layouts import Layout
 from storage_node.wire.operations import (
     PENDING_PREFIX,
     ForgetRow,
@@ -128,6 +130,23 @@ async def test_an_acknowledged_write_is_listed_before_its_row(local: bool) -> No
         assert list((await burst.other.list_objects(*PLACE, ListQuery())).items) == list(before.items)
         await burst.put(b"c")
         assert await burst.listed() == {b"a": 4, b"b": 2, b"c": 1}
+
+
+@pytest.mark.parametrize("policy", [None, StoragePolicy("coded", Layout(2, 1))], ids=["replicated", "coded"])
+async def test_a_large_write_is_listed_before_its_row(policy: StoragePolicy | None) -> None:
+    """Its entry travels with the commit of its data, and one that fails is not listed."""
+    async with begun() as burst:
+        request = PutObjectRequest(storage=Storage(policy))
+        info = await burst.store.put_object(*PLACE, b"a", BytesBody(bytes(600_000)), request)
+        assert (info.storage.body is None) == (policy is None)
+        assert await burst.entries() == {b"a"}
+        assert b"a" not in [row.name for row in await burst.stored()]
+        assert await burst.listed() == {b"a": 600_000}
+        if policy is not None:
+            with losing(burst.replicas, PutObject), pytest.raises(Unavailable):
+                await burst.store.put_object(*PLACE, b"b", BytesBody(bytes(600_000)), request)
+            assert b"b" in await burst.entries()
+            assert await burst.listed() == {b"a": 600_000}
 
 
 @pytest.mark.parametrize("reverse", [False, True])
