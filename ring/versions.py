@@ -40,13 +40,13 @@ _AGE_MAX: Final = (1 << 64) - 1
 def pack_age(timestamp: int) -> bytes:
     """The end of a version's name. The greater the timestamp, the earlier it sorts."""
     age = _AGE_MAX - timestamp
-    return bytes(0x80 | age >> shift & 0x3F for shift in range(60, -1, -6))
+    return bytes([0x80 | age >> shift & 0x3F for shift in range(60, -1, -6)])
 
 
 @lru_cache(maxsize=1024)  # a write asks several times
 def timestamp_of(age: bytes) -> int:
     """The reverse of `pack_age`. Raises ValueError."""
-    if len(age) != AGE_BYTES or not 0x80 <= age[0] <= 0x8F or any(byte >> 6 != 2 for byte in age):
+    if len(age) != AGE_BYTES or not 0x80 <= age[0] <= 0x8F or min(age) < 0x80 or max(age) > 0xBF:
         raise ValueError(f"{age!r} is not a valid age for a version")
     value = 0
     for byte in age:

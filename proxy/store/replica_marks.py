@@ -12,6 +12,7 @@ Invariants: pure; a change from another site never shortens a retention and neve
 from __future__ import annotations
 
 import hashlib
+import re
 from typing import Final
 
 from proxy.store.bucket_settings.object_lock import (
@@ -32,6 +33,8 @@ REPLICA: Final = "sys:replica"
 REPLICA_UPDATE: Final = "sys:replica-update"
 """That of a version's description. A client's change removes it."""
 PATH_LENGTH_MAX: Final = 16
+_ID: Final = "(?!0{16})[0-9a-f]{16}"
+_PROVENANCE: Final = re.compile(rf"{_ID}(?:\.{_ID}){{1,{PATH_LENGTH_MAX}}}")
 HEADER_ITEMS: Final = ("cache-control", "content-disposition", "content-encoding", "content-language", "expires")
 ROBOTS: Final = "x-robots-tag"
 SWIFT_ITEMS: Final = (ROBOTS, "dlo", "dlo-inclusive")
@@ -51,8 +54,7 @@ def pack_provenance(provenance: Provenance) -> str:
 
 def unpack_provenance(text: str) -> Provenance | None:
     """The reverse of `pack_provenance`; None for other text."""
-    first, *path = text.split(".", PATH_LENGTH_MAX)
-    return Provenance(parse_id(first), tuple(path)) if path and all(map(parse_id, (first, *path))) else None
+    return Provenance(int(text[:16], 16), tuple(text[17:].split("."))) if _PROVENANCE.fullmatch(text) else None
 
 
 def data_provenance(info: ObjectInfo) -> Provenance:

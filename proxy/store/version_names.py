@@ -100,6 +100,6 @@ def id_of_hash(placed: bytes) -> str:
 
 def parse_id(text: str) -> int:
     """The timestamp that an id stands for; 0 where it is the id of none."""
-    if len(text) != _DIGITS or not all(digit in "0123456789abcdef" for digit in text):
+    if len(text) != _DIGITS or text.strip("0123456789abcdef"):
         return 0
     return int(text, 16)

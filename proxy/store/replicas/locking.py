@@ -30,6 +30,7 @@ Invariants: a hold is always committed or released; handoffs never hold (a major
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -43,7 +44,7 @@ from proxy.store.replicas.quorum import WRITE_TIMEOUT_S, WriteResult, read, shor
 from proxy.store.replicas.write_back import NotReplicated, is_decided, write_back
 from proxy.store.replicas.write_back import version_of as version_of
 from storage_node.device.writes.retention import with_ballot
-from storage_node.wire.codec import SINCE
+from storage_node.wire.codec import SINCE, pack_for_all
 from storage_node.wire.operations import (
     Answer,
     DeleteByBallot,
@@ -273,7 +274,7 @@ class _Locks:
 
     def __init__(self, placement: Placement) -> None:
         self._placement = placement
-        self._decided, self._complete = trio.Event(), trio.Event()
+        self._patience, self._complete = trio.CancelScope(), trio.Event()
         self.holders: list[Replica] = []
         """Those that are locked."""
         self.filling: list[Replica] = []
@@ -316,10 +317,9 @@ class _Locks:
 
     def hold(self, cluster: Cluster, timestamp: int, ballot: Ballot) -> Hold:
         """The hold of these locks. With a ballot, only devices that have stored it by now can commit."""
-        placement, held, newest = self._placement, self.held, self.newest
         if ballot is Ballot.NONE:
-            return Hold(cluster, placement, timestamp, self.holders, self.unheard)
-        holders = self.holders
+            return Hold(cluster, self._placement, timestamp, self.holders, self.unheard)
+        placement, held, newest, holders = self._placement, self.held, self.newest, self.holders
         if ballot is Ballot.CHANGE and newest is not None:
             holders = [replica for replica, entry in held.items() if version_of(entry) == version_of(newest)]
             release(placement, timestamp, [replica for replica in self.holders if replica not in holders])
@@ -341,12 +341,12 @@ class _Locks:
     async def ask(self, lock: LockObject, ballots: Sequence[tuple[bytes, bytes]] = ()) -> None:
         """Lock, and store the ballots with these hashes and keys. Returns a little after the outcome is known."""
         operations: list[WriteOperation] = [lock, *(DeleteObject(hash_, key, lock.timestamp) for hash_, key in ballots)]
+        packed = [(operation, pack_for_all(operation)) for operation in operations]
         for replica in self._placement.primaries:
             on_answer = partial(self._collect, replica, lock.timestamp, len(operations), [])
-            for operation in operations:
-                replica.client.submit(operation, on_answer, WRITE_TIMEOUT_S)
-        await self._decided.wait()
-        with trio.move_on_after(SPARE_S):
+            for operation, message in packed:
+                replica.client.submit(operation, on_answer, WRITE_TIMEOUT_S, message)
+        with self._patience:
             await self._complete.wait()
 
     async def need_everyone(self) -> None:
@@ -377,8 +377,8 @@ class _Locks:
                 self.newest_timestamp = max(self.newest_timestamp, refusal.timestamp, 1)
         if not self.unheard:
             self._complete.set()
-        if not self.unheard or self.contended or self.sufficient:
-            self._decided.set()
+        elif self._patience.deadline == math.inf and (self.contended or self.sufficient):
+            self._patience.deadline = trio.current_time() + SPARE_S
 
 
 def _all_know(placement: Placement, operation: type) -> bool:
