@@ -23,7 +23,16 @@ from proxy.access.authorization import Action, Refused, authorize, owned
 from proxy.access.operations import NEEDS
 from proxy.audit.requests import RequestAudit
 from proxy.http import stages
-from proxy.http.message import BodyTimeout, BodyTooLarge, HeaderList, MalformedBody, Request, Response, parse_query
+from proxy.http.message import (
+    BodyTimeout,
+    BodyTooLarge,
+    Handler,
+    HeaderList,
+    MalformedBody,
+    Request,
+    Response,
+    parse_query,
+)
 from proxy.identity.identity import Identity
 from proxy.networks import parse_networks
 from proxy.s3.access import BucketAccess, access_denied, action_of, check_initial_settings, prefix_of
@@ -56,6 +65,7 @@ from proxy.s3.objects.importing import admit_import
 from proxy.s3.objects.multipart import Multipart
 from proxy.s3.objects.objects import Objects, check_version
 from proxy.s3.objects.post import Posting
+from proxy.s3.objects.replica_batches import receive_batch
 from proxy.s3.objects.replicas import Replicas
 from proxy.s3.objects.upload_admission import UploadAdmission
 from proxy.s3.objects.upload_store import UploadStore
@@ -92,6 +102,7 @@ class S3App:
 
     `pool` hashes large bodies (one of its own, if none is given), `now_us` is the wall clock in microseconds,
     `random_bytes` gives so many random bytes. `operations` are those of packages above this one (proxy.sites.s3_api).
+    `watch` wraps the handler of a batch's entries, so that each has its own events and its line in the bucket's log.
     """
 
     def __init__(
@@ -105,8 +116,10 @@ class S3App:
         random_bytes: Callable[[int], bytes] = os.urandom,
         operations: Mapping[str, Operation] | None = None,
         audit: RequestAudit | None = None,
+        watch: Callable[[Handler], Handler] = lambda handler: handler,
     ) -> None:
         self._audit = audit
+        self._handle_entry = watch(self.handle)
         self._settings = settings
         self._store = store
         registry = BucketNames(store, now_us)
@@ -221,6 +234,9 @@ class S3App:
         if not ENCRYPTION_HEADERS.isdisjoint(headers):
             check_encryption(request, operation, headers, self._customer_key_networks)
         if operation == "PostObject":
+            if REPLICA_HEADER in headers:
+                call = await self._authenticator.authenticate(request, operation, bucket, key, parameters, headers)
+                return await receive_batch(call, self._handle_entry)
             return await self._posting.post_object(request, bucket)
         run = self._operations.get(operation)
         if run is None:

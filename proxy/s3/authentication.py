@@ -21,7 +21,7 @@ from proxy.s3.body.checksums import HashPool
 from proxy.s3.body.payload import Payload, open_payload
 from proxy.s3.call import ANONYMOUS, Call
 from proxy.s3.errors import S3Error
-from proxy.s3.facts import Claim
+from proxy.s3.facts import BatchedRequest, Claim
 from proxy.s3.request.names import host_bucket
 from proxy.s3.settings import S3Settings
 from proxy.s3.signature import sigv2, sigv4
@@ -116,6 +116,9 @@ class Authenticator:
             if request.method in _BODILESS:
                 return Call(request, user, operation, bucket, key, parameters, EMPTY_BODY, headers, old_claim)
             payload = self._payload(request, headers, operation, sigv4.UNSIGNED, None, old_claim.access_key)
+        elif isinstance(request, BatchedRequest) and operation == "PutObject":
+            user, verified = request.signed
+            payload = self._payload(request, headers, operation, sigv4.UNSIGNED, None, verified.access_key)
         elif operation in _OPEN:
             if any(name.startswith("response-") for name in parameters):
                 raise S3Error("InvalidRequest", "Only signed requests may replace headers of the answer (response-…).")

@@ -13,6 +13,7 @@ from typing import Final, TypeAlias
 from proxy.access.facts import IN_HEADER, IN_QUERY, VERSION_2, VERSION_4, RequestFacts, Signature, unsigned_payload
 from proxy.access.operations import NEEDS, OWNERS_ONLY, X_TAGGING, Headers
 from proxy.http.message import Request
+from proxy.identity.users import User
 from proxy.s3.signature import sigv2, sigv4
 
 Claim: TypeAlias = sigv4.Claim | sigv2.Claim | None
@@ -23,6 +24,14 @@ class RelayedRequest(Request):
     """A request that the console makes for its user. It never leaves the process, so it is no presigned URL to policies."""
 
     __slots__ = ()
+
+
+class BatchedRequest(Request):
+    """An entry of a batch of replicas. The batch's signature stands for its own."""
+
+    __slots__ = ("signed",)
+
+    signed: tuple[User, sigv4.Claim]
 
 
 def signature_of(request: Request, claim: Claim) -> Signature:

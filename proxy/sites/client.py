@@ -1,15 +1,18 @@
-"""Signed S3 requests to one bucket of a remote. Bodies are not signed; each has a signed Content-MD5 instead."""
+"""Signed S3 requests to one bucket of a remote. An object's bytes are not signed; its Content-MD5 is."""
 
 from __future__ import annotations
 
 import base64
-from collections.abc import AsyncGenerator, Callable, Collection, Mapping
+from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
+from hashlib import sha256
 from typing import Final
 from urllib.parse import quote, urlencode
 
 from proxy.migration.client import signed_headers
 from proxy.migration.history import SourceRow, parse_page
 from proxy.migration.sources import SourceBucket
+from proxy.s3.request.replica_batches import BATCH, Entry, Result, pack, unpack_results
+from proxy.s3.request.replicas import REPLICA_HEADER
 from proxy.s3.xml import MalformedDocument, child_text, parse
 from proxy.sites.errors import RemoteError, SiteError
 from proxy.sites.transport import Body, Reply, Transport
@@ -43,9 +46,7 @@ class RemoteClient:
         sent = dict(headers)
         if isinstance(body, bytes) and method in ("PUT", "POST") and "content-md5" not in sent:
             sent |= body_headers(len(body), md5_of(body))
-        text = "".join([*sent, *sent.values()])
-        if "\r" in text or "\n" in text or "\x00" in text:
-            raise SiteError("its metadata has a line break, which no header can carry; replace the metadata")
+        _check_headers(sent)
         path = f"{self._root}/{quote(key)}" if key else self._root or "/"
         parameters = urlencode(sorted(query.items()), quote_via=quote) if query else ""
         sent = signed_headers(self.address, self._now_us(), method, path, parameters, sent, "UNSIGNED-PAYLOAD")
@@ -55,6 +56,18 @@ class RemoteClient:
         if reply.status >= 300 and (reply.status not in accept or b"<Code>NoSuchBucket<" in reply.body):
             raise error_of(reply)
         return reply
+
+    async def send_batch(self, entries: Sequence[Entry]) -> list[Result]:
+        """Store objects in a Ringstead bucket that takes batches; a result for each."""
+        body, path = pack(entries), self._root or "/"
+        sent = {REPLICA_HEADER.decode(): BATCH, "content-length": str(len(body))}
+        sent = signed_headers(self.address, self._now_us(), "POST", path, "", sent, sha256(body).hexdigest())
+        reply = await self._transport.send("POST", path, sent, body)
+        if reply.status != 200:
+            raise error_of(reply)
+        if len(results := unpack_results(reply.body)) != len(entries):
+            raise RemoteError(_NOT_S3, reply.status)
+        return results
 
     async def rows(
         self, prefix: bytes, marker: bytes = b"", *, versions: bool, page: int = 1000
@@ -80,6 +93,19 @@ class RemoteClient:
     async def aclose(self) -> None:
         """Close the connections. The next request opens one again."""
         await self._transport.aclose()
+
+
+def entry_of(key: bytes, headers: Mapping[str, str], data: bytes) -> Entry:
+    """A PUT as an entry of a batch. Raises SiteError."""
+    _check_headers(headers)
+    lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
+    return Entry(key, lines.encode("utf-8", "surrogateescape"), data)
+
+
+def _check_headers(headers: Mapping[str, str]) -> None:
+    text = "".join([*headers, *headers.values()])
+    if "\r" in text or "\n" in text or "\x00" in text:
+        raise SiteError("its metadata has a line break, which no header can carry; replace the metadata")
 
 
 def body_headers(size_bytes: int, md5: bytes) -> dict[str, str]:

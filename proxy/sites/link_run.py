@@ -3,6 +3,8 @@
 A large object holds up only later changes of its own key. A key that fails while the target answers is set aside and
 retried later. If the target does not answer, the run ends and everything stays where it is.
 
+New small objects go to a Ringstead target in batches first. What a batch leaves is synced key by key.
+
 Invariants:
 - A change leaves the queue, and the comparison passes a key, only when the key is up to date or noted as failed.
 - One task at a time works on a key.
@@ -10,7 +12,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -21,10 +23,12 @@ import structlog
 import trio
 
 from proxy.concurrency import for_each
-from proxy.sites.errors import SiteError
+from proxy.sites.batches import Batches, Versions, groups_of, new_versions
+from proxy.sites.errors import RemoteError, SiteError
 from proxy.sites.key_sync import KeySync
 from proxy.sites.listings import walk
 from proxy.sites.probe import probe
+from proxy.sites.ringstead_target import RingsteadTarget
 from proxy.sites.target import Listed, Target
 from proxy.sites.upload import retried
 from proxy.store.bucket_settings.site_rules import Link
@@ -43,6 +47,8 @@ NODE_TRANSFERS: Final = 256
 URGENT_US: Final = 300_000_000
 """Once a change has waited so long, clients no longer come first."""
 _KEYS_PER_TAKE: Final = 8
+_TRANSFERS_PER_BATCH: Final = 16
+"""A link has one batch under way for so many of its transfers."""
 KEYS_PER_STEP: Final = 500
 """The comparison saves its position after so many keys."""
 
@@ -90,12 +96,19 @@ class LinkRun:
         self._gathered.set()
         self._turns: WeakValueDictionary[bytes, trio.Lock] = WeakValueDictionary()
         self._slots = trio.CapacityLimiter(settings.transfers)
+        self._groups, self._requests = trio.CapacityLimiter(1), trio.CapacityLimiter(1)
+        self._batches: Batches | None = None
+        if isinstance(target, RingsteadTarget) and target.state.takes_batches:
+            self._batches = Batches(link, ledger, target, self._requests)
+        self._no_batches_until_s = 0.0
         self._taken: set[bytes] = set()
         """The names of the queue's rows that are being worked on."""
 
     def share(self, run_count: int) -> None:
         """Take a fair part of the node's transfers, so that no link waits for another."""
         self._slots.total_tokens = max(1, min(self._settings.transfers, NODE_TRANSFERS // run_count))
+        self._requests.total_tokens = max(1, self._slots.total_tokens // _TRANSFERS_PER_BATCH)
+        self._groups.total_tokens = 2 * self._requests.total_tokens  # or the target would idle while the next are read
 
     async def next_batch(self) -> list[Row]:
         """The oldest rows that nobody works on. `follow` must get them."""
@@ -119,15 +132,33 @@ class LinkRun:
                 rows_of.setdefault(change.key, {})[row.name] = row
                 open_keys[row.name].add(change.key)
 
+        async def finish(keys: Iterable[bytes]) -> None:
+            finished = []
+            for key in keys:
+                for row in rows_of[key].values():
+                    open_keys[row.name].discard(key)
+                    if not open_keys[row.name]:
+                        finished.append(row)
+            if finished:
+                await self._ledger.queue.remove_all(finished)
+                self._taken.difference_update(row.name for row in finished)
+
         async def follow_key(key: bytes) -> None:
             await self._sync(key, changes[key])
-            for row in rows_of[key].values():
-                open_keys[row.name].discard(key)
-                if not open_keys[row.name]:
-                    await self._ledger.queue.remove(row)
-                    self._taken.discard(row.name)
+            await finish([key])
 
-        await for_each(changes, follow_key, min(len(changes), 4 * self._settings.transfers))
+        async def follow_keys(keys: Sequence[bytes]) -> None:
+            await for_each(keys, follow_key, min(len(keys), 4 * self._settings.transfers))
+
+        async def follow_group(group: Versions) -> None:
+            copied = await self._copy_together(group)
+            await finish([key for key in group if key in copied])
+            await follow_keys([key for key in group if key not in copied])
+
+        groups = groups_of(new_versions(changes)) if self._batches is not None else []
+        alone = [key for key in changes if not any(key in group for group in groups)]
+        work = [partial(follow_keys, alone), *(partial(follow_group, group) for group in groups)]
+        await for_each(work, lambda one: one(), len(work))
 
     async def retry_failures(self) -> bool:
         """Try each failed key once more; whether all have succeeded."""
@@ -149,13 +180,21 @@ class LinkRun:
         """Go on with the comparison to its end, copying what is missing."""
 
         async def check(line: tuple[bytes, Listed]) -> None:
-            await self._sync(line[0], listed=line[1])
+            if line[0] not in copied:
+                await self._sync(line[0], listed=line[1])
+
+        async def copy(group: Versions) -> None:
+            copied.update(await self._copy_together(group))
 
         async with aclosing(walk(self._link, self._ledger, self._target, progress.marker or b"")) as keys:
             while progress.marker is not None:
                 step: list[tuple[bytes, Listed]] = []
                 while len(step) < KEYS_PER_STEP and (line := await anext(keys, None)) is not None:
                     step.append((line[0], {row.version_id: row for row in line[1]}))
+                copied: set[bytes] = set()
+                if self._batches is not None and not progress.finished_us:  # later, few keys are missing there
+                    groups = groups_of({key: None for key, listed in step if not listed})
+                    await for_each(groups, copy, len(groups))
                 await for_each(step, check, max(1, self._settings.transfers - 4))
                 if step:
                     progress = progress._replace(marker=step[-1][0], compared_count=progress.compared_count + len(step))
@@ -168,6 +207,28 @@ class LinkRun:
         """Raises SiteError if it does not answer."""
         if await retried(partial(probe, self._target.client, self._link.sync)) != self._target.state:
             raise LinkChanged
+
+    async def _copy_together(self, versions: Versions) -> Collection[bytes]:
+        """The keys whose new versions a batch has copied. A key that another task works on is left out."""
+        assert self._batches is not None
+        async with self._groups, self._slots:
+            if trio.current_time() < self._no_batches_until_s:
+                return ()
+            await self._take(len(versions))
+            turns = {key: self._turns.setdefault(key, trio.Lock()) for key in versions}
+            turns = {key: turn for key, turn in turns.items() if not turn.locked()}
+            for turn in turns.values():
+                turn.acquire_nowait()
+            copied: Collection[bytes] = ()
+            try:
+                copied = await self._batches.copy({key: versions[key] for key in turns})
+            except (RemoteError, StoreError):  # each key will find out for itself what is wrong
+                self._no_batches_until_s = trio.current_time() + self._settings.retry_s
+            finally:
+                for turn in turns.values():
+                    turn.release()
+            self._paid_count += len(versions) - len(copied)
+            return copied
 
     async def _gather(self) -> None:
         """Give up the transfer, and wait for other keys. A sync for each row of the ledger would double a copy's cost."""

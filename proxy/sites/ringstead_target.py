@@ -15,15 +15,18 @@ from proxy.s3.replica_extras import (
     fingerprint,
     pack_extras,
 )
+from proxy.s3.request.replica_batches import Entry
 from proxy.s3.request.replicas import PROBE, REPLICA_HEADER, ReplicaWrite, Verb
+from proxy.sites.client import entry_of
 from proxy.sites.errors import RemoteError, SiteError
 from proxy.sites.headers import ENCRYPTION, description_headers, headers_of_locks, split_description
 from proxy.sites.plan import History, Item, came_from
 from proxy.sites.target import Target, copy_of, doubted
 from proxy.sites.transport import Reply
-from proxy.sites.upload import Stored, stored_by
+from proxy.sites.upload import Stored, stored_by, upload_headers
 from proxy.store.envelope import Ciphertext
 from proxy.store.model import SYMLINK, ObjectInfo, Provenance
+from proxy.store.reads.object_reads import OpenObject
 from proxy.store.reads.symlinks import EMPTY_ETAG
 from proxy.store.replica_marks import PATH_LENGTH_MAX, bucket_id, data_provenance, description_provenance
 from proxy.store.sites.ledger import Copy
@@ -54,15 +57,25 @@ class RingsteadTarget(Target):
             return copy_of(replace(item, copy=None), Stored("", await self._etag_there(key, item)), current=False)
         return copy_of(replace(item, copy=None), stored, current=True)
 
-    async def _upload(self, key: bytes, item: Item, mark: Mapping[str, str]) -> Stored:
-        opened = await self._open(key, item)
+    def entry(self, key: bytes, item: Item, opened: OpenObject) -> Entry:
+        """What `send` would send for a version whose plaintext is at hand, as an entry of a batch. Raises SiteError."""
+        assert opened.small is not None
+        headers = self._upload_headers(item, opened, self._mark(self._verb, item))
+        return entry_of(key, headers | upload_headers(opened.info), bytes(opened.small))
+
+    def _upload_headers(self, item: Item, opened: OpenObject, mark: Mapping[str, str]) -> dict[str, str]:
         info, items = split_description(item.info)
         if SYMLINK in info.metadata:
             items[SYMLINK] = info.metadata[SYMLINK]
         extras = Extras(items, _ciphertext_of(opened.info))
         headers = self._headers(info, opened, item.rule)
         headers |= mark if extras == NO_EXTRAS else self._mark(self._verb, item, extras)
-        if extras.ciphertext is None:
+        return headers
+
+    async def _upload(self, key: bytes, item: Item, mark: Mapping[str, str]) -> Stored:
+        opened = await self._open(key, item)
+        headers = self._upload_headers(item, opened, mark)
+        if opened.info.customer_envelope is None:
             return await self.uploader.upload(key, opened, headers, mark)
 
         def of_part(part: ObjectInfo) -> dict[str, str]:

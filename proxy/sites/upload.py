@@ -71,6 +71,12 @@ async def retried(attempt: Callable[[], Awaitable[T]]) -> T:
     return await attempt()
 
 
+def upload_headers(info: ObjectInfo) -> dict[str, str]:
+    """What lets the remote verify an object that is stored whole, and whose ETag is its MD5."""
+    checksum = _checksum(info.metadata, checksum_algorithm(info.metadata))
+    return checksum | body_headers(info.size_bytes, bytes.fromhex(info.etag))
+
+
 def stored_by(reply: Reply, etag: str = "") -> Stored:
     """From the answer to a write or a HEAD."""
     return Stored(reply.headers.get("x-amz-version-id") or NULL, (etag or reply.headers.get("etag", "")).strip('"'))

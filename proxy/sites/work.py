@@ -243,7 +243,8 @@ class _Tasks:
 
 def digest_of(target: Target) -> str:
     """The `Progress.target_digest` of a comparison with it."""
-    return xxh3_64_hexdigest(target.client.address.url.encode() + pack_state(target.state))
+    state = target.state._replace(takes_batches=False)  # an upgrade of the target leaves its copies valid
+    return xxh3_64_hexdigest(target.client.address.url.encode() + pack_state(state))
 
 
 def _essentials(active: ActiveLink) -> tuple[object, ...]:

@@ -151,6 +151,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         now_us=store.now_us,
         operations=replication_operations(store, identity),
         audit=audit,
+        watch=activity.of_s3,
     ).handle
     swift = SwiftApp(store, identity, _swift_settings(config), clock=now_s, audit=audit)
     websites = Websites(store, s3, config.website_domains)

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from proxy.access.authorization import Action
+from proxy.access.authorization import Action, owned
 from proxy.access.operations import NEEDS
 from proxy.http.message import HeaderList, Response
 from proxy.s3.access import BucketAccess
@@ -32,7 +32,7 @@ from proxy.s3.request.replicas import (
     pack_state,
 )
 from proxy.store.bucket_settings.settings import ENABLED, parse
-from proxy.store.data_format import has_format_3
+from proxy.store.data_format import has_format_3, has_format_4
 from proxy.store.encryption.chunks import stored_bytes
 from proxy.store.encryption.key_service import chosen
 from proxy.store.exemptions import OPEN_EXPIRED, exempt
@@ -91,7 +91,8 @@ class Replicas:
         if call.operation not in operations or call.version is not None or IMPORT in call.headers:
             raise S3Error("InvalidRequest", f"This {call.operation} can't write a replica.")
         action = Action.REPLICATE_DELETE if call.operation == "DeleteObject" else Action.REPLICATE_OBJECT
-        await self._access.admit(call.who, action, call.bucket, call.key)
+        if owned(store, call.user, call.account, call.bucket) is None:
+            await self._access.admit(call.who, action, call.bucket, call.key)
         if call.settings.source:
             raise S3Error("InvalidBucketState", "The bucket can receive replicas when its migration is finished.")
         latest = max(write.data.timestamp, write.description.timestamp)
@@ -117,6 +118,7 @@ class Replicas:
         accepted = not digest or accepts(info.metadata, digest)
         own = bucket_id(call.account, call.bucket, settings.created)
         state = TargetState(own, settings.versioning, settings.object_lock is not None, call.account, accepted)
+        state = state._replace(takes_batches=has_format_4(self._store.cluster))  # then every proxy here knows them
         return Response(200, [(REPLICA_HEADER, pack_state(state))])
 
     async def _describe_object(self, call: Call) -> Response:

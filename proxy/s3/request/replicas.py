@@ -1,7 +1,9 @@
 """The header by which one Ringstead cluster replicates to another (see proxy.store.replica_marks).
 
-    probe [KEY]                     HeadBucket answers with `ID VERSIONING LOCKABLE ACCOUNT ACCEPTS`; KEY is the digest of
-                                    a sync key. HeadObject describes the object as stored, with `WRITTEN FINGERPRINT`
+    probe [KEY]                     HeadBucket answers with `ID VERSIONING LOCKABLE ACCOUNT ACCEPTS [batch]`; KEY is the
+                                    digest of a sync key. HeadObject describes the object as stored, with
+                                    `WRITTEN FINGERPRINT`
+    batch                           a POST to the bucket has many PUTs (see replica_batches)
     refill WRITTEN KIND             HeadObject answers with `permit PERMIT`, which is 0 if that version may not be sent back
                                     (proxy.store.sites.refills). KIND is `object` or `marker`
     VERB DATA DESCRIPTION [EXTRAS]  a write, with the provenance of the data and of the description (see replica_extras)
@@ -21,11 +23,13 @@ from __future__ import annotations
 
 from dataclasses import replace
 from enum import StrEnum
+from functools import lru_cache, partial
 from typing import Final, NamedTuple
 from urllib.parse import quote, unquote
 
 from proxy.s3.errors import invalid_argument
-from proxy.store.model import Conditions, Provenance
+from proxy.s3.request.replica_batches import BATCH
+from proxy.store.model import NO_CONDITIONS, Conditions, Provenance
 from proxy.store.replica_marks import pack_provenance, unpack_provenance
 from proxy.store.version_names import id_of, parse_id
 
@@ -45,6 +49,9 @@ class Verb(StrEnum):
     LOCKS = "locks"
 
 
+_VERBS: Final = {verb.value: verb for verb in Verb}
+
+
 class ReplicaWrite(NamedTuple):
     """The header of a write."""
 
@@ -60,24 +67,25 @@ class ReplicaWrite(NamedTuple):
         value = f"{verb} {pack_provenance(self.data)} {pack_provenance(self.description)} {self.extras}"
         return {REPLICA_HEADER.decode(): value.rstrip()}
 
-    @classmethod
-    def parse(cls, value: bytes) -> ReplicaWrite:
+    @staticmethod
+    @lru_cache(maxsize=1)  # a write asks twice
+    def parse(value: bytes) -> ReplicaWrite:
         """Raises InvalidArgument."""
         text = value.decode("latin-1")
         first, *rest = text.split(" ", 3)
         verb, at, permit = first.partition("@")
         found = [provenance for word in rest[:2] if (provenance := unpack_provenance(word)) is not None]
-        if len(found) != 2 or verb not in list(Verb) or (at and not parse_id(permit)):
+        if len(found) != 2 or verb not in _VERBS or (at and not parse_id(permit)):
             raise invalid_argument(REPLICA_HEADER.decode(), text[:64], "Only another cluster sends this header.")
-        return cls(Verb(verb), found[0], found[1], "".join(rest[2:]), parse_id(permit))
+        return ReplicaWrite(_VERBS[verb], found[0], found[1], "".join(rest[2:]), parse_id(permit))
 
     def added_to(self, conditions: Conditions) -> Conditions:
         """The conditions of this write."""
         written, both = self.data.timestamp, (self.data, self.description)
-        conditions = replace(conditions, replica=both, refill_permit=self.permit)
+        make = Conditions if conditions is NO_CONDITIONS else partial(replace, conditions)
         if self.verb is Verb.VERSION:
-            return replace(conditions, imported=written)
-        return replace(conditions, if_written_before=written, imported_time=written)
+            return make(replica=both, refill_permit=self.permit, imported=written)
+        return make(replica=both, refill_permit=self.permit, if_written_before=written, imported_time=written)
 
 
 class TargetState(NamedTuple):
@@ -92,12 +100,13 @@ class TargetState(NamedTuple):
     """Whether it takes the container sync that has asked."""
     exact_keys: bool = False
     """Whether a plain server is known to keep all keys apart."""
+    takes_batches: bool = False
 
 
 def pack_state(state: TargetState) -> bytes:
     """The answer to a probe."""
     bucket = f"{state.id} {state.versioning or '-'} {state.lockable:d}"
-    return f"{bucket} {quote(state.account)} {state.accepts_key:d}".encode()
+    return f"{bucket} {quote(state.account)} {state.accepts_key:d}{f' {BATCH}' * state.takes_batches}".encode()
 
 
 def unpack_state(text: str) -> TargetState | None:
@@ -105,4 +114,5 @@ def unpack_state(text: str) -> TargetState | None:
     words = text.split()
     if len(words) < 5 or not parse_id(words[0]):
         return None
-    return TargetState(words[0], words[1].strip("-"), words[2] == "1", unquote(words[3]), words[4] == "1")
+    bucket = words[0], words[1].strip("-"), words[2] == "1"
+    return TargetState(*bucket, unquote(words[3]), words[4] == "1", takes_batches=BATCH in words[5:])

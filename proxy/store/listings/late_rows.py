@@ -18,6 +18,7 @@ the object says at that moment.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -28,13 +29,14 @@ from proxy.store.bodies.fragments import stores_fragments
 from proxy.store.entry import CorruptEntry, object_info, payload_of
 from proxy.store.listings.containers import Containers
 from proxy.store.listings.current_rows import show_current, version_payload, version_rows
+from proxy.store.listings.row_batches import RowBatches
 from proxy.store.model import MODIFIED, NoSuchContainer, NoSuchObject, StoreError, Unavailable
 from proxy.store.names import ObjectName, split_object_key
 from proxy.store.replicas.newest import Version, find_decided, find_version
 from proxy.store.replicas.quorum import WriteResult
 from proxy.store.replicas.write_back import NotReplicated
 from proxy.store.version_names import is_version, own_name, without_null_row
-from storage_node.wire.operations import ObjectEntry
+from storage_node.wire.operations import ObjectEntry, Row
 
 NAMES_MAX: Final = 10_000
 RETRY_FIRST_S: Final = 1.0
@@ -70,6 +72,7 @@ class LateRows:
 
     def __init__(self, store: Containers) -> None:
         self._store = store
+        self._batches = RowBatches(store.cluster)
         self._late: dict[bytes, _Late] = {}
         self._running = False
         self._written = self._left = 0
@@ -145,6 +148,13 @@ class LateRows:
                 self.add(first.key)
                 raise
         raise AssertionError("shielded")
+
+    async def write_batched(self, account: str, rows: Mapping[bytes, Row], contested: bytes = b"") -> bool:
+        """For writes that come in numbers: see `RowBatches.write`. After False, one of the methods above must follow."""
+        try:
+            return await self._batches.write(account, rows, contested)
+        except trio.Cancelled:  # those methods see to a cancelled write, and the next checkpoint raises again
+            return False
 
     async def list_again(self, key: bytes) -> bool:
         """See `list_again` below."""

@@ -6,11 +6,13 @@ at most 64 KiB. The container is created with its first row.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
+from proxy.concurrency import for_each
 from proxy.store.listings.containers import Containers
 from proxy.store.listings.expiry_queue import lead_of
+from proxy.store.listings.row_batches import overtaken, write_rows
 from proxy.store.model import LIST_LIMIT_MAX, ListQuery, NoSuchContainer, Unavailable
 from proxy.store.names import CONTAINER, RESERVED_ACCOUNT, ObjectName, container_key
 from storage_node.wire.operations import Row
@@ -38,6 +40,20 @@ class RowTable:
             result = await self._containers.write_row(target, timestamp, 0, size, value)
         if result.replaced_timestamp > timestamp:  # written by a machine whose clock is ahead
             await self._containers.write_row(target, result.replaced_timestamp + 1, 0, size, value)
+
+    async def put_all(self, values: Mapping[bytes, bytes]) -> None:
+        """`put` for many rows, as one operation on each device if all is well."""
+        cluster = self._containers.cluster
+        timestamp = cluster.clock.stamp()
+        rows = [Row(name, timestamp, 0, False, 1, 0, value) for name, value in values.items()]
+        left = await overtaken(cluster, self._key, rows) if await write_rows(cluster, self._key, rows) else values
+        await for_each(left, lambda name: self.put(name, values[name]), len(left))
+
+    async def remove_all(self, rows: Sequence[Row]) -> None:
+        """`remove` for many rows, likewise."""
+        deleted = [Row(row.name, row.timestamp + 1, 0, True, 1, 0, b"") for row in rows]
+        if not await write_rows(self._containers.cluster, self._key, deleted):
+            await for_each(rows, self.remove, len(rows))
 
     async def update(self, row: Row, value: bytes) -> None:
         """Replace a row, unless it was written again since it was read."""

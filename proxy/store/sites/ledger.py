@@ -114,6 +114,11 @@ def copy_in(row: Row) -> Copy:
     return Copy(*msgpack.unpackb(row.payload, use_list=False))
 
 
+def _packed(copy: Copy) -> bytes:
+    packed: bytes = msgpack.packb(copy._replace(locks=dict(copy.locks)))
+    return packed
+
+
 def failure_in(row: Row) -> Failure:
     """The failure in a row of failures, which is named by the key."""
     reason, since_us, *changes = msgpack.unpackb(row.payload, use_list=False)
@@ -138,7 +143,11 @@ class Ledger:
 
     async def record(self, key: bytes, copy: Copy) -> None:
         """Add or replace a copy."""
-        await self.copies.put(row_name(key, copy.version), msgpack.packb(copy._replace(locks=dict(copy.locks))))
+        await self.copies.put(row_name(key, copy.version), _packed(copy))
+
+    async def record_all(self, copies: Mapping[bytes, Copy]) -> None:
+        """`record` for one copy of each of these keys."""
+        await self.copies.put_all({row_name(key, copy.version): _packed(copy) for key, copy in copies.items()})
 
     async def forget(self, key: bytes, version: int) -> None:
         await self.copies.discard(row_name(key, version))

@@ -101,7 +101,7 @@ from proxy.store.writes.written_metadata import (
     with_times_of,
 )
 from storage_node.timestamp import wall_clock_us
-from storage_node.wire.operations import SMALL_BYTES_MAX, ObjectEntry
+from storage_node.wire.operations import SMALL_BYTES_MAX, ObjectEntry, Row
 
 _CHANGE_ATTEMPTS = 4
 """At changing the metadata of an object that others delete and write meanwhile."""
@@ -165,9 +165,11 @@ class Writes:
         elif request.encryption is not None or settings.encryption is not None:
             key = await self._keys.for_write(account, request.encryption, settings.encryption)
         target = _new(ObjectName, (account, container, name))
-        if request.conditions:
-            await self._fetch(target, None, request.conditions)
-            await self._commits.check_early(target, request.conditions)
+        if conditions := request.conditions:
+            await self._fetch(target, None, conditions)
+            # A small replica has arrived already, and is seldom refused.
+            if not conditions.replica or conditions.keep or body.length is None or body.length > SMALL_BYTES_MAX:
+                await self._commits.check_early(target, conditions)
         pieces, whole = await _read_small(body)
         if whole:
             data = pieces[0] if len(pieces) == 1 else b"".join(pieces)
@@ -600,7 +602,9 @@ class Writes:
                 await trio.lowlevel.cancel_shielded_checkpoint()
             if kept:
                 row_degraded = await self._versions.list_written(target, entry)
-            elif pending is not None and not result.degraded and await pending.confirm(size_bytes, payload_of(info)):
+            elif (
+                pending is not None and not result.degraded and await pending.confirm(size_bytes, payload_of(info))
+            ) or (REPLICA in info.metadata and await self._list_replica(target, info)):
                 row_degraded = False
             else:
                 plain_row_sent = True
@@ -630,6 +634,11 @@ class Writes:
         if not degraded and manifest is None:
             return info
         return replace(info, manifest=manifest, consistency=Consistency(degraded))
+
+    async def _list_replica(self, target: ObjectName, info: ObjectInfo) -> bool:
+        """Whether its row was stored together with those of other replicas."""
+        row = Row(target.name, info.timestamp, 0, False, 1, info.size_bytes, payload_of(info))
+        return await self._late_rows.write_batched(target.account, {target.container: row})
 
 
 def _plain_bytes(ciphertext: Ciphertext, received_bytes: int) -> int:

@@ -46,7 +46,7 @@ from proxy.store.replicas.newest import Version, find_decided, find_version
 from proxy.store.replicas.newest_version import find_newest
 from proxy.store.version_names import is_version, null_row, own_name, position, stored_name, version_name
 from storage_node.timestamp import from_microseconds
-from storage_node.wire.operations import ObjectEntry
+from storage_node.wire.operations import ObjectEntry, Row
 
 _PROMPT: Final = from_microseconds(60_000_000)
 _NULL_GAP: Final = from_microseconds(10)
@@ -121,6 +121,11 @@ class Versions:
         if not current or info.changed_timestamp or (IMPORTED in info.metadata and not prompt):
             degraded = await self._put_row(rows[0], stored, info)
             return (current and await self.show_current(stored)) or degraded
+        if prompt and not info.delete_marker:
+            listed = Row(rows[0].name, info.timestamp, 0, False, 1, info.size_bytes, payload_of(info))
+            both = {rows[0].container: listed, target.container: Row(target.name, at, info.timestamp, *listed[3:])}
+            if await self._late_rows.write_batched(target.account, both, contested=target.container):
+                return False
         first, second = await self._late_rows.write_two_rows(
             rows[0], target, info.timestamp, at, info.size_bytes, payload_of(info), second_deleted=info.delete_marker
         )
@@ -170,4 +175,8 @@ class Versions:
 
     async def _put_row(self, row: ObjectName, stored: ObjectName, info: ObjectInfo) -> bool:
         payload = version_payload(stored, info)
+        if REPLICA in info.metadata:
+            listed = Row(row.name, info.timestamp, info.changed_timestamp, False, 1, info.size_bytes, payload)
+            if await self._late_rows.write_batched(row.account, {row.container: listed}):
+                return False
         return await self._late_rows.write(row, info.timestamp, info.changed_timestamp, info.size_bytes, payload)

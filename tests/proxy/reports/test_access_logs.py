@@ -6,7 +6,11 @@ import shlex
 
 from urllib3 import encode_multipart_formdata
 
+from proxy.s3.app import S3App
+from proxy.s3.request.replica_batches import pack
+from proxy.s3.request.replicas import Verb
 from tests.proxy.s3.steps import contents
+from tests.proxy.sites.test_batches import AS_BATCH, entry
 
 
 def enable(client, target="reports", more=""):
@@ -37,6 +41,18 @@ async def test_requests_are_logged_with_caller_and_outcome(world):
         ["other:tester", "REST.GET.BUCKET", "-", "403", "AccessDenied", "-"],
     ]
     assert lines[2][11] == "899999"
+
+
+async def test_each_replica_of_a_batch_has_its_line(world):
+    """It is logged as the PUT that it stands for."""
+    await enable(world.main)
+    world.main.app = S3App(world.store, world.identity, watch=world.activity.of_s3)
+    entries = [entry(world, key, verb=Verb.OBJECT) for key in (b"a", b"b")]
+    await world.main("POST", "/bucket", pack(entries), AS_BATCH)
+    _, lines = await stored(world)
+    assert sorted([line[4], *line[6:8], line[9]] for line in lines[1:]) == [
+        ["main:tester", "REST.PUT.OBJECT", key, "200"] for key in "ab"
+    ]
 
 
 async def test_text_stays_in_its_field(world):

@@ -268,7 +268,7 @@ async def test_a_refused_key_holds_up_no_other(here, peer):
 
     async def refuse(send, method, target):
         error = b"<Error><Code>QuotaExceeded</Code><Message>Full.</Message></Error>"
-        return Reply(403, {}, error) if target.endswith("/bad") else await send()
+        return Reply(403, {}, error) if target.endswith("/bad") or method == "POST" else await send()
 
     here.around = refuse
     await here.put("bad")

@@ -12,10 +12,12 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import zip_longest
 from math import inf
 
 import trio
 
+from proxy.s3.request.replica_batches import BATCH, Entry, unpack_entries, unpack_results
 from proxy.s3.request.replicas import REPLICA_HEADER
 from proxy.sites.errors import RemoteError
 from proxy.sites.transport import TIMEOUT_S, Body, Reply
@@ -41,11 +43,18 @@ class Exchange:
     ended_s: float = inf
     reply: Reply = field(default_factory=Reply)
     ended: trio.Event = field(default_factory=trio.Event)
+    entries: list[Exchange] = field(default_factory=list)
+    """The PUTs of a batch. The checks see these in its place."""
 
     @property
     def refused(self) -> bool:
         """It has certainly changed nothing."""
         return 400 <= self.reply.status < 500
+
+
+def _put_of(entry: Entry, batch: Exchange) -> Exchange:
+    headers = dict(line.split(": ", 1) for line in entry.headers.decode().splitlines())
+    return Exchange("PUT", f"{batch.path}/{entry.key.decode()}", "", headers, entry.data, batch.sent_s)
 
 
 class Wan:
@@ -80,8 +89,11 @@ class Wan:
             raise RemoteError("the remote does not answer")
         path, _, query = target.partition("?")
         exchange = Exchange(method, path, query, headers, data, world.now_s)
+        if headers.get(REPLICA_HEADER.decode()) == BATCH:
+            exchange.entries = [_put_of(entry, exchange) for entry in unpack_entries(data)]
+            world.counts["operation: between sites: PUT in a batch"] += len(exchange.entries)
         if writes:
-            self.writes.append(exchange)
+            self.writes += exchange.entries or [exchange]
         world.nursery.start_soon(self._deliver, exchange, trouble, sender.name)
         with trio.move_on_after(0.5 if trouble == "a late request" else TIMEOUT_S):
             await exchange.ended.wait()
@@ -123,6 +135,10 @@ class Wan:
             if "x-ringstead-consistency" in exchange.reply.headers:
                 exchange.reply = Reply(503)
         exchange.ended_s = self._world.now_s
+        results = unpack_results(exchange.reply.body) if exchange.entries else []
+        for put, result in zip_longest(exchange.entries, results):
+            put.reply, put.ended_s = Reply(result.status if result else 0), exchange.ended_s
+            self._world.note(f"     in a batch: {put.path} {put.body[:10]!r} -> {result}")
         said = [exchange.headers.get(name, "") for name in (REPLICA_HEADER.decode(), "x-amz-tagging")]
         self._world.note(
             f"     {sender} sent at {exchange.sent_s:.2f} {exchange.method} {exchange.path}?{exchange.query} "

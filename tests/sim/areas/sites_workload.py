@@ -12,9 +12,11 @@ from unittest.mock import patch
 import trio
 
 from proxy.migration.sources import SourceBucket
+from proxy.sites import batches
 from proxy.sites.key_sync import LOST
 from proxy.sites.status import LinkStatus
 from proxy.store.bucket_settings.site_rules import Link, Rule
+from proxy.store.listings import row_batches
 from proxy.store.listings.containers import CACHE_S
 from proxy.store.sites.ledger import Copy, Ledger
 from proxy.store.store import ObjectStore
@@ -72,6 +74,11 @@ class Replicating(WebClients):
         troubles = world.choice("troubles", tuple(one for one in TROUBLES if random.random() < 0.6))
         self._interruption_chance = world.choice("interruptions", random.choice((0.03, 0.1)))
         self._wan = cluster.wan = Wan(cluster, troubles, self._poll, self._setup.plain)
+        # Few keys wait at once here, so most seeds send even one as a batch.
+        self._bursts = world.stream("batches")
+        keys_min = world.choice("keys of a batch", self._bursts.choice((1, 1, batches.KEYS_MIN)))
+        cluster.patches.enter_context(patch.object(batches, "KEYS_MIN", keys_min))
+        cluster.patches.enter_context(patch.object(row_batches, "ROWS_MIN", keys_min))
         world.note(f"{self._setup}, {troubles}")
 
     async def prepare(self) -> None:
@@ -123,7 +130,10 @@ class Replicating(WebClients):
         (action,) = random.choices(actions, (6, 2, 4, 3, 2 * setup.versioned, 3 * setup.locks, 2 * setup.locks))
         if self._uses_handoffs and random.random() < 0.25:
             proxy = self._write_on_handoffs(proxy)
-        await action(random, proxy, random.choice(self._links)[0], random.choice(self._busy_keys))
+        site, key = random.choice(self._links)[0], random.choice(self._busy_keys)
+        is_burst = action == self._put and self._bursts.random() < 0.25  # so that several keys wait for one batch
+        for one in self._busy_keys if is_burst else (key,):
+            await action(random, proxy, site, one)
 
     def _write_on_handoffs(self, proxy: Proxy) -> Guest:
         """A process whose writes miss two primaries. For some seconds the daemons then read only from those two."""
