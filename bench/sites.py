@@ -117,22 +117,26 @@ class Case:
 
 def copy_rate(source: Ringstead) -> float:
     """Objects a second, until nothing waits."""
-    began_s = time.monotonic()
-    backlog = sum(status.backlog for status in with_sites(source.data, None, Sites.statuses))
-    return backlog / (wait_for_copies(source) - began_s)
+
+    async def measure(sites: Sites) -> float:
+        began_s = time.monotonic()  # once connected: what is copied until then is not counted either
+        backlog = sum(status.backlog for status in await sites.statuses())
+        return backlog / (await _in_sync(sites) - began_s)
+
+    return with_sites(source.data, None, measure)
 
 
 def wait_for_copies(source: Ringstead) -> float:
     """The monotonic time at which nothing waited any more."""
+    return with_sites(source.data, None, _in_sync)
 
-    async def wait(sites: Sites) -> float:
-        while states := {status.state for status in await sites.statuses()} - {"in sync"}:
-            if states != {"copying"}:
-                raise WrongAnswerError(f"replication is {', '.join(states)}")
-            await trio.sleep(0.1)
-        return time.monotonic()
 
-    return with_sites(source.data, None, wait)
+async def _in_sync(sites: Sites) -> float:
+    while states := {status.state for status in await sites.statuses()} - {"in sync"}:
+        if states != {"copying"}:
+            raise WrongAnswerError(f"replication is {', '.join(states)}")
+        await trio.sleep(0.1)
+    return time.monotonic()
 
 
 def main() -> None:
