@@ -3,8 +3,7 @@
 Problem: K/(K+M) of all disks is rarely what fits. Each zone takes its share of every body however small it is, and the store
 is full when the first device is.
 
-Idea: place all 1,024 groups as `Groups` does, and count. `Groups` places one group at a time, which takes seconds for all on
-a large ring, so `homes` makes the same choices for all groups at once in arrays. A test compares the two.
+Idea: place all 1,024 groups as `Groups` does, and count.
 
 Invariants: pure; a layout never survives more than the ring's records do, since an object needs both.
 """
@@ -20,10 +19,10 @@ from typing import Final
 
 import numpy as np
 from numpy.typing import NDArray
-from xxhash import xxh3_64_intdigest
 
 from ring.device_classes import device_class, weight_of
-from ring.layouts import DEVICE_CLASSES, WIDTH_MAX, Layout, body_weight
+from ring.group_table import NODE, ZONE, domains_of, machines_of
+from ring.layouts import DEVICE_CLASSES, WIDTH_MAX, Layout, body_weight, homes
 from ring.ring import NO_DEVICE, Ring
 from ring.topology import Device
 
@@ -33,10 +32,6 @@ _GAIN_MIN: Final = 1.1
 """A code is recommended only if it stores this much more than replicas on the same devices."""
 _NEARLY: Final = 0.85
 """Capacity that is given up, down to this share, to have a spare device for writes and repairs, if 4+2 or better remains."""
-_REGION, _ZONE, _NODE, _DEVICE = range(4)
-"""Positions in `Device.tiers`."""
-_PRECEDENCE: Final = tuple(enumerate((_NODE, _REGION, _ZONE, _DEVICE)))
-"""Levels of `Device.tiers`, from the least decisive. A device that was chosen comes last of all."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,37 +110,20 @@ def estimated_sizes(ring: Ring, known: Mapping[int, float]) -> dict[int, float]:
     return {device.id: known.get(device.id, weight_of(device) * scale) for device in ring.disks}
 
 
-def homes(devices: Sequence[Device], layout: Layout, seed: int) -> NDArray[np.intp]:
-    """For each group of the layout, the positions in `devices` that `Groups.home` chooses. There must be enough."""
-    groups = np.array(layout.groups, dtype=np.uint64)
-    keys = groups[:, None] << np.uint64(32) | np.array([device.id for device in devices], dtype=np.uint64)
-    texts = keys.astype(">u8").ravel().view("V8").tolist()
-    words = np.fromiter(map(xxh3_64_intdigest, texts, itertools.repeat(seed)), np.uint64, keys.size)
-    draws = -np.log(((words.reshape(keys.shape) >> np.uint64(12)) + 0.5) * 2.0**-52)
-    arrivals = draws / np.array([body_weight(device) for device in devices])
-    # One number orders the candidates: by use of their zone, region and node, and then by arrival.
-    crowding = arrivals.argsort(axis=1, kind="stable").argsort(axis=1, kind="stable")
-    steps = [(_domains(devices, level), len(devices) * (WIDTH_MAX + 1) ** power) for power, level in _PRECEDENCE]
-    chosen = np.empty((len(groups), layout.width), dtype=np.intp)
-    for index in range(layout.width):
-        chosen[:, index] = crowding.argmin(axis=1)
-        for domains, step in steps:
-            np.add(crowding, step, out=crowding, where=domains == domains[chosen[:, index], None])
-    return chosen
-
-
 def home_ids(ring: Ring, layout: Layout) -> NDArray[np.intp]:
     """For each group of the layout the ids of its devices: all of the class, if it has too few."""
     devices = holders(ring, layout.device_class)
     ids = np.array([device.id for device in devices], dtype=np.intp)
-    return np.tile(ids, (len(layout.groups), 1)) if len(ids) <= layout.width else ids[homes(devices, layout, ring.seed)]
+    if len(ids) <= layout.width:
+        return np.tile(ids, (len(layout.groups), 1))
+    return ids[homes(devices, layout, ring.seed, balanced=ring.balanced_groups)]
 
 
 def _assess(ring: Ring, layout: Layout, sizes: Mapping[int, float], records: Assessment) -> Assessment:
     devices = holders(ring, layout.device_class)
-    chosen = homes(devices, layout, ring.seed)
-    zones = list(Counter(device.tiers[_ZONE] for device in devices).values())
-    zones_survived = _survived(devices, chosen, _ZONE, layout.parity_count)
+    chosen = homes(devices, layout, ring.seed, balanced=ring.balanced_groups)
+    zones = list(Counter(device.tiers[ZONE] for device in devices).values())
+    zones_survived = _survived(devices, chosen, ZONE, layout.parity_count)
 
     def kept(down: int) -> bool:
         rests = ([*zones[:at], max(0, count - down), *zones[at + 1 :]] for at, count in enumerate(zones))
@@ -157,7 +135,7 @@ def _assess(ring: Ring, layout: Layout, sizes: Mapping[int, float], records: Ass
         layout.data_count * _fitting(devices, chosen, sizes),
         sum(sizes[device.id] for device in devices),
         min(layout.parity_count, records.devices_survived),
-        min(_survived(devices, chosen, _NODE, layout.parity_count), records.nodes_survived),
+        min(_survived(devices, chosen, NODE, layout.parity_count), records.nodes_survived),
         min(zones_survived, records.zones_survived),
         kept(1),
         kept(len(devices)),
@@ -173,17 +151,11 @@ def _assess_ring(ring: Ring, sizes: Mapping[int, float]) -> Assessment:
     whole = position[ring.table[:count].T]
     held = np.bincount(position[ring.table[ring.table != NO_DEVICE]], minlength=len(devices))
     used = [(sizes[device.id], int(held[at])) for at, device in enumerate(devices) if held[at]]
-    nodes, zones = (_survived(devices, whole, level, count - 1) for level in (_NODE, _ZONE))
+    nodes, zones = (_survived(devices, whole, level, count - 1) for level in (NODE, ZONE))
     usable = ring.part_count * min(size / share for size, share in used)
     return Assessment(
         ring_layout(ring), True, usable, sum(size for size, _ in used), count - 1, nodes, zones, True, True
     )
-
-
-def _domains(devices: Sequence[Device], level: int) -> NDArray[np.int32]:
-    """The number of each device's failure domain."""
-    numbers: dict[object, int] = {}
-    return np.array([numbers.setdefault(device.tiers[level], len(numbers)) for device in devices], dtype=np.int32)
 
 
 def _fitting(devices: Sequence[Device], chosen: NDArray[np.intp], sizes: Mapping[int, float]) -> float:
@@ -194,9 +166,7 @@ def _fitting(devices: Sequence[Device], chosen: NDArray[np.intp], sizes: Mapping
 
 def _survived(devices: Sequence[Device], chosen: NDArray[np.intp], level: int, spare: int) -> int:
     """How many domains can be lost if no row of `chosen` may lose more than `spare` of its devices."""
-    # One machine may stand in several zones, as under `ringstead up`. It fails as one all the same.
-    machines = np.unique([device.node for device in devices], return_inverse=True)[1]
-    rows = np.sort((machines if level == _NODE else _domains(devices, level))[chosen], axis=1)
+    rows = np.sort((machines_of(devices) if level == NODE else domains_of(devices, level))[chosen], axis=1)
     shapes = np.unique(rows[:, 1:] != rows[:, :-1], axis=0) if rows.shape[1] > 1 else np.zeros((1, 0), dtype=bool)
     crowds = (np.sort(np.bincount(np.cumsum([0, *shape])))[::-1] for shape in shapes)
     return min(int(np.count_nonzero(np.cumsum(crowd) <= spare)) for crowd in crowds)

@@ -8,21 +8,25 @@ from the group and its weight (weighted rendezvous hashing), and the group takes
 and node that it has used least. So zones differ by at most one fragment where they have the devices, and a ring change moves
 few fragments. A fragment's index is not tied to a position: replacing one device of a group moves one fragment.
 
+Hashing fills many devices unevenly. In a ring with `balanced_groups`, the fullest hand some groups on (`group_table.py`).
+
 Rejected: `Ring.walk`, which alternates regions first, and so puts half of a body into a region's only zone.
 
-Invariants: pure; the devices of a group are distinct, and depend only on the group, the ring's seed and its devices.
+Invariants: pure; the devices of a group are distinct, and depend only on the group, and the ring's seed, devices and
+`balanced_groups`.
 """
 
 from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from xxhash import xxh3_64_intdigest
 
+from ring.group_table import Numbers, group_table
 from ring.ring import Ring
 from ring.topology import Device
 
@@ -98,25 +102,40 @@ def left_without_a_zone(devices: Collection[Device]) -> int:
     return len(zones) - max(map(zones.count, zones), default=0)
 
 
+def homes(devices: Sequence[Device], layout: Layout, seed: int, *, balanced: bool = False) -> Numbers:
+    """For each group of the layout, the positions in `devices` that `Groups.home` chooses. There must be enough."""
+    weights = tuple(map(body_weight, devices))
+    return group_table(tuple(devices), weights, layout.groups, layout.width, seed, balanced=balanced)
+
+
 class Groups:
     """The devices of each placement group under one ring."""
 
-    def __init__(self, devices: Iterable[Device], seed: int) -> None:
+    def __init__(self, devices: Iterable[Device], seed: int, *, balanced: bool = False) -> None:
         self._devices = [device for device in devices if device.kind == "disk" and body_weight(device) > 0]
-        self._seed = seed
+        self._seed, self._balanced = seed, balanced
         self._homes: dict[int, tuple[Device, ...]] = {}
 
     @classmethod
     def of(cls, ring: Ring) -> Groups:
         """The placement groups of a ring's disks."""
-        return cls(ring.disks, ring.seed)
+        return cls(ring.disks, ring.seed, balanced=ring.balanced_groups)
 
     def home(self, group: int) -> tuple[Device, ...]:
         """Where a group's fragments belong. Fewer than its width if the class lacks devices."""
-        devices = self._homes.get(group)
-        if devices is None:
-            devices = self._homes[group] = self.extend(group, (), lambda _: True)
-        return devices
+        if group not in self._homes:
+            self._place(group)
+        return self._homes[group]
+
+    def _place(self, group: int) -> None:
+        """A balanced group depends on the others of its width and class, so they are all placed at once."""
+        layout = Layout(1, width_of(group) - 1, class_of(group))
+        devices = [device for device in self._devices if layout.device_class in ("", device.meta.get(CLASS_KEY))]
+        if not self._balanced or len(devices) <= layout.width:
+            self._homes[group] = self.extend(group, (), lambda _: True)
+            return
+        for number, row in zip(layout.groups, homes(devices, layout, self._seed, balanced=True).tolist(), strict=True):
+            self._homes[number] = tuple(devices[at] for at in row)
 
     def extend(self, group: int, taken: Collection[Device], usable: Callable[[Device], bool]) -> tuple[Device, ...]:
         """Usable devices that fill up `taken` to the group's width, each as far as possible from those before it."""

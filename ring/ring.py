@@ -31,7 +31,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 import numpy as np
 import orjson
@@ -54,7 +54,8 @@ Table: TypeAlias = NDArray[np.uint32]
 
 FILE_MAGIC = b"RINGSTD\n"
 """Ends in a newline, so that a transfer that translates line ends is found out at once."""
-FILE_VERSION = 1
+FILE_VERSION = 2
+"""The newest. A ring without `balanced_groups` is written as version 1, the only one that release 0.3 loads."""
 
 _BLOCK_PARTS = 256
 """Tuples are made so many partitions at a time: the cost of going through numpy is shared, and a process that touches few
@@ -81,6 +82,7 @@ class Ring:
     seed            of the hash function, one for the life of a cluster, 0..2**64-1
     epoch           grows by one with every change of the ring; of two rings of a cluster the one with more is in force
     devices         by id, None where an id is not in use
+    balanced_groups whether placement groups are balanced (`ring.group_table`); not so in the rings of release 0.3
     """
 
     __slots__ = (
@@ -89,6 +91,7 @@ class Ring:
         "_orders",
         "_shift",
         "_tuples",
+        "balanced_groups",
         "devices",
         "epoch",
         "part_count",
@@ -108,6 +111,7 @@ class Ring:
         devices: Iterable[Device | None],
         table: Table,
         transition_power: int | None = None,
+        balanced_groups: bool = False,
     ) -> None:
         self.part_power = part_power
         self.part_count = 1 << part_power
@@ -116,6 +120,7 @@ class Ring:
         self.devices: tuple[Device | None, ...] = tuple(devices)
         self.table = table
         self.transition_power = transition_power
+        self.balanced_groups = balanced_groups
         _check_shape(self)
         short_count = int(np.count_nonzero(table[-1] == NO_DEVICE))
         self.replica_count = len(table) - short_count / self.part_count
@@ -137,6 +142,16 @@ class Ring:
     def dumps(self) -> bytes:
         """This ring as the content of a ring file."""
         return dumps(self)
+
+    def changed(self, **changes: Any) -> Ring:
+        """The same ring, but for these arguments of the constructor."""
+        names = ("part_power", "seed", "epoch", "devices", "table", "transition_power", "balanced_groups")
+        return Ring(**{name: getattr(self, name) for name in names} | changes)
+
+    @property
+    def file_version(self) -> int:
+        """The oldest format that can hold it. A program that would ignore a setting must refuse the file."""
+        return FILE_VERSION if self.balanced_groups else 1
 
     def hash_key(self, key: bytes) -> bytes:
         """The 16 bytes (xxh3_128, big-endian) that place a key: b"/account/container/object", raw UTF-8.
@@ -276,11 +291,13 @@ def dumps(ring: Ring) -> bytes:
         "transition_power": ring.transition_power,
         "rows": len(ring.table),
         "seed": ring.seed,
+        **({"balanced_groups": True} if ring.balanced_groups else {}),
     }
     table = dump_table(ring.table)
     sections = {"settings": orjson.dumps(settings), "devices": dump_devices(ring.devices), **table}
     # Where all ids fit a byte, that byte isn't random in all its bits.
-    return seal(FILE_MAGIC, FILE_VERSION, ring.epoch, sections, raw=table.keys() if len(ring.devices) > 256 else ())
+    raw = table.keys() if len(ring.devices) > 256 else ()
+    return seal(FILE_MAGIC, ring.file_version, ring.epoch, sections, raw=raw)
 
 
 def loads(data: bytes) -> Ring:
@@ -300,6 +317,7 @@ def loads(data: bytes) -> Ring:
             devices=devices,
             table=table,
             transition_power=settings["transition_power"],
+            balanced_groups=settings.get("balanced_groups") is True,
         )
     except (SealError, RingError, TopologyError) as error:
         raise RingFileError(str(error)) from error

@@ -364,14 +364,7 @@ def _restored(state: State, target: State, now_min: int) -> Memory | None:
     if then is None or (now is not None and state.contents.memory == target.contents.memory):
         return then
     old = then.ring
-    ring = Ring(
-        part_power=old.part_power,
-        seed=old.seed,
-        epoch=state.epoch_floor + 1,
-        devices=old.devices,
-        table=old.table,
-        transition_power=old.transition_power,
-    )
+    ring = old.changed(epoch=state.epoch_floor + 1)
     if now is None or now.ring.table.shape != old.table.shape:
         return Memory(ring, then.moved_min)
     moved = (now.ring.table != old.table).any(axis=0)

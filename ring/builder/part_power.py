@@ -50,11 +50,9 @@ def increase(design: Design, memory: Memory) -> tuple[Design, Memory]:
     ring = memory.ring
     if ring.transition_power != ring.part_power + 1:
         raise PartPowerError("the ring is not prepared for a part power increase: prepare it first")
-    grown = Ring(
+    grown = ring.changed(
         part_power=ring.part_power + 1,
-        seed=ring.seed,
         epoch=ring.epoch + 1,
-        devices=ring.devices,
         table=np.repeat(ring.table, 2, axis=1),
         transition_power=ring.part_power,
     )
@@ -80,11 +78,4 @@ def cancel_increase(design: Design, memory: Memory) -> tuple[Design, Memory]:
 
 def _ring(ring: Ring, transition_power: int | None) -> Ring:
     """The same ring, one epoch further, in another transition."""
-    return Ring(
-        part_power=ring.part_power,
-        seed=ring.seed,
-        epoch=ring.epoch + 1,
-        devices=ring.devices,
-        table=ring.table,
-        transition_power=transition_power,
-    )
+    return ring.changed(epoch=ring.epoch + 1, transition_power=transition_power)

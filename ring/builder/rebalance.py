@@ -158,6 +158,7 @@ def rebalance(plan: RebalancePlan, memory: Memory | None, now_min: int, epoch: i
         epoch=epoch,
         devices=_without_unused(plan, table),
         table=table,
+        balanced_groups=memory is None or memory.ring.balanced_groups,
     )
     left = (plan.steps > 0) & ~due
     return Rebalance(

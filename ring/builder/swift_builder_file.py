@@ -66,7 +66,7 @@ def _convert(builder: dict[str, Any], seed: int) -> tuple[Design, Memory | None]
         raise SwiftFileError("its table is not made of arrays")
     none_id = (1 << (8 * rows[0].itemsize)) - 1
     table = table_of(rows, none_id, settings.part_count)
-    ring = Ring(part_power=part_power, seed=seed, epoch=1, devices=devices, table=table)
+    ring = Ring(part_power=part_power, seed=seed, epoch=1, devices=devices, table=table, balanced_groups=True)
     check_table(ring)
     return design, Memory(ring, _moved_min(builder, settings.part_count))
 

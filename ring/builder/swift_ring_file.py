@@ -66,6 +66,7 @@ def loads(data: bytes, seed: int, epoch: int = 1) -> Ring:
             epoch=epoch,
             devices=devices_of(facts["devs"]),
             table=table,
+            balanced_groups=True,
         )
         check_table(ring)
     except (KeyError, TypeError, ValueError, struct.error, RingError, TopologyError, RingFileError) as error:

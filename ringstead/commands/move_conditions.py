@@ -20,12 +20,12 @@ _ASK_S: Final = 10.0
 """How often a command that follows a move asks all devices."""
 
 
-def conditions_of(settings: ProxyConfig) -> Conditions:
-    """Raises RingsteadError."""
+def conditions_of(settings: ProxyConfig, *, sizes: bool = False) -> Conditions:
+    """`sizes`: measure the fragments too. Raises RingsteadError."""
 
     async def ask() -> Conditions:
         async with open_cluster(settings) as cluster:
-            return await ask_conditions(ObjectStore(cluster))
+            return await ask_conditions(ObjectStore(cluster), sizes=sizes)
 
     return run_command(ask)
 

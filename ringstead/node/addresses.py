@@ -90,14 +90,7 @@ def readdressed(record: Record, moved: Sequence[Member], rings: Sequence[Ring]) 
         return record
     if len(rings) >= GENERATIONS_MAX:
         raise ClusterDown(f"{len(rings)} rings are in force; wait until data has moved (`ringstead rebalance`)")
-    after = Ring(
-        part_power=ring.part_power,
-        seed=ring.seed,
-        epoch=ring.epoch + 1,
-        devices=devices,
-        table=ring.table,
-        transition_power=ring.transition_power,
-    )
+    after = ring.changed(epoch=ring.epoch + 1, devices=devices)
     going_on = record.rollout or Rollout(_approved(members, ring), b"", more=False)
     return replace(record, epoch=after.epoch, rollout=replace(going_on, ring=after.dumps()))
 

@@ -15,6 +15,7 @@ from proxy.monitoring.health.availability import DeviceState
 from proxy.monitoring.health.bodies import NO_CENSUS, Census
 from proxy.monitoring.health.body_loss import removal_warnings
 from proxy.monitoring.health.census import USUAL_S_MAX, CensusTaker
+from proxy.store.data_format import has_format_4
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.storage_classes.policy_table import PolicyTable
 from proxy.store.store import ObjectStore
@@ -22,12 +23,12 @@ from ring.builder.move_preview import MovePreview, preview
 from ring.moves import give_orders
 from ring.ring import Ring
 from ringstead.errors import RingsteadError
-from ringstead.node.planning import Change, holders, plan_change
+from ringstead.node.planning import Change, balancing_change, holders, plan_change
 from ringstead.node.protocol import Report, ask_reports
 from ringstead.node.record import Disk, Member, Record
 from ringstead.node.registry import Registry, put_in_force
 from ringstead.rings.change import now_us
-from ringstead.rings.move_rules import Conditions, layouts_in_use, refusal, same_placement, waits
+from ringstead.rings.move_rules import Conditions, layouts_in_use, may_balance_groups, refusal, same_placement, waits
 from ringstead.rings.policy_advice import known_policies, policy_warnings
 from ringstead.settings.sizes import size_text
 from storage_node.wire.operations import Statistics
@@ -49,6 +50,7 @@ class Survey:
     """What `devices` means for requests."""
     maintenance: Collection[int] = ()
     """The numbers of the nodes in maintenance."""
+    has_format_4: bool = False
 
     def missing(self, members: Sequence[Member]) -> list[tuple[Member, Disk]]:
         """New disks that do not answer. A move to one would never end."""
@@ -134,19 +136,25 @@ class Survey:
             return "down" * (member.number in self.hosts)
         return "" if report.host is None else report.host.hypervisor or "down"
 
-    def plan(self, members: tuple[Member, ...]) -> Change | None:
-        """How the ring gets to these members; None if it is there. Raises RingsteadError."""
+    def plan(self, members: tuple[Member, ...], *, balance_groups: bool = False) -> Change | None:
+        """How the ring gets to these members; None if it is there. Raises RingsteadError.
+
+        `balance_groups`: if it is there, plan the move to balanced placement groups where that is due.
+        """
         in_ring = {member for member in self.record.members if any(disk.id in self.devices for disk in member.disks)}
         if len(members) < len(self.record.members) and in_ring <= set(members) and self.record.rollout is None:
             return None  # only newcomers go: no ring knows them, and other new nodes need not be ready for this
         for member, disk in self.missing(members):
             raise RingsteadError(f"the new disk {disk.name} of {member} does not answer; start it, or `node leave` it")
-        return self.change_to(members)
+        return self.change_to(members, balance_groups=balance_groups)
 
-    def change_to(self, members: tuple[Member, ...]) -> Change | None:
+    def change_to(self, members: tuple[Member, ...], *, balance_groups: bool = False) -> Change | None:
         """`plan`, whether or not the new disks answer yet. Raises RingsteadError for a change that could not finish."""
-        conditions = Conditions(self.states, layouts_in_use(self.policies, self.census))
+        layouts = layouts_in_use(self.policies, self.census)
+        conditions = Conditions(self.states, layouts, self.census.fragment_bytes, self.has_format_4)
         change = plan_change(members, self.record.replicas, self.rings, waits(self.rings, conditions))
+        if change is None and balance_groups and may_balance_groups(self.rings, conditions):
+            change = balancing_change(members, self.rings[0])
         if change is not None and (reason := refusal(self.rings, change.end, conditions, self._held_bytes())):
             raise RingsteadError(reason)
         return change
@@ -154,7 +162,7 @@ class Survey:
     def moves(self, after: Ring) -> MovePreview:
         """What is copied on the way to a ring. Going back to one that is still in force copies nothing."""
         before = next((ring for ring in self.rings if same_placement(ring, after)), self.rings[0])
-        return preview(before, after, self._held_bytes())
+        return preview(before, after, self._held_bytes(), self.census.fragment_bytes)
 
     def _held_bytes(self) -> dict[int, float]:
         return {number: float(each.log_live_bytes + each.blob_bytes) for number, each in self.devices.items() if each}
@@ -173,9 +181,9 @@ class Survey:
         ]
 
     def policy_warnings(self, change: Change) -> list[str]:
-        """Objects that would be lost, whether fragments move, and each storage policy that would lack devices or zones."""
+        """Objects that would be lost, uncounted fragments, and each storage policy that would lack devices or zones."""
         lost = removal_warnings(self.census, change.before, change.end)
-        return lost + policy_warnings(self.policies, change.before, change.end)
+        return lost + policy_warnings(self.policies, change.before, change.end, measured=self.census.finished)
 
     def approved(self, record: Record, members: tuple[Member, ...], change: Change | None) -> Record:
         """The stored record with a plan that was made from this survey. Raises RingsteadError."""
@@ -203,7 +211,7 @@ async def take_survey(registry: Registry, cluster: Cluster, key_file: Path, *, r
     policies = await known_policies(ObjectStore(cluster))
     devices = await ask_statistics(cluster)
     taker, up = CensusTaker(ObjectStore(cluster)), [number for number, figures in devices.items() if figures]
-    census = await (taker.take_for_loss(up, within_s=USUAL_S_MAX) if removing else taker.take(up))
+    census = await (taker.take_for_loss if removing else taker.take)(up, sizes=True, within_s=USUAL_S_MAX)
     return Survey(
         record,
         cluster.rings,
@@ -214,4 +222,5 @@ async def take_survey(registry: Registry, cluster: Cluster, key_file: Path, *, r
         census,
         states_of(cluster, devices),
         hosts.maintenance,
+        has_format_4(cluster),
     )

@@ -158,10 +158,7 @@ def convert(request: Request, directory: DataDirectory, replicas: int) -> tuple[
         moved = {device.id: device for device in node.member.devices()}
         devices = tuple(moved.get(number, device) for number, device in enumerate(ring.devices))
         with locked(directory.ring_file):
-            save(
-                directory.ring_file,
-                Ring(part_power=ring.part_power, seed=ring.seed, epoch=record.epoch, devices=devices, table=ring.table),
-            )
+            save(directory.ring_file, ring.changed(epoch=record.epoch, devices=devices))
         finish(directory.ring_file, record.epoch)
         for name in ("ring.toml", "ring.memory", "ring.ring"):  # the builder keeps copies in backups/
             (directory.path / name).unlink(missing_ok=True)

@@ -85,7 +85,7 @@ def plan_change(
     except ValueError as error:
         raise RingsteadError(str(error)) from error
     now = step.memory.ring
-    end = Ring(part_power=now.part_power, seed=now.seed, epoch=now.epoch, devices=now.devices, table=plan.change.after)
+    end = now.changed(table=plan.change.after)
     if same_placement(end, before):
         return None
     if start is not Start.LATER and not same_placement(now, before):
@@ -93,6 +93,12 @@ def plan_change(
     if any(design.topology.get(device.id) is None for device in before.disks):
         raise RingsteadError(f"{len(rings)} rings are in force; wait until data has moved (`ringstead rebalance`)")
     return Change(members, before, before, end, plan.step_count, more=True)
+
+
+def balancing_change(members: tuple[Member, ...], ring: Ring) -> Change:
+    """The change that only balances the placement groups of a ring."""
+    after = ring.changed(epoch=ring.epoch + 1, balanced_groups=True)
+    return Change(members, ring, after, after, step_count=1, more=False)
 
 
 def is_due(members: Sequence[Member], rings: Sequence[Ring]) -> bool:

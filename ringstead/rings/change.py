@@ -15,12 +15,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from ring.builder.files import BuilderFiles, State
 from ring.builder.memory import Memory
-from ring.builder.move_preview import MovePreview, preview
+from ring.builder.move_preview import NO_FRAGMENTS, FragmentBytes, MovePreview, preview
 from ring.generations import Generations, TooManyMoves, install
 from ring.moves import MoveOrders, give_orders
 from ring.ring import Ring
@@ -65,9 +65,11 @@ class NextStep:
             return f"{reason}; the builder has made this ring already, so run `ringstead ring undo` first"
         return reason
 
-    def preview(self, before: Ring, held_bytes: Mapping[int, float]) -> MovePreview:
+    def preview(
+        self, before: Ring, held_bytes: Mapping[int, float], fragments: FragmentBytes = NO_FRAGMENTS
+    ) -> MovePreview:
         """What it copies, with what devices hold now."""
-        return preview(before, self.ring, held_bytes)
+        return preview(before, self.ring, held_bytes, fragments)
 
 
 def next_step(
@@ -78,10 +80,12 @@ def next_step(
     *,
     older: Sequence[Ring] = (),
     held_up: Sequence[Wait] = (),
+    balance_groups: bool = False,
 ) -> NextStep:
     """The next step from the ring in force to the topology file.
 
-    During a move, `older` are the other rings in force, and `held_up` is what the move waits for.
+    During a move, `older` are the other rings in force, and `held_up` is what the move waits for. With
+    `balance_groups` (see `may_balance_groups`), that is the next step when no other is left.
 
     Raises NothingToMove, RingsteadError (the files are another cluster's), and as `ring.builder.rebalance.make_plan`.
     """
@@ -109,6 +113,9 @@ def next_step(
             raise NothingToMove(
                 f"{done.locked} partitions moved less than min_part_hours ago; the next step has to wait for that"
             )
+        if balance_groups:
+            ring = in_force.changed(epoch=epoch, balanced_groups=True)
+            return NextStep(ring, state, fresh=True, waiting=0, memory=replace(done.memory, ring=ring))
         raise NothingToMove("nothing moves: the ring in force already matches the topology file")
     return NextStep(done.memory.ring, state, fresh=True, waiting=done.waiting, memory=done.memory, start=start)
 

@@ -23,6 +23,7 @@ import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum
+from operator import attrgetter
 from typing import Final, Literal, NamedTuple
 
 import numpy as np
@@ -33,7 +34,7 @@ from proxy.monitoring.health.names import Names, listed
 from proxy.monitoring.health.verdict import LOST_REMEDY
 from proxy.store.storage_classes.policy_table import PolicyTable
 from ring.builder.memory import Memory
-from ring.builder.move_preview import preview
+from ring.builder.move_preview import FragmentBytes, preview
 from ring.builder.rebalance import Rebalance, RebalancePlan, make_plan, rebalance
 from ring.builder.topology_file import Design
 from ring.device_classes import device_class, weight_of
@@ -56,6 +57,9 @@ class Conditions:
     """By id. A device that is missing here is down."""
     layouts: Mapping[Layout, str] = field(default_factory=dict)
     """Those that are offered or hold data, each with the names of its policies (`layouts_in_use`)."""
+    fragments: FragmentBytes = field(default_factory=dict)
+    """Empty unless the census has measured them."""
+    has_format_4: bool = False
 
 
 class Wait(NamedTuple):
@@ -91,6 +95,15 @@ def layouts_in_use(table: PolicyTable, census: Census) -> dict[Layout, str]:
         layout: listed([one.name for one in policies if one.layout == layout] or [str(layout)], "and")
         for layout in sorted({*stored, *(one.layout for one in policies)}, key=str)
     }
+
+
+def may_balance_groups(rings: Sequence[Ring], conditions: Conditions) -> bool:
+    """Whether to offer the move to `balanced_groups`. It is a change of its own, so that it never delays a remedy.
+
+    Release 0.3 can't load such a ring, and is gone for good once devices have format 4.
+    """
+    is_due = len(rings) == 1 and not rings[0].balanced_groups and rings[0].transition_power is None
+    return is_due and conditions.has_format_4 and all(_works(conditions, disk.id) for disk in rings[0].disks)
 
 
 # ------------------------------------------------------------------------------------------------------------ refusing
@@ -135,13 +148,18 @@ def _reused_id(rings: Sequence[Ring], after: Ring) -> str:
 
 def _too_small(rings: Sequence[Ring], after: Ring, conditions: Conditions, held_bytes: Mapping[int, float]) -> str:
     """Only for a change that takes capacity from working disks: any other may be what a full cluster needs."""
-    weights = {disk.id: disk.weight for disk in after.disks}
-    shrinks = any(weights.get(disk.id, 0) < disk.weight and _works(conditions, disk.id) for disk in rings[0].disks)
+    kept = {disk.id: disk for disk in after.disks}
+    shrinks = any(
+        (weight(kept[disk.id]) if disk.id in kept else 0) < weight(disk)
+        for disk in rings[0].disks
+        if _works(conditions, disk.id)
+        for weight in (attrgetter("weight"), body_weight)
+    )
     if not shrinks or _undoes(rings, after.disks, after.replica_count):
         return ""
-    moved = preview(rings[0], after, held_bytes)
-    for number, into_bytes in moved.into.items():
-        needed_bytes = held_bytes.get(number, 0) + into_bytes - moved.out_of.get(number, 0)
+    moved = preview(rings[0], after, held_bytes, conditions.fragments)
+    for number in moved.into:
+        needed_bytes = moved.held_after.get(number, 0.0)
         if 0 < (total_bytes := conditions.devices.get(number, DOWN).total_bytes) < needed_bytes:
             name = next(disk.name for disk in after.disks if disk.id == number)
             return (
@@ -253,7 +271,7 @@ def plan_step(
     if start is Start.REPLACE:
         powers = rings[0].part_power, None
         alike = [ring for ring in rings if (ring.part_power, ring.transition_power) == powers]
-        memory = Memory.of(alike[-1]) if alike else memory
+        memory = Memory.of(alike[-1].changed(balanced_groups=rings[0].balanced_groups)) if alike else memory
     plan = make_plan(design, memory, now_min, seed)
     if start is Start.DEVICES:
         plan = replace(plan, locked=np.ones_like(plan.locked))
@@ -262,7 +280,8 @@ def plan_step(
 
 def same_placement(one: Ring, other: Ring) -> bool:
     """Whether two rings have the same disks and put everything on the same ones."""
-    return list(one.disks) == list(other.disks) and np.array_equal(one.table, other.table)
+    same_groups = list(one.disks) == list(other.disks) and one.balanced_groups == other.balanced_groups
+    return same_groups and np.array_equal(one.table, other.table)
 
 
 def rings_with_shares(rings: Sequence[Ring], disks: Iterable[Device]) -> list[Ring]:

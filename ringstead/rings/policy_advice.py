@@ -99,12 +99,12 @@ def suggestion(table: PolicyTable, ring: Ring) -> str:
 
 
 def moves_fragments(table: PolicyTable, before: Ring, after: Ring) -> bool:
-    """Whether a ring change can move fragments, which the plans of partitions do not count."""
+    """Whether a ring change can move fragments."""
     old, new = (
         {(device.tiers, device_class(device), body_weight(device)) for device in ring.disks if body_weight(device)}
         for ring in (before, after)
     )
-    return bool(table.policies or table.deleted) and old != new
+    return bool(table.policies or table.deleted) and (old != new or before.balanced_groups != after.balanced_groups)
 
 
 def problem_of(ring: Ring, policy: StoragePolicy) -> str:
@@ -112,12 +112,13 @@ def problem_of(ring: Ring, policy: StoragePolicy) -> str:
     return shortcoming(ring, policy.layout, zone_safe=policy.zone_safe)
 
 
-def policy_warnings(table: PolicyTable, before: Ring, after: Ring) -> list[str]:
-    """What a ring change means for the policies. Deleted ones count, since buckets may still have them."""
-    moving = ["this plan counts only replicas; fragments of storage policies may move as well"] * moves_fragments(
-        table, before, after
-    )
-    return moving + [
+def policy_warnings(table: PolicyTable, before: Ring, after: Ring, *, measured: bool = False) -> list[str]:
+    """What a ring change means for the policies. Deleted ones count, since buckets may still have them.
+
+    `measured`: the plan knows the sizes of the fragments.
+    """
+    moving = ["this plan counts only replicas; fragments of storage policies may move as well"]
+    return moving * (not measured and moves_fragments(table, before, after)) + [
         f"after this change the storage policy {policy.name} ({policy.layout}) {problem}; add devices, or first move "
         "its objects to another policy with `ringstead bucket convert`"
         for policy in (*table.policies, *table.deleted)

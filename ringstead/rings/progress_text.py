@@ -12,6 +12,7 @@ if TYPE_CHECKING:
 
 DEFAULT_RATES: Final = (256.0 * 1024**2, 128.0 * 1024**2)
 """What replicators do unless told otherwise: all together, and to one device."""
+BALANCING: Final = "This change balances the placement groups, so that fragments fill the disks evenly."
 
 
 def progress_lines(found: Progress) -> str:

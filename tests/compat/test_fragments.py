@@ -13,7 +13,9 @@ import pytest
 import swiftclient
 from botocore.exceptions import ClientError
 
+from ring.ring import Ring
 from ringstead.cli import cli
+from ringstead.one_machine.layout import DataDirectory
 from ringstead.services.storage.service import open_device
 from ringstead.settings.config import StorageConfig
 from storage_node.wire.operations import LIST_ROWS_MAX, ListEntries, Space
@@ -34,6 +36,13 @@ def break_device(path: Path) -> int:
     return sum(hash_[2] == 4 and hash_[-1] < 4 for hash_ in hashes)
 
 
+def check_objects(swift: swiftclient.Connection, data: Path) -> None:
+    """Every object of the sample has the bytes that its manifest says."""
+    for stored in json.loads((data.parent / "manifest.json").read_text())["objects"]:
+        body = swift.get_object(stored["container"], stored["name"])[1]
+        assert hashlib.sha256(body).hexdigest() == stored["sha256"], stored["name"]
+
+
 def check_swift_features(swift: swiftclient.Connection) -> None:
     """Rows, settings and versions, which the objects' bytes don't show."""
     dynamic, inline, static = swift.get_container("links")[1]
@@ -44,6 +53,36 @@ def check_swift_features(swift: swiftclient.Connection) -> None:
     latest = [(row["name"], row["is_latest"]) for row in versions]
     assert latest == [("restored", False), ("restored", True), ("unlinked", False)]
     assert swift.head_account()["x-account-access-control"] == ACCOUNT_ACL
+
+
+@pytest.mark.slow
+@pytest.mark.cluster
+def test_the_sample_gets_balanced_groups_only_after_the_upgrade(tmp_path: Path) -> None:
+    """Until then its ring stays one that release 0.3 loads. Every object is whole before, during and after the move."""
+    data = sample(3, tmp_path)
+    (data / "cluster.copy").touch()  # a copy takes no ports for its devices; another test may run the same sample
+    cluster = TestCluster(data, "--workers", "1").start()
+
+    def run(*words: str) -> str:
+        answer = call(cli, [*words, "--data", str(data)])
+        return answer.out + answer.error
+
+    try:
+        url, token = cluster.log_in()
+        with closing(swiftclient.Connection(preauthurl=url, preauthtoken=token)) as swift:
+            run("rebalance", "start")  # enters the sample's hosts
+            assert "nothing moves" in run("rebalance", "watch", "--timeout", "120")
+            assert "nothing moves" in run("rebalance", "start")
+            assert Ring.load(DataDirectory(data).ring_file).file_version == 1
+            assert "`ringstead rebalance start`" in run("upgrade", "finish")
+            assert "balances the placement groups" in run("rebalance", "start")
+            check_objects(swift, data)
+            assert "nothing moves" in run("rebalance", "watch", "--timeout", "120")
+            check_objects(swift, data)
+        assert Ring.load(DataDirectory(data).ring_file).balanced_groups
+        assert "nothing moves" in run("rebalance", "start")
+    finally:
+        cluster.stop()
 
 
 @pytest.mark.cluster
@@ -59,9 +98,7 @@ def test_the_sample_is_whole_without_two_devices(tmp_path: Path) -> None:
         s3 = session.client("s3", endpoint_url=cluster.endpoint)
         url, token = cluster.log_in()
         with closing(swiftclient.Connection(preauthurl=url, preauthtoken=token)) as swift:
-            for stored in json.loads((data.parent / "manifest.json").read_text())["objects"]:
-                body = swift.get_object(stored["container"], stored["name"])[1]
-                assert hashlib.sha256(body).hexdigest() == stored["sha256"], stored["name"]
+            check_objects(swift, data)
             assert swift.head_container("coded")["x-storage-policy"] == "wide"
             check_swift_features(swift)
         assert s3.head_object(Bucket="coded", Key="encrypted")["ServerSideEncryption"] == "AES256"

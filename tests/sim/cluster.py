@@ -66,6 +66,7 @@ from tests.sim.interruptions import Interruption
 from tests.sim.network import Network
 from tests.sim.shape import Shape
 from tests.sim.world import BASE_S, Process, Violation, World, wall_clock
+from tests.support.moved_groups import unequal
 
 T = TypeVar("T")
 CLUSTER_KEY = b"k" * 32
@@ -85,13 +86,14 @@ class Lost(Exception):
 
 
 @lru_cache(maxsize=64)
-def ring_of(count: int, zones: int, part_power: int, epoch: int = 1, drained: int = -1) -> Ring:
-    """A ring of equal devices, one a machine; `drained` is one that holds nothing."""
+def ring_of(count: int, zones: int, part_power: int, epoch: int = 1, drained: int = -1, balances: bool = False) -> Ring:
+    """A ring of equal devices, one a machine; `drained` is one that holds nothing. See `Shape.balances`."""
     devices = [
         RingDevice(i, 1, i % zones + 1, f"10.0.0.{i + 1}", PORT, f"d{i}", 0.0 if i == drained else 100.0)
         for i in range(count)
     ]
-    return build_ring(devices, part_power, min(3, count), RING_SEED, epoch=epoch)
+    ring = build_ring(unequal(devices) if balances else devices, part_power, min(3, count), RING_SEED, epoch=epoch)
+    return ring.changed(balanced_groups=epoch % 2 == 0) if balances else ring
 
 
 class Machine:
@@ -249,6 +251,8 @@ class SimCluster:
     def first_ring(self) -> Ring:
         """The ring of the new cluster."""
         shape = self.shape
+        if shape.moves and shape.balances:
+            return ring_of(shape.machines, shape.zones, shape.part_power, balances=True)
         return ring_of(shape.machines, shape.zones, shape.part_power, drained=shape.machines - 1 if shape.moves else -1)
 
     def add_machine(self, number: int) -> Machine:
@@ -425,7 +429,7 @@ class SimCluster:
     def change_ring(self, machine: Machine, drained: int) -> None:
         """The operator puts a newer ring in force, at one machine."""
         shape = self.shape
-        ring = ring_of(shape.machines, shape.zones, shape.part_power, self.ring.epoch + 1, drained)
+        ring = ring_of(shape.machines, shape.zones, shape.part_power, self.ring.epoch + 1, drained, shape.balances)
         install(machine.ring_file, ring)
         self.ring = ring
 

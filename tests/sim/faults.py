@@ -218,8 +218,9 @@ class Faults:
 
     async def _change_rings(self) -> None:
         """Devices are drained, and come back, while all else goes on. The operator is on any machine that runs."""
+        balances = self._cluster.shape.balances
         while True:
-            await trio.sleep(grid(self._random.uniform(10, 60)))
+            await trio.sleep(grid(self._random.uniform(10, 60) / (4 if balances else 1)))
             machine = self._machine()
             if not machine.up or (
                 moving_dir(machine.ring_file).exists() and any(moving_dir(machine.ring_file).glob("*.ring"))
@@ -229,6 +230,8 @@ class Faults:
             if known.epoch != self._cluster.ring.epoch:
                 continue  # an operator makes rings from the newest that there is
             drained = self._random.choice((-1, -1, *range(len(self._cluster.machines))))
+            if balances and known.epoch == 1:
+                drained = -1  # the migration is a change of its own
             self._cluster.change_ring(machine, drained)
             self._world.note(f"     ring {self._cluster.ring.epoch} at {machine}: drained is {drained}")
             self._world.counts["fault: the ring changes"] += 1

@@ -36,6 +36,8 @@ class Shape:
     """How long after a failure reads ask more than a bare majority."""
     daemons: tuple[str, ...] = ("auditor", "updater", "reclaimer", "expirer", "reaper")
     """Those that run beside the replicator. There are also "aborter", "lifecycle", "mirror", and the daemons for bodies."""
+    balances: bool = False
+    """With `moves`: devices are unequal, and each ring change turns the balancing of placement groups on or off."""
     day_s: float = 30.0
     """What lifecycle rules take for a day."""
     upload_age_s: float = 600.0

@@ -110,6 +110,11 @@ class Census:
         """The layouts that hold data, and those of the policies."""
         return sorted({*(one.layout for one in self.spreads), *(one.layout for one in self.policies)}, key=str)
 
+    @property
+    def fragment_bytes(self) -> dict[tuple[int, Layout], float]:
+        """The sizes in `held`."""
+        return {key: float(one.size_bytes) for key, one in self.held.items()}
+
     def held_by(self, device: int) -> Held:
         """What a device holds, over all layouts."""
         own = [held for (number, _), held in self.held.items() if number == device]

@@ -29,7 +29,7 @@ from ringstead.commands.groups import Group
 from ringstead.commands.options import RateCommand, config_option, data_option, json_option
 from ringstead.commands.output import zone_text
 from ringstead.errors import RingsteadError, UsageError
-from ringstead.rings.progress_text import DEFAULT_RATES, progress_lines
+from ringstead.rings.progress_text import BALANCING, DEFAULT_RATES, progress_lines
 from ringstead.rings.progress_text import progress_text as progress_text
 
 if TYPE_CHECKING:
@@ -130,8 +130,8 @@ def rate_options(function: F) -> F:
 def plan(home: RingHome, as_json: bool, rate: str | None, device_rate: str | None) -> None:
     """Show what `rebalance start` would copy. Sizes come from the stored data. Nothing changes."""
     step, planned = _planned(home)
-    _say_plan(planned, step.waiting, _rates(home, rate, device_rate), as_json)
-    _warn_of_policies(home, step)
+    _say_plan(home, step, planned, _rates(home, rate, device_rate), as_json)
+    _warn_of_policies(home, step, planned)
 
 
 @command("start")
@@ -142,8 +142,8 @@ def start(home: RingHome, as_json: bool, rate: str | None, device_rate: str | No
     step, planned = _planned(home, starting=True)
     rates = _rates(home, rate, device_rate)
     if not as_json:
-        _say_plan(planned, step.waiting, rates, as_json=False)
-    _warn_of_policies(home, step)
+        _say_plan(home, step, planned, rates, as_json=False)
+    _warn_of_policies(home, step, planned)
     if not as_json and sys.stdin.isatty() and not yes and not click.confirm("Begin?", default=True):
         raise RingsteadError("nothing was changed")
     _begin(home, step, planned, rate, device_rate)
@@ -158,14 +158,19 @@ def _planned(home: RingHome, *, starting: bool = False) -> tuple[NextStep, MoveP
     """The next step, and what it copies. Raises RingsteadError if it could not finish; `starting`: or has to wait."""
     from ringstead.commands.move_conditions import conditions_of
     from ringstead.rings.change import MoveUnderWay, NothingToMove, next_step
-    from ringstead.rings.move_rules import Start, waits
+    from ringstead.rings.move_rules import Start, may_balance_groups, waits
 
     home.require_topology_file()
-    rings, conditions = home.generations().rings, conditions_of(home.settings)
+    rings, conditions = home.generations().rings, conditions_of(home.settings, sizes=True)
     under_way = MoveUnderWay("data still moves to the present ring; `ringstead rebalance` shows the progress")
     try:
         step = next_step(
-            home.files, rings[0], int(time.time()) // 60, older=rings[1:], held_up=waits(rings, conditions)
+            home.files,
+            rings[0],
+            int(time.time()) // 60,
+            older=rings[1:],
+            held_up=waits(rings, conditions),
+            balance_groups=may_balance_groups(rings, conditions),
         )
     except NothingToMove:
         if starting and len(rings) > 1:
@@ -176,10 +181,10 @@ def _planned(home: RingHome, *, starting: bool = False) -> tuple[NextStep, MoveP
     held = held_bytes(home.settings)
     if reason := step.refusal(rings, conditions, held):
         raise RingsteadError(reason)
-    return step, step.preview(rings[0], held)
+    return step, step.preview(rings[0], held, conditions.fragments)
 
 
-def _warn_of_policies(home: RingHome, step: NextStep) -> None:
+def _warn_of_policies(home: RingHome, step: NextStep, planned: MovePreview) -> None:
     """Say on standard error what the next step means for the storage policies."""
     from proxy.monitoring.health.body_loss import removal_warnings
     from proxy.monitoring.health.census import CensusTaker
@@ -197,7 +202,8 @@ def _warn_of_policies(home: RingHome, step: NextStep) -> None:
     removing = bool({disk.id for disk in ring.disks} - {disk.id for disk in after.disks})
     table, census = run_command(read)
     if table.policies or table.deleted or census.spreads or not census.finished:
-        for warning in removal_warnings(census, ring, after) + policy_warnings(table, ring, after):
+        measured = bool(planned.fragment_bytes) or (census.finished and not census.spreads)
+        for warning in removal_warnings(census, ring, after) + policy_warnings(table, ring, after, measured=measured):
             click.echo(f"Warning: {warning}.", err=True)
 
 
@@ -248,6 +254,7 @@ def _plan_json(planned: MovePreview, waiting: int, rates: tuple[float, float]) -
         "partitions": planned.partitions,
         "replicas": planned.replicas,
         "bytes": planned.size_bytes,
+        "fragment_bytes": planned.fragment_bytes,
         "duration_s": planned.duration_s(*rates),
         "bytes_per_s": rates[0],
         "device_bytes_per_s": rates[1],
@@ -258,19 +265,27 @@ def _plan_json(planned: MovePreview, waiting: int, rates: tuple[float, float]) -
         ],
         "into": planned.into,
         "out_of": planned.out_of,
+        "held_after": planned.held_after,
     }
 
 
-def _say_plan(planned: MovePreview, waiting: int, rates: tuple[float, float], as_json: bool) -> None:
+def _say_plan(home: RingHome, step: NextStep, planned: MovePreview, rates: tuple[float, float], as_json: bool) -> None:
+    from ring.device_classes import weight_of
     from ring.topology import tier_name
     from ringstead.commands.output import count_text, print_table
 
+    waiting = step.waiting
     if as_json:
         click.echo(json.dumps(_plan_json(planned, waiting, rates)))
         return
-    if planned.replicas:
+    if step.ring.balanced_groups and not home.generations().newest.balanced_groups:
+        click.echo(BALANCING)
+    if planned.copies_data:
+        replicas = f"{count_text(planned.replicas, 'replica')} of {count_text(planned.partitions, 'partition')}"
+        fragments = f"{size_text(planned.fragment_bytes)} of fragments"
+        what = [replicas] * bool(planned.replicas) + [fragments] * bool(planned.fragment_bytes)
         click.echo(
-            f"{count_text(planned.replicas, 'replica')} of {count_text(planned.partitions, 'partition')} move: "
+            f"{' and '.join(what)} move: "
             f"{size_text(planned.size_bytes)}, about {age_text(planned.duration_s(*rates))} at {size_text(rates[0])}/s "
             f"in all and {size_text(rates[1])}/s to a device"
         )
@@ -282,6 +297,12 @@ def _say_plan(planned: MovePreview, waiting: int, rates: tuple[float, float], as
     ]
     if rows:
         print_table(("from zone", "to zone", "replicas", "bytes"), rows, left=("from zone", "to zone"))
+        fullest = max(
+            filter(weight_of, step.ring.disks), key=lambda disk: planned.held_after[disk.id] / weight_of(disk)
+        )
+        click.echo(
+            f"Then {fullest.name} is the fullest for its weight, with {size_text(planned.held_after[fullest.id])}"
+        )
     if waiting:
         click.echo(f"{count_text(waiting, 'replica')} wait for the step after this one: start again when it is done")
 

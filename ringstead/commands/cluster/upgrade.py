@@ -52,7 +52,7 @@ def status(data: Path, config: Path | None, as_json: bool) -> None:
         return
     columns = ("node", "device", "state", "format")
     print_table(columns, [[device[name] or "" for name in columns] for device in devices], left=columns)
-    click.echo(_progress(devices))
+    _say_progress(devices, data, config)
 
 
 @upgrade.command()
@@ -71,7 +71,7 @@ def finish(data: Path, config: Path | None) -> None:
                 raise RingsteadError(str(answer["error"]))
             threading.Event().wait(_RECONNECT_S)
             click.echo(f"{device['device']} has format {old_format.FORMAT}.")
-    click.echo(_progress(_devices(data, config)))
+    _say_progress(_devices(data, config), data, config)
 
 
 @upgrade.command()
@@ -147,6 +147,16 @@ def _obstacle(devices: list[dict[str, Any]]) -> str:
         if nodes := sorted({device["node"] for device in devices if device["state"] == state}):
             return f"{verb} {', '.join(nodes)}"
     return ""
+
+
+def _say_progress(devices: list[dict[str, Any]], data: Path, config: Path | None) -> None:
+    click.echo(_progress(devices))
+    is_finished = all(device["format"] == old_format.FORMAT for device in devices)
+    if is_finished and not load_generations(cluster_settings(data, config).ring_file).newest.balanced_groups:
+        click.echo(
+            "To let storage policies fill the disks evenly, run `ringstead node apply` once, or with a topology file "
+            "`ringstead rebalance start`."
+        )
 
 
 def _progress(devices: list[dict[str, Any]]) -> str:

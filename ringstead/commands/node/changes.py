@@ -37,7 +37,7 @@ from ringstead.node.state import Node
 from ringstead.rings.files import RingFiles
 from ringstead.rings.in_force import load_generations
 from ringstead.rings.policy_advice import suggestion
-from ringstead.rings.progress_text import DEFAULT_RATES, progress_lines
+from ringstead.rings.progress_text import BALANCING, DEFAULT_RATES, progress_lines
 
 F = TypeVar("F", bound=Callable[..., Any])
 _POLL_S: Final = 1.0
@@ -59,7 +59,7 @@ def plan(as_json: bool) -> None:
     """Show what `node apply` would move; nothing changes."""
     node = this_node()
     found = survey(node, removing=True)
-    change = found.change_to(found.record.members)
+    change = found.change_to(found.record.members, balance_groups=True)
     described = None if change is None else _describe(node, found, change, None)
     if as_json:
         click.echo(json.dumps({"plan": described}))
@@ -80,7 +80,7 @@ def apply(yes: bool, rate: str | None, wait: bool) -> None:
             break
         threading.Event().wait(_POLL_S)
         found = survey(node, removing=True)
-    change = _carry_out(node, found, found.record.members, yes, rate)
+    change = _carry_out(node, found, found.record.members, yes, rate, balance_groups=True)
     if wait:
         _wait(node)
         _wait_for_controllers(node)
@@ -155,9 +155,11 @@ def leave(name: str, disk: str | None, dead: bool, yes: bool, rate: str | None, 
     click.echo(f"{f'{disk} of {member}' if disk else member} has left the cluster.")
 
 
-def _carry_out(node: Node, found: Survey, members: tuple[Member, ...], yes: bool, rate: str | None) -> Change | None:
+def _carry_out(
+    node: Node, found: Survey, members: tuple[Member, ...], yes: bool, rate: str | None, *, balance_groups: bool = False
+) -> Change | None:
     bytes_per_s = None if rate is None else parse_rate(rate)
-    change = found.plan(members)
+    change = found.plan(members, balance_groups=balance_groups)
     if change is None and members == found.record.members:
         click.echo(_NOTHING)
         return None
@@ -190,6 +192,7 @@ def _describe(node: Node, found: Survey, change: Change, bytes_per_s: float | No
             "partitions_before": int((before.table == number).sum()),
             "partitions_after": int((end.table == number).sum()),
             "receives_bytes": moved.into.get(number, 0.0),
+            "bytes_after": moved.held_after.get(number, 0.0),
         }
         for number, device in sorted((old | new).items())
     ]
@@ -199,6 +202,8 @@ def _describe(node: Node, found: Survey, change: Change, bytes_per_s: float | No
         "copies_after": end.replica_count,
         "steps": change.step_count,
         "bytes": moved.size_bytes,
+        "fragment_bytes": moved.fragment_bytes,
+        "balances_groups": end.balanced_groups and not before.balanced_groups,
         "bytes_per_s": rate,
         "duration_s": moved.duration_s(rate, orders.device_bytes_per_s or DEFAULT_RATES[1]),
         "warnings": warnings(change) + found.too_small(change, moved) + found.policy_warnings(change),
@@ -220,15 +225,20 @@ def _print(plan: dict[str, Any]) -> None:
             *(zone_text(disk[name]) if name == "zone" else disk[name] for name in names),
             f"{disk['partitions_before']:,} -> {disk['partitions_after']:,}",
             size_text(disk["receives_bytes"]),
+            size_text(disk["bytes_after"]),
         ]
         for disk in plan["disks"]
     ]
-    print_table((*names, "partitions", "receives"), rows, left=names)
+    print_table((*names, "partitions", "receives", "then holds"), rows, left=names)
     if plan["copies_before"] != plan["copies_after"]:
         click.echo(f"Copies of everything: {plan['copies_before']:g} -> {plan['copies_after']:g}.")
-    if plan["steps"]:
+    if plan["balances_groups"]:
+        click.echo(BALANCING)
+    if plan["fragment_bytes"]:
+        click.echo(f"Fragments of storage policies make up {size_text(plan['fragment_bytes'])} of what moves.")
+    if plan["steps"] or plan["fragment_bytes"]:
         click.echo(
-            f"{size_text(plan['bytes'])} to copy in {count_text(plan['steps'], 'step')}: about "
+            f"{size_text(plan['bytes'])} to copy in {count_text(plan['steps'] or 1, 'step')}: about "
             f"{age_text(plan['duration_s'])} at {size_text(plan['bytes_per_s'])}/s, and a minute for each step."
         )
     else:

@@ -17,7 +17,6 @@ from ring.builder.memory import Memory
 from ring.builder.part_power import cancel_increase, finish_increase, increase, prepare_increase
 from ring.builder.rebalance import make_plan, merged_devices, rebalance
 from ring.builder.topology_file import Design, Settings, with_settings
-from ring.ring import Ring
 from ring.topology import KINDS, Kind, Topology
 from ringstead.commands.options import DATA_VARIABLE
 from ringstead.commands.output import count_text
@@ -252,15 +251,7 @@ def write_ring(operator: Operator) -> None:
         old = memory.ring
         devices = merged_devices(state.design, old)
         if devices != old.devices:
-            fresh = Ring(
-                part_power=old.part_power,
-                seed=old.seed,
-                epoch=state.epoch_floor + 1,
-                devices=devices,
-                table=old.table,
-                transition_power=old.transition_power,
-            )
-            memory = replace(memory, ring=fresh)
+            memory = replace(memory, ring=old.changed(epoch=state.epoch_floor + 1, devices=devices))
         written = operator.write(state, state.design, memory, write_ring=True)
     path = operator.files.ring_path
     what = "written" if written else "up to date already"

@@ -10,6 +10,7 @@ import click
 import numpy as np
 
 from ring.builder.files import State
+from ring.builder.move_preview import preview
 from ring.builder.rebalance import RebalancePlan, make_plan
 from ring.builder.topology_file import Design
 from ring.builder.what_if import Loss, Rates, Traffic, loss_of, traffic_of
@@ -55,23 +56,48 @@ _LIST_MAX = 20
 @click.option("--rate", type=SizeType(), default=RATE_DEFAULT, help="Bandwidth into and out of one device.  [50 MB/s]")
 @click.option("--zone-rate", type=SizeType(), help="Bandwidth between two zones.  [no limit]")
 @click.option("--all", "show_all", is_flag=True, help="List all devices, not only the busiest.")
+@config_option
 @pass_operator
 def plan(
-    operator: Operator, seed: int | None, data: float, rate: float, zone_rate: float | None, show_all: bool
+    operator: Operator,
+    seed: int | None,
+    data: float,
+    rate: float,
+    zone_rate: float | None,
+    show_all: bool,
+    config: Path | None,
 ) -> None:
     """Show what a rebalance would do.
 
-    It lists moves, bytes, time and steps, and the ring's quality before and after.
+    It lists moves, bytes, time and steps, and the ring's quality before and after. Fragments are counted if the
+    cluster answers: that of `ringstead up` beside the topology file, or the one that --config names.
     """
     state = operator.files.read()
     check_memory(state.design)
     made = make_plan(state.design, state.memory, operator.now_min, seed)
     traffic = traffic_of(made, data, Rates(rate, zone_rate))
+    fragment_bytes = _fragment_bytes(operator, state, made, config)
+    moves_replicas = bool(made.move_count or made.change.dropped)
     if operator.as_json:
-        operator.answer(_plan_json(made, traffic, data))
-    else:
+        operator.answer({**_plan_json(made, traffic, data), "fragment_bytes": fragment_bytes})
+    elif moves_replicas or not fragment_bytes:
         _print_plan(made, traffic, data, rate, show_all)
-    finish(EXIT_DONE if made.move_count or made.change.dropped else EXIT_WARNING)
+    if fragment_bytes and not operator.as_json:
+        click.echo(f"{decimal_size_text(fragment_bytes)} of the stored fragments would move{' too' * moves_replicas}.")
+    finish(EXIT_DONE if moves_replicas or fragment_bytes else EXIT_WARNING)
+
+
+def _fragment_bytes(operator: Operator, state: State, made: RebalancePlan, config: Path | None) -> float | None:
+    """The bytes of fragments that the plan moves; None where they were not measured."""
+    if state.memory is None:
+        return None
+    ring = state.memory.ring
+    now = _now(operator, state, ring, config)
+    if now.census is None or not now.census.finished:
+        return None
+    devices = [device and state.design.topology.get(device.id) for device in made.devices]
+    after = ring.changed(devices=devices, table=made.change.after)
+    return preview(ring, after, now.used_bytes, now.census.fragment_bytes).fragment_bytes
 
 
 def _plan_json(made: RebalancePlan, traffic: Traffic, data: float) -> dict[str, Any]:

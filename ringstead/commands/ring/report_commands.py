@@ -17,7 +17,7 @@ from ring.builder.files import State
 from ring.builder.measure import balances, device_counts, required_overload, tier_dispersions
 from ring.builder.rebalance import locked_partitions, make_plan, merged_devices, quality_of
 from ring.durable import replace_file
-from ring.ring import FILE_VERSION, Ring, check_table
+from ring.ring import Ring, check_table
 from ring.topology import Device, Tier, tier_name
 from ringstead.commands.output import count_text, print_table
 from ringstead.commands.ring.devices import all_devices, describe, device_table, need_ring
@@ -135,14 +135,7 @@ def draw(operator: Operator, output: Path, partition: int | None, key: str | Non
     """Draw the ring as an SVG file. It shows zones, nodes and devices with their target and actual shares."""
     state = operator.files.read()
     old = need_ring(state)
-    shown = Ring(
-        part_power=old.part_power,
-        seed=old.seed,
-        epoch=old.epoch,
-        devices=merged_devices(state.design, old),
-        table=old.table,
-        transition_power=old.transition_power,
-    )
+    shown = old.changed(devices=merged_devices(state.design, old))
     if key is not None:
         partition = shown.partition(shown.hash_key(key.encode()))
     elif partition is None:
@@ -247,8 +240,8 @@ def version(operator: Operator) -> None:
         ring = Ring.load(path)
     bits = len(ring.devices).bit_length()
     operator.answer(
-        {"file": str(path), "format_version": FILE_VERSION, "epoch": ring.epoch, "id_bits": bits},
-        [f"{path}: format version {FILE_VERSION} ({bits}-bit IDs), epoch {ring.epoch}"],
+        {"file": str(path), "format_version": ring.file_version, "epoch": ring.epoch, "id_bits": bits},
+        [f"{path}: format version {ring.file_version} ({bits}-bit IDs), epoch {ring.epoch}"],
     )
 
 

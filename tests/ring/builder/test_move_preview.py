@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -13,8 +14,11 @@ from ring.builder.move_preview import preview
 from ring.builder.new_ring import build_ring
 from ring.builder.rebalance import make_plan, rebalance
 from ring.builder.topology_file import Design, Settings
+from ring.layout_plan import home_ids
+from ring.layouts import Layout
 from ring.ring import Ring
 from ring.topology import Device, Topology
+from tests.support.small_cluster import ring_devices
 
 POWER = 5
 
@@ -82,3 +86,15 @@ def test_the_time_is_that_of_the_narrowest_place() -> None:
     assert set(found.into) == {3}
     assert found.duration_s(1.0, 1e9) == pytest.approx(found.size_bytes)
     assert found.duration_s(1e9, 2.0) == pytest.approx(found.into[3] / 2)
+
+
+def test_fragments_follow_their_groups_and_not_the_partitions():
+    """A dead disk's fragments are estimated from the others', and no fragment counts as a replica."""
+    layout, before = Layout(4, 2), build_ring(ring_devices(9), 6, 3, 5)
+    after = build_ring(ring_devices(9)[:8], 6, 3, 5, epoch=2)
+    old, new = (np.bincount(home_ids(ring, layout).ravel(), minlength=9) * 10.0 for ring in (before, after))
+    held = dict(enumerate(old[:8].tolist()))
+    found = preview(before, after, held, {(number, layout): size for number, size in held.items()})
+    assert found.size_bytes == found.fragment_bytes == old[8] == sum(size for _, size in found.zones.values())
+    assert found.held_after == dict(enumerate(new[:8].tolist()))
+    assert found.into == {2: new[2] - old[2], 5: new[5] - old[5]}

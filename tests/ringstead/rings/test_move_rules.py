@@ -13,6 +13,7 @@ from proxy.monitoring.health.bodies import Census, Spread
 from proxy.store.policies.policy import StoragePolicy
 from proxy.store.storage_classes.policy_table import PolicyTable
 from ring.builder.new_ring import build_ring
+from ring.device_classes import with_class, with_weight
 from ring.generations import GENERATIONS_MAX
 from ring.layouts import Layout
 from ringstead.errors import RingsteadError
@@ -103,6 +104,36 @@ def test_a_drain_onto_disks_that_are_too_small_is_refused():
     small, held = Conditions(dict.fromkeys(range(6), DeviceState(total_bytes=100))), dict.fromkeys(range(6), 95.0)
     assert "first add a disk or delete data" in refusal([RING], STUCK[0], small, held)
     assert refusal([RING], started(grown(SIX), (RING,))[0], small, held) == ""
+
+
+def test_a_drain_of_fragments_onto_disks_that_are_too_small_is_refused():
+    """The other disk of its zone would get all of them, although no replica moves."""
+    disks = [with_class(disk, "hdd", bodies_only=disk.id >= 3) for disk in ring_devices(9)]
+    disks = [with_class(disk, "ssd") if disk.id < 3 else disk for disk in disks]
+    before, layout = build_ring(disks, 6, 3, 1), Layout(2, 1, "hdd")
+    after = before.changed(epoch=2, devices=[with_weight(disk, 0) if disk.id == 3 else disk for disk in disks])
+    states = dict.fromkeys(range(9), DeviceState(total_bytes=100))
+    for size, refused in ((40.0, False), (60.0, True)):
+        fragments = {(number, layout): size for number in range(3, 9)}
+        reason = refusal([before], after, Conditions(states, fragments=fragments), dict.fromkeys(range(3, 9), size))
+        assert reason.startswith("d6 would have to hold") is refused
+
+
+def test_balancing_is_a_change_of_its_own_after_the_upgrade():
+    """It needs format 4, working disks and no other move. No other change turns it on, and no undo turns it off."""
+    old, well = RING.changed(balanced_groups=False), conditions().devices
+
+    def planned(record=SIX, rings=(old,), **changes):
+        survey = Survey(record, rings, {}, {}, **{"states": well, "has_format_4": True} | changes)
+        return survey.change_to(record.members, balance_groups=True)
+
+    new = planned().now
+    assert (new.epoch, same_placement(new, RING)) == (old.epoch + 1, True)
+    assert planned(has_format_4=False) is planned(states={}) is planned(rings=(new,)) is None
+    assert planned(rings=(old.changed(epoch=2), old)) is None
+    assert not planned(grown(SIX)).end.balanced_groups
+    undone = started(SIX, started(grown(SIX), (new, old)))
+    assert [ring.balanced_groups for ring in undone] == [True, True, True, False]
 
 
 def test_a_new_disk_does_not_take_the_id_of_one_that_is_being_removed():

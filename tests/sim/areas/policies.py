@@ -15,7 +15,7 @@ from tests.sim.world import SMALL_STRIPES
 def _shape(shape: Shape, random: Random) -> Shape:
     """Idle traffic grows with the square of the machines, so only half of the seeds get the six that 4+2 needs."""
     machines = random.choice((3, 4, 4, 6, 6, 6, 6, 7))
-    moves = machines >= 6 and random.random() < 0.4
+    moves = machines >= 6 and (random.random() < 0.4 or machines == 7)
     return replace(
         shape,
         machines=machines,
@@ -24,6 +24,7 @@ def _shape(shape: Shape, random: Random) -> Shape:
         direct=tuple(random.random() < 0.3 for _ in range(2)),
         together=shape.together and not moves,
         moves=moves,
+        balances=machines == 7,
         round_s=10.0,
         expirer_s=10.0,
         daemons=("auditor", "expirer", "rebuilder", "collector", "converter"),

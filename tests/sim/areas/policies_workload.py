@@ -55,6 +55,7 @@ from tests.sim.splits import Side, Split
 from tests.sim.web_clients import WebClients, must, succeeded
 from tests.sim.workload import ABSENT
 from tests.sim.world import Killed, Process, Unsettled, Violation
+from tests.support.moved_groups import bodies_in_moved_groups
 
 T = TypeVar("T")
 PLAIN, VERSIONED = b"plain", b"versioned"
@@ -118,6 +119,8 @@ class PolicyWorkload(WebClients):
         """Start to watch the devices, and make the buckets."""
         self._cluster.patches.enter_context(self._devices.watching())
         self._cluster.patches.enter_context(self._struck_commits())
+        if self._cluster.shape.moves and self._cluster.shape.balances:
+            self._cluster.patches.enter_context(bodies_in_moved_groups(self._cluster.ring))
         await super().prepare()
         store = self.first_proxy.store
         await store.policies.create(self._policies[-1])  # converters sweep only in a cluster that has one

@@ -197,4 +197,4 @@ async def change(visit: Visit) -> Done:
     plan, lost = await _plan(visit)
     if lost and not visit.flag("dead"):
         raise Refused(f"{lost[0]} is down or fenced. Confirm that it is lost for good.", 409, field="dead")
-    return Done(await approve(visit, plan), go=url("/ring" if plan and plan.moves.replicas else "/nodes"))
+    return Done(await approve(visit, plan), go=url("/ring" if plan and plan.moves.copies_data else "/nodes"))

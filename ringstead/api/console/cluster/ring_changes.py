@@ -118,10 +118,12 @@ def _progress(found: Progress) -> Notice:
 
 def _summary(plan: RingChangePlan, orders: MoveOrders) -> str:
     moves, rate = plan.moves, orders.bytes_per_s or DEFAULT_RATES[0]
-    if not moves.replicas:
+    if not moves.copies_data:
         return "No data moves."
     duration = age_text(max(1, moves.duration_s(rate, orders.device_bytes_per_s or DEFAULT_RATES[1])))
-    return f"{moves.replicas:,} replicas move: {size_text(moves.size_bytes)}, about {duration} at {size_text(rate)}/s."
+    what = [f"{moves.replicas:,} replicas"] * bool(moves.replicas)
+    what += [f"{size_text(moves.fragment_bytes)} of fragments"] * bool(moves.fragment_bytes)
+    return f"{' and '.join(what)} move: {size_text(moves.size_bytes)}, about {duration} at {size_text(rate)}/s."
 
 
 def _plan_blocks(plan: RingChangePlan, orders: MoveOrders) -> Iterator[Block]:
@@ -150,6 +152,7 @@ def plan_table(plan: RingChangePlan) -> Table[Device]:
             "Zone": lambda disk: zone_label(tier_name(disk.tiers[1])),
             "Replicas": lambda disk: f"{before.get(disk.id, 0):,} → {after.get(disk.id, 0):,}",
             "Receives": lambda disk: Size(plan.moves.into.get(disk.id, 0)),
+            "Then holds": lambda disk: Size(plan.moves.held_after.get(disk.id, 0)),
         },
         title="Plan",
     )
@@ -191,7 +194,9 @@ async def approve(visit: Visit, plan: RingChangePlan | None) -> str:
         raise Refused("The plan has changed meanwhile. Nothing was started; look at it again.", 409)
     await plan.start(rate)
     return (
-        f"Started the move to epoch {plan.after.epoch}" if plan.moves.replicas else "Changed the cluster; no data moves"
+        f"Started the move to epoch {plan.after.epoch}"
+        if plan.moves.copies_data
+        else "Changed the cluster; no data moves"
     )
 
 

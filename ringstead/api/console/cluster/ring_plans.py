@@ -87,7 +87,8 @@ async def with_topology(visit: Visit, work: Callable[[DeviceChanges], T]) -> T:
 
 async def conditions_of(visit: Visit) -> Conditions:
     found = await survey(visit)
-    return Conditions(found.states, layouts_in_use(await known_policies(visit.backend.store), found.census))
+    layouts = layouts_in_use(await known_policies(visit.backend.store), found.census)
+    return Conditions(found.states, layouts, found.census.fragment_bytes)
 
 
 async def next_plan(visit: Visit) -> RingChangePlan | None:
@@ -98,8 +99,9 @@ async def next_plan(visit: Visit) -> RingChangePlan | None:
         plan = await with_topology(visit, lambda changes: _plan_of_file(visit, changes, held_bytes, conditions))
         if plan is None:
             return None
-        said = removal_warnings((await survey(visit)).census, plan.before, plan.after)
-        said += policy_warnings(await known_policies(visit.backend.store), plan.before, plan.after)
+        census, policies = (await survey(visit)).census, await known_policies(visit.backend.store)
+        said = removal_warnings(census, plan.before, plan.after)
+        said += policy_warnings(policies, plan.before, plan.after, measured=census.finished)
         return replace(plan, notes=[*plan.notes, *(f"Warning: {text}." for text in said)])
     return await plan_of_nodes(visit) if is_node(visit) else None
 
@@ -159,7 +161,7 @@ def _plan_of_file(
         step = next_step(changes.files, ring, now_min, older=rings[1:], held_up=waits(rings, conditions))
     except NothingToMove:
         return None
-    moves = step.preview(ring, held_bytes)
+    moves = step.preview(ring, held_bytes, conditions.fragments)
     if not moves.replicas and (*step.ring.disks, step.ring.replica_count) == (*ring.disks, ring.replica_count):
         return None  # only hosts were entered
 

@@ -198,7 +198,7 @@ def test_dispersion(made: Run):
 def test_validate_and_version(made: Run, tmp_path: Path):
     """validate verifies all from nothing; version reads the ring file; a damaged one is refused."""
     assert "holds exactly its quota" in made("validate").out
-    assert "format version 1" in made("version").out
+    assert "format version 2" in made("version").out
     assert data(made("version --json"))["epoch"] == 1
     path = tmp_path / "ring.ring"
     content = path.read_bytes()

@@ -207,7 +207,7 @@ class BuilderChanges(RingChanges):
         )
         try:
             with (
-                patch("ringstead.commands.move_conditions.conditions_of", lambda _: conditions),
+                patch("ringstead.commands.move_conditions.conditions_of", lambda _, **__: conditions),
                 patch.object(rebalance, "held_bytes", lambda _: {}),
             ):
                 step, planned = rebalance._planned(home, starting=True)
