@@ -33,7 +33,7 @@ from ring.moves import moving_dir
 from ringstead.errors import RingsteadError
 from ringstead.one_machine.layout import DEVICE_WEIGHT, NODE, DataDirectory, DevicePlace, write_storage_config
 from ringstead.processes.sockets import STORAGE_PORT_FIRST, free_port_range
-from ringstead.rings.files import RING_MAGIC, RingFiles
+from ringstead.rings.files import RING_MAGIC, RING_VERSION_MAX, RingFiles
 from ringstead.settings.config import StorageConfig
 from ringstead.settings.config_file import load
 from ringstead.settings.known_devices import KnownDevices
@@ -103,7 +103,7 @@ def ring_devices(directory: DataDirectory) -> dict[str, DevicePlace]:
         if path in older and path.stem.isdecimal() and int(path.stem) < settled_epoch:
             continue
         try:
-            rows = orjson.loads(unseal(path.read_bytes(), RING_MAGIC, 1).sections["devices"])
+            rows = orjson.loads(unseal(path.read_bytes(), RING_MAGIC, RING_VERSION_MAX).sections["devices"])
             for _, _, zone, node, port, name, _, kind, *_ in rows:
                 if node == NODE and kind == "disk":
                     found[name] = DevicePlace(zone, name, port)

@@ -23,6 +23,8 @@ from storage_node.wire.operations import RING_PIECE_BYTES, FoundRings, GetRings,
 
 RING_MAGIC = b"RINGSTD\n"
 """What a ring file begins with: see `ring.ring`, which is not imported here."""
+RING_VERSION_MAX = 2
+"""Its `FILE_VERSION`."""
 
 
 class RingFiles:

@@ -75,7 +75,9 @@ def test_the_sample_gets_balanced_groups_only_after_the_upgrade(tmp_path: Path) 
             assert "nothing moves" in run("rebalance", "start")
             assert Ring.load(DataDirectory(data).ring_file).file_version == 1
             assert "`ringstead rebalance start`" in run("upgrade", "finish")
-            assert "balances the placement groups" in run("rebalance", "start")
+            said = run("rebalance", "start")
+            assert "balances the placement groups" in said
+            assert "is in force" in said, said
             check_objects(swift, data)
             assert "nothing moves" in run("rebalance", "watch", "--timeout", "120")
             check_objects(swift, data)

@@ -297,12 +297,10 @@ def _say_plan(home: RingHome, step: NextStep, planned: MovePreview, rates: tuple
     ]
     if rows:
         print_table(("from zone", "to zone", "replicas", "bytes"), rows, left=("from zone", "to zone"))
-        fullest = max(
-            filter(weight_of, step.ring.disks), key=lambda disk: planned.held_after[disk.id] / weight_of(disk)
-        )
-        click.echo(
-            f"Then {fullest.name} is the fullest for its weight, with {size_text(planned.held_after[fullest.id])}"
-        )
+    if planned.size_bytes:
+        held = planned.held_after
+        fullest = max(filter(weight_of, step.ring.disks), key=lambda disk: held[disk.id] / weight_of(disk))
+        click.echo(f"Then {fullest.name} is the fullest for its weight, with {size_text(held[fullest.id])}")
     if waiting:
         click.echo(f"{count_text(waiting, 'replica')} wait for the step after this one: start again when it is done")
 
