@@ -20,7 +20,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Mapping
 from enum import IntFlag
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from storage_node.timestamp import TIMESTAMP_MAX
 from storage_node.wire.frames import MESSAGE_BYTES_MAX, ProtocolError
@@ -503,7 +503,8 @@ def _are_items(items: dict[object, object]) -> bool:
 
 
 def _are_digests(digests: tuple[object, ...]) -> bool:
-    return all(type(digest) is bytes and len(digest) == HASH_BYTES for digest in digests)
+    """Without a loop in Python: each replicator checks a digest for every partition of every device."""
+    return set(map(type, digests)) <= {bytes} and set(map(len, cast("tuple[bytes, ...]", digests))) <= {HASH_BYTES}
 
 
 def _are_rows(rows: tuple[object, ...]) -> bool:

@@ -21,7 +21,8 @@ is the one described here.
 Handlers never block and raise nothing but bugs: those end `run()`, since a process that has lost track of its requests must
 not go on. `ticks` count about every TICK_S for time-outs of many requests at once: cheaper than a deadline for each.
 While no time-out is near, the hub rests and reads the ticks off the clock. A stall of this process counts as one tick or one
-rest at most, so that devices are not blamed for it.
+rest at most, so that devices are not blamed for it. Between rests only those who have something due are called, so one
+transfer does not cost a call for each device of the cluster.
 """
 
 from __future__ import annotations
@@ -124,6 +125,8 @@ class EpollHub(trio.abc.Instrument):
         self._later: list[Callable[[], None]] = []
         self._after_input: list[Callable[[], None]] | None = None
         self._on_tick: dict[Callable[[], bool | None], None] = {}
+        self._awake: dict[Callable[[], bool | None], None] = {}
+        """Those of them that want the next tick."""
         self._tick_wanted = trio.Event()
         self._failure: Exception | None = None
         self._threads: Threads | None = None
@@ -194,11 +197,12 @@ class EpollHub(trio.abc.Instrument):
         return True
 
     def add_tick(self, function: Callable[[], bool | None]) -> None:
-        self._on_tick[function] = None
+        self._on_tick[function] = self._awake[function] = None
         self._tick_wanted.set()
 
     def remove_tick(self, function: Callable[[], bool | None]) -> None:
         self._on_tick.pop(function, None)
+        self._awake.pop(function, None)
 
     def before_io_wait(self, timeout: float) -> None:
         """trio's hook at the end of each turn."""
@@ -239,7 +243,7 @@ class EpollHub(trio.abc.Instrument):
 
     async def _tick(self) -> None:
         self._now_s = trio.lowlevel.current_clock().current_time
-        may_rest = True
+        may_rest, all_called_tick = True, 0
         while True:
             if may_rest:
                 await self._rest()
@@ -249,8 +253,14 @@ class EpollHub(trio.abc.Instrument):
                 self._tick_wanted = trio.Event()
             if self._failure is not None:
                 raise self._failure
-            answers = [function() for function in list(self._on_tick)]
-            may_rest = all(answers)
+            call_all = may_rest or not self._awake or self._ticks - all_called_tick >= REST_TICKS
+            if call_all:
+                all_called_tick = self._ticks
+            due, self._awake = list(self._on_tick if call_all else self._awake), {}
+            for function in due:
+                if not function() and function in self._on_tick:
+                    self._awake[function] = None
+            may_rest = call_all and not self._awake
 
     async def _rest(self) -> None:
         self._rests_since_s = self._now_s()

@@ -185,10 +185,9 @@ async def _find_anywhere(cluster: Cluster, placement: Placement, key: bytes, dat
     found = _found(answers)
     if newest or cluster.cautious or not any(not answer.entry.deleted for _, answer in found if answer.entry):
         asked = {replica for replica, _ in answers}
-        old_copies = {replica for replica in cluster.replicas.values() if replica.old_copy}
-        if not degraded and asked.isdisjoint(old_copies):
-            asked |= old_copies  # quorum.read could do without them
-        found += await _ask_others(placement, version_only, asked, handoffs=newest or cluster.cautious or not found)
+        old_copies = degraded or any(replica.old_copy for replica in asked)  # else quorum.read could do without them
+        handoffs = newest or cluster.cautious or not found
+        found += await _ask_others(placement, version_only, asked, handoffs=handoffs, old_copies=old_copies)
     return choose(placement, key, found, degraded)
 
 
@@ -221,15 +220,19 @@ async def _small_data(version: Version, operation: GetObject) -> bytes | None:
 
 
 async def _ask_others(
-    placement: Placement, operation: GetObject, asked: set[Replica], *, handoffs: bool
+    placement: Placement, operation: GetObject, asked: set[Replica], *, handoffs: bool, old_copies: bool
 ) -> list[tuple[Replica, Found]]:
-    """The primaries that were not asked yet and as many handoffs as there are primaries."""
-    others = [replica for replica in placement.primaries if replica not in asked]
+    """The primaries that were not asked yet, then handoffs: together at most twice as many as there are primaries."""
+
+    def wanted(replica: Replica) -> bool:
+        return replica not in asked and (old_copies or not replica.old_copy)
+
+    others = list(filter(wanted, placement.primaries))
     if handoffs:
         for replica in placement.handoffs():
             if len(others) >= 2 * len(placement.primaries):
                 break
-            if replica not in asked:
+            if wanted(replica):
                 others.append(replica)
     gather = Gather(len(others) + 1)
     for replica in others:

@@ -129,6 +129,12 @@ class DigestTable:
         below = BUCKET_BITS - bits
         part = memoryview(self.words).cast("B")[prefix << below << 4 : (prefix + 1) << below << 4]
         length = len(part) >> fan_out_bits
+        if length == DIGEST_BYTES:  # every node asks for the buckets of the placement groups
+            words = array("Q", part.tobytes())
+            if byteorder == "little":
+                words.byteswap()
+            packed = words.tobytes()
+            return [packed[at : at + length] for at in range(0, len(packed), length)]
         return [_xor_all(part[at : at + length]) for at in range(0, len(part), length)]
 
 

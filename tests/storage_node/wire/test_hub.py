@@ -69,3 +69,19 @@ async def test_a_call_that_blocks_holds_up_no_other_and_outlasts_cancellation() 
     assert isinstance(results[0].error, ZeroDivisionError)
     assert [result.unwrap() for result in results[1:]] == [True]
     assert set(threading.enumerate()) <= before
+
+
+async def test_a_busy_caller_does_not_wake_the_others(autojump_clock: MockClock) -> None:
+    """They are still called once a second, also when the hub goes back to rest."""
+    hub = EpollHub()
+    resting: list[int] = []
+    busy: list[int] = []
+    async with trio.open_nursery() as nursery:
+        await nursery.start(hub.run)
+        hub.add_tick(lambda: resting.append(hub.ticks) or True)
+        hub.add_tick(lambda: busy.append(hub.ticks) or hub.ticks >= 50)
+        await trio.sleep(3.5)
+        assert busy[:50] == list(range(1, 51))
+        assert resting == [1, 21, 41, 51, 60]
+        nursery.cancel_scope.cancel()
+    hub.close()

@@ -72,6 +72,10 @@ def test_coarse_digests_are_the_xor_of_finer_ones(memory_path: Path) -> None:
             for i in range(0, 4096, 64)
         ]
         assert tuple(x.to_bytes(16, "big") for x in xored) == digests(device, space, 0, 0, 6)
+        assert (
+            digests(device, space, 8, 1, 8)
+            == device._parts.fresh_view().get_digests(GetDigests(space, 8, 1, 8)).digests
+        )
     before = digests(device, 1, 0, 0, 16)
     device.close()
     device = open_device(memory_path / "d")
