@@ -1,6 +1,6 @@
 """Replication's promises in figures: how long agreement takes to be seen, and what mending one difference costs.
 
-    python -m bench.replication [--objects 1000000] [--folder DIR] [--fill 20000]
+    python -m bench.replication [--objects 1000000] [--folder DIR] [--fill 20000] [--rows 200000]
 
 Makes three devices that hold the same objects (one is filled, the others are copies of it), serves them over Unix sockets
 from this process, and lets a replicator that has one of them on its machine compare all three:
@@ -8,7 +8,8 @@ from this process, and lets a replicator that has one of them on its machine com
 - a round in which everything agrees: seconds, bytes on the wire;
 - one object that one replica has in another version: seconds and bytes until all agree again, beside its own size;
 - an empty device in the place of one: objects a second until it is full (of `--fill` objects, on devices of their own);
-- a pass of the auditor, unthrottled, over the device on its machine: entries and bytes a second.
+- a pass of the auditor, unthrottled, over the device on its machine: entries and bytes a second;
+- one bucket of `--rows` names of 40 bytes: CPU time and index bytes for each row, and the repair of one missing row.
 
 One process does everything, the servers' work included, so times are upper bounds. Bytes are those of requests and answers
 as they are packed.
@@ -17,6 +18,7 @@ as they are packed.
 from __future__ import annotations
 
 import argparse
+import hashlib
 import shutil
 import tempfile
 import time
@@ -24,9 +26,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+import lmdb
 import structlog
 import trio
 
+from proxy.store.entry import row_payload
 from replicator.daemons.auditor import Auditor, AuditorSettings
 from replicator.daemons.replicator import Replicator, ReplicatorSettings
 from replicator.peers import Peers
@@ -38,7 +42,7 @@ from storage_node.server.server import StorageServer
 from storage_node.timestamp import Clock
 from storage_node.wire.client import DeviceClient
 from storage_node.wire.codec import pack
-from storage_node.wire.operations import PutObject
+from storage_node.wire.operations import PutCatalog, PutObject, PutRow, Space
 from storage_node.wire.sockets import listen
 
 KEY = b"k" * 32
@@ -91,10 +95,15 @@ def fill(ring: Ring, device: Device, count: int, timestamp: int) -> None:
     for start in range(0, count, BATCH):
         keys = [key_of(number) for number in range(start, min(start + BATCH, count))]
         device.apply([PutObject(ring.hash_key(key), key, timestamp, b"metadata", data) for key in keys])
-        while (work := device.next_work()) is not None:
-            while (progress := work.step()).value != "done":
-                if progress.value == "block":
-                    work.block()
+        keep_house(device)
+
+
+def keep_house(device: Device) -> None:
+    """Do the background work that is due."""
+    while (work := device.next_work()) is not None:
+        while (progress := work.step()).value != "done":
+            if progress.value == "block":
+                work.block()
 
 
 async def with_replicator(folder: Path, ring: Ring, local: Sequence[int], measure: Any) -> None:
@@ -205,11 +214,49 @@ async def auditing(folder: Path, ring: Ring, count: int, wire: Wire) -> None:
     await with_replicator(folder, ring, (0,), measure)
 
 
+async def bucket(folder: Path, ring: Ring, count: int, wire: Wire) -> None:
+    """The fifth figure. The names come in random order."""
+    key = b"/AUTH_bench/container"
+    hash_, payload = ring.hash_key(key), row_payload("0" * 32, "application/octet-stream", "")
+    timestamp = Clock(1, lambda: time.time_ns() // 1000 - 60_000_000).stamp()
+
+    def row(number: int) -> PutRow:
+        name = hashlib.sha256(b"%d" % number).hexdigest()[:40].encode()
+        return PutRow(Space.CONTAINER, hash_, name, timestamp, 0, False, 1, OBJECT_BYTES, payload)
+
+    async def measure(replicator: Replicator, devices: dict[str, Device]) -> None:
+        cpu_s = time.process_time()
+        for device in devices.values():
+            device.apply([PutCatalog(Space.CONTAINER, hash_, key, timestamp, {})])
+            for start in range(0, count, BATCH):
+                device.apply([row(number) for number in range(start, min(start + BATCH, count))])
+                keep_house(device)
+            device.checkpoint()
+        row_us = (time.process_time() - cpu_s) / len(devices) / count * 1e6
+        print(f"a bucket of {count:,} names: {row_us:.0f} us of CPU a row on each device")
+        await replicator.run_round()
+        for name in ("d0", "d1"):
+            devices[name].apply([row(count)])
+        wire.take()
+        cpu_s = time.process_time()
+        found = await replicator.run_round()
+        row_us = (time.process_time() - cpu_s) / count * 1e6
+        assert found.results[0].outcome.settled == 1
+        print(f"one row is missing: {row_us:.1f} us of CPU and {wire.take()[0] / count:.0f} bytes for each row it has")
+
+    await with_replicator(folder, ring, (0,), measure)
+    with lmdb.open(str(folder / "d1" / "index"), readonly=True, lock=False) as index:
+        pages = index.stat()
+    used_bytes = pages["psize"] * (pages["branch_pages"] + pages["leaf_pages"] + pages["overflow_pages"])
+    print(f"the index uses {used_bytes / count:.0f} bytes a row")
+
+
 def main() -> None:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--objects", type=int, default=1_000_000)
     parser.add_argument("--fill", type=int, default=20_000)
+    parser.add_argument("--rows", type=int, default=200_000)
     parser.add_argument(
         "--folder", type=Path, default=None, help="where to make the devices (default: a temporary one)"
     )
@@ -230,6 +277,9 @@ def main() -> None:
                     continue
                 trio.run(agreement, folder, ring, count, wire)
                 trio.run(auditing, folder, ring, count, wire)
+        if arguments.rows:
+            make(Path(name), ring, 0, ())
+            trio.run(bucket, Path(name), ring, arguments.rows, wire)
 
 
 if __name__ == "__main__":

@@ -56,8 +56,8 @@ class Client:
             size = workload.connections
             connections = [stack.enter_context(socket.create_connection(address, TIMEOUT_S)) for _ in range(size)]
             waves = [self._requests(workload.method, size) for _ in range(1 + wave_count)]
-            _send_waves(connections, waves[:1])
-            yield lambda: _send_waves(connections, waves[1:])
+            send_waves(connections, waves[:1])
+            yield lambda: send_waves(connections, waves[1:])
 
     def _requests(self, method: str, request_count: int) -> list[bytes]:
         head, bodies = dialect_of(self.system, "s3").head, self._bodies
@@ -67,7 +67,8 @@ class Client:
         return [head("PUT", BUCKET, object_name(n), body_bytes=bodies.size_bytes) + bodies.body(n) for n in numbers]
 
 
-def _send_waves(connections: Sequence[socket.socket], waves: Sequence[Sequence[bytes]]) -> None:
+def send_waves(connections: Sequence[socket.socket], waves: Sequence[Sequence[bytes]]) -> None:
+    """Send a request on each connection and read the answers, wave by wave. Raises WrongAnswerError."""
     for wave in waves:
         for connection, request in zip(connections, wave, strict=True):
             connection.sendall(request)
@@ -75,6 +76,6 @@ def _send_waves(connections: Sequence[socket.socket], waves: Sequence[Sequence[b
             with HTTPResponse(connection) as answer:
                 answer.begin()
                 body = answer.read()
-                if answer.status != 200:
+                if answer.status not in (200, 204):
                     raise WrongAnswerError(f"{answer.status} {body[:200]!r}")
     wait_s(SETTLE_S)

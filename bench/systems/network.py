@@ -16,11 +16,19 @@ from ringstead.errors import ServiceFailed
 from ringstead.one_machine.hosts.entering import thread_inside
 from ringstead.one_machine.hosts.namespaces import Namespaces
 
-ADDRESSES: Final = tuple(f"192.0.2.{number}" for number in range(10, 14))
+
+def machine_addresses(machine_count: int) -> tuple[str, ...]:
+    """The addresses of so many machines."""
+    return tuple(f"192.0.2.{10 + number}" for number in range(machine_count))
+
+
+ADDRESSES: Final = machine_addresses(4)
 
 
 class Networked(System):
-    """A system that runs on four machines."""
+    """A system that runs on several machines."""
+
+    addresses: tuple[str, ...] = ADDRESSES
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
@@ -29,12 +37,12 @@ class Networked(System):
     def make_machines(self) -> None:
         """Raises NotInstalled where this user cannot make namespaces."""
         try:
-            self._machines.extend(Namespaces(self.folder / "namespaces.log") for _ in ADDRESSES)
+            self._machines.extend(Namespaces(self.folder / "namespaces.log") for _ in self.addresses)
             first, *others = self._machines
             first.ip("link add eth0 type bridge")
             for number, machine in enumerate(others):
                 first.ip(f"link add p{number} master eth0 up type veth peer name eth0 netns {machine.pid}")
-            for address, machine in zip(ADDRESSES, self._machines, strict=True):
+            for address, machine in zip(self.addresses, self._machines, strict=True):
                 machine.ip(f"addr add {address}/24 dev eth0", "link set eth0 up", "link set lo up")
         except (ServiceFailed, OSError) as error:
             raise NotInstalled(f"it needs root and iproute2: {error}") from error

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.systems.base import System, SystemFailed
-from bench.systems.network import ADDRESSES, Networked
+from bench.systems.network import Networked
 from bench.systems.ringstead import Ringstead
 from bench.systems.usage import tree_of
 
@@ -26,6 +26,9 @@ class RingsteadNodes(Networked, Ringstead):
     """A cluster of `ringstead node`."""
 
     name = "ringstead-nodes"
+    disk_count = 1
+    """Of each node. The nodes are dealt out to three zones."""
+    asked_worker_count = 2
 
     # Ringstead's versions of these work only on a cluster of `ringstead up`.
     kill_node = System.kill_node
@@ -39,7 +42,7 @@ class RingsteadNodes(Networked, Ringstead):
         self.data = self.folder / f"node{FIRST}" / "state"
         self._add(FIRST, "init", "--no-controller", *_QUICK_MOVE)
         self._credentials()
-        for machine in range(FIRST + 1, len(ADDRESSES)):
+        for machine in range(FIRST + 1, len(self.addresses)):
             self._add(machine, "join", self._token())
         self._node(FIRST, "apply", "--yes", "--wait")
         self._add(ASKED, "join", self._token())
@@ -48,22 +51,37 @@ class RingsteadNodes(Networked, Ringstead):
 
     def check(self) -> None:
         """The asked proxies have no file of any disk open."""
-        others = tuple(str(self.folder.resolve() / f"node{machine}") for machine in range(FIRST, len(ADDRESSES)))
+        others = tuple(f"{self.folder.resolve()}/node{machine}/" for machine in range(FIRST, len(self.addresses)))
         own_disk = str(self.folder.resolve() / f"node{ASKED}" / "disk")
-        services = self.services()
-        proxies = [pid for pid in tree_of([self._processes[-1].pid]) if services.get(pid) == "proxy"]
+        proxies = self.asked_proxies()
         if not proxies:
             raise SystemFailed(f"{self.name}: the asked node runs no proxy")
         for pid in proxies:
             if local := [path for path in open_files(pid) if path.startswith((own_disk, *others))]:
                 raise SystemFailed(f"{self.name}: the asked proxy reads {local[0]} directly")
 
+    def asked_proxies(self) -> list[int]:
+        """The pids of the proxies that serve the client."""
+        services = self.services()
+        return [pid for pid in tree_of([self._processes[-1].pid]) if services.get(pid) == "proxy"]
+
+    def data_nodes(self) -> list[list[int]]:
+        """The pids of each node that holds data."""
+        return [tree_of([process.pid]) for process in self._processes[:-1]]
+
+    def on_first_node(self, *words: str) -> None:
+        """Run `ringstead WORDS` there. Raises SystemFailed."""
+        with self.entered(FIRST):
+            self._run(words, self._variables(FIRST))
+
     def _add(self, machine: int, *words: str) -> None:
-        disk = self.folder / f"node{machine}" / "disk"
-        disk.mkdir(parents=True)
-        place = ("--address", ADDRESSES[machine], "--zone", f"z{machine + 1}", "--port", str(self.port))
-        options = ("--api-port", "8081", "--workers", "2" if machine == ASKED else "1", "--allow-folders", "--no-start")
-        self._node(machine, *words, *place, *options, str(disk))
+        disks = [self.folder / f"node{machine}" / f"disk{number or ''}" for number in range(self.disk_count)]
+        for disk in disks:
+            disk.mkdir(parents=True)
+        zone, worker_count = (1, self.asked_worker_count) if machine == ASKED else (2 + (machine - FIRST) % 3, 1)
+        place = ("--address", self.addresses[machine], "--zone", f"z{zone}", "--port", str(self.port))
+        options = ("--api-port", "8081", "--workers", str(worker_count), "--allow-folders", "--no-start")
+        self._node(machine, *words, *place, *options, *map(str, disks))
         with self.entered(machine):
             self.spawn([sys.executable, "-m", "ringstead", "node", "run"], f"node{machine}", self._variables(machine))
             self.wait_http("/healthcheck")

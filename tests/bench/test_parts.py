@@ -40,11 +40,12 @@ def test_the_wire(tmp_path: Path, device: bool) -> None:
 @pytest.mark.slow
 def test_replication(tmp_path: Path) -> None:
     """Agreement, mending, auditing and filling of a small cluster."""
-    text = run("bench.replication", "--objects", "300", "--fill", "100", "--folder", str(tmp_path))
+    text = run("bench.replication", "--objects", "300", "--fill", "100", "--rows", "50", "--folder", str(tmp_path))
     assert "300 objects, 3 devices agree" in text
     assert "mended on 2 devices" in text
     assert "the auditor's pass over 300 entries" in text
     assert "an empty device is given 100 objects" in text
+    assert "one row is missing" in text
 
 
 @pytest.mark.slow

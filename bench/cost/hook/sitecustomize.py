@@ -2,7 +2,8 @@
 
 SIGUSR1 starts counting from zero, and SIGUSR2 stops it. The process confirms each by writing its counts to
 $BENCH_CALLS/PID. Python 3.11 cannot attach a profiler to another thread, so each thread gets one when it starts. Later
-versions have one profiler for all threads.
+versions have one profiler for all threads. With $BENCH_MAIN_THREAD other threads are left alone, so the hook costs nothing
+while it does not count.
 
 The service may belong to another checkout, so this file imports nothing from `bench`.
 """
@@ -54,5 +55,5 @@ def _write(totals: dict[str, int]) -> None:
 if "BENCH_CALLS" in os.environ:
     signal.signal(signal.SIGUSR1, _start)
     signal.signal(signal.SIGUSR2, _stop)
-    if sys.version_info < (3, 12):
+    if sys.version_info < (3, 12) and "BENCH_MAIN_THREAD" not in os.environ:
         threading.setprofile(_count_thread)
