@@ -2,9 +2,9 @@
 
     python -m bench.scale [--nodes 3 6 12] [--only PUT] [--checkout CHECKOUT] [--top 20]
 
-Each node is a network namespace with two disks, and the nodes form three zones. The client asks one more node, which holds no
-data, so every message crosses the network with TLS. A *message* is an operation that is sent to a device, or a transfer. A
-*send* is a system call that writes to a socket, and carries any number of messages or answers.
+Each node is a network namespace with two disks, and the nodes form three zones. The client asks one more node, which holds
+no data, so every message crosses the network with TLS. A *message* is an operation that is sent to a device, or a transfer.
+A *send* is a system call that writes to a socket, and carries any number of messages or answers.
 
 A request's cost is that of the asked proxy and of all storage processes, less what they use in the same time when idle.
 Requests share sends and syncs, and more devices leave each fewer to share them with. So each case runs with one connection,
@@ -168,7 +168,7 @@ class Run:
         try:
             return self._one_pass(meter, case, size)
         except WrongAnswerError as error:
-            say(f"repeating a pass: {error}")
+            say(f"repeating a pass; for ten minutes reads will also ask handoffs, and cost more: {error}")
             wait_s(SETTLE_S)
             return self._one_pass(meter, case, size)
 
