@@ -87,6 +87,7 @@ from proxy.store.bucket_settings.cors import CACHEABLE, vary_by_origin
 from proxy.store.model import NotModified, StoreError
 from proxy.store.store import ObjectStore
 from storage_node.timestamp import wall_clock_us
+from storage_node.wire.shares import PROJECT
 
 _NO_PARAMETERS: Mapping[str, str] = {}
 _ABOUT_NAMES = ("CreateBucket", "DeleteBucket")
@@ -268,6 +269,7 @@ class S3App:
                 return await answer_query(self._store, self._access, call)
             await admit_import(self._store, self._access, call)
         request.account = call.account
+        PROJECT.set(call.account)
         if REPLICA_HEADER in headers:
             return await self._replicas.receive(call, run)
         if request.in_cohort and operation != "PutObject":  # which has more to do before it calls the store

@@ -67,6 +67,7 @@ from proxy.swift.unsupported import refuse_unsupported
 from proxy.swift.versions.objects import choose_version, with_versions
 from proxy.swift.web import etags, forms, static
 from proxy.version import installed_version
+from storage_node.wire.shares import PROJECT
 
 Operation = Callable[[Service, Call], Awaitable[Response]]
 
@@ -259,6 +260,7 @@ async def perform(service: Service, call: Call) -> Response:
     if operation in _AS_IN_S3 and has_policies(user, call.settings):
         await _check_sides(service, call, _AS_IN_S3[operation])
     call.request.account = account
+    PROJECT.set(account)
     if names_version or (name and (call.settings.versioning or call.settings.archive is not None)):
         operation = partial(with_versions, operation)
     if b"x-open-expired" in call.headers or (user is not None and user.is_reseller and user.account != account):

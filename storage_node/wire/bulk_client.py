@@ -9,8 +9,8 @@ anything to say: a live one has not.
 
 Transfers go at the pace of clients, who pause. Connections are few, and the server cuts off what does not move: so a read
 that nobody goes on with gives its connection back, and asks for the rest of that version when it is wanted; a write, which
-cannot be begun anew, sends an empty piece now and then. A transfer whose client is only slow keeps its connection, but is
-counted under a limit of its own once others would have to wait for it.
+cannot be begun anew, sends an empty piece now and then. A transfer whose client is only slow keeps its connection, but lets
+another begin beside it. Each project has its share of the connections (shares.py).
 
 Invariants: a transfer owns its connection alone; after `commit`, `abort`, `aclose`, a failure or a cancellation it owns
 none.
@@ -34,6 +34,7 @@ from storage_node.wire.frames import ANSWER_FRAME_BYTES_MAX, Buffer, FrameReader
 from storage_node.wire.handshake import HandshakeError, Purpose
 from storage_node.wire.operations import Found, ObjectEntry, Status, Written
 from storage_node.wire.settings import ClientSettings
+from storage_node.wire.shares import Place, Shares
 from storage_node.wire.transport import Transport, receive, send_all
 
 _RECEIVE_BYTES = 64 * 1024
@@ -53,7 +54,7 @@ class BulkFailed(Exception):
 class _BulkConnection:
     """An open bulk connection, between transfers or in one."""
 
-    __slots__ = ("idle_since_s", "next_id", "slow", "transport", "used", "version")
+    __slots__ = ("idle_since_s", "next_id", "place", "transport", "used", "version")
 
     def __init__(self, transport: Transport, version: int) -> None:
         self.transport = transport
@@ -63,8 +64,8 @@ class _BulkConnection:
         self.used = False
         """It has served a transfer before."""
         self.idle_since_s = 0.0
-        self.slow = False
-        """Its transfer counts towards `bulk_slow_max`, not `bulk_connections_max`."""
+        self.place: Place | None = None
+        """What its transfer holds of its project's share."""
 
     def begin(self) -> int:
         """The id of its next transfer."""
@@ -90,38 +91,43 @@ class BulkPool:
         self.peer = peer
         self.settings = settings
         self._idle: deque[_BulkConnection] = deque()
-        self._places = trio.Semaphore(settings.bulk_connections_max)
-        self._slow_count = 0
+        self.shares = Shares(settings.bulk_connections_max, settings.bulk_slow_max)
         self.transfers: dict[_Transfer, None] = {}
         """Those that have a connection. In order, so that a simulated run can be repeated."""
 
     def try_acquire(self) -> _BulkConnection | None:
         """A kept connection, if one is to be had without waiting."""
-        if not self._idle or not self._places.value or not self._idle[-1].alive:
+        if not self._idle or not self._idle[-1].alive or (place := self.shares.try_take()) is None:
             return None
-        self._places.acquire_nowait()
-        return self._idle.pop()
+        connection = self._idle.pop()
+        connection.place = place
+        return connection
 
     async def acquire(self, fresh: bool = False) -> _BulkConnection:
         """A connection of one's own; `fresh`: not one that was kept. Give it back by release() or discard().
 
-        Raises BulkFailed: UNREACHABLE, or BUSY when all are in use for long.
+        Raises BulkFailed: UNREACHABLE, or BUSY when the project's share is in use for long.
         """
         try:
             with trio.fail_after(self.settings.bulk_stall_s):
-                await self._places.acquire()
+                place = await self.shares.take()
         except trio.TooSlowError:
             raise BulkFailed(Status.BUSY, "too many transfers to this device") from None
         try:
-            while self._idle and not fresh:
-                connection = self._idle.pop()
-                if connection.alive:
-                    return connection
-                connection.transport.close()
-            return await self._connect()
+            connection = (None if fresh else self._take_idle()) or await self._connect()
         except BaseException:
-            self._places.release()
+            self.shares.give_back(place)
             raise
+        connection.place = place
+        return connection
+
+    def _take_idle(self) -> _BulkConnection | None:
+        while self._idle:
+            connection = self._idle.pop()
+            if connection.alive:
+                return connection
+            connection.transport.close()
+        return None
 
     async def _connect(self) -> _BulkConnection:
         try:
@@ -145,18 +151,9 @@ class BulkPool:
         self._vacate(connection)
 
     def _vacate(self, connection: _BulkConnection) -> None:
-        if connection.slow:
-            connection.slow = False
-            self._slow_count -= 1
-        else:
-            self._places.release()
-
-    def make_way(self, connection: _BulkConnection) -> None:
-        """If no place is free, give that of a slow transfer to the next one."""
-        if not connection.slow and not self._places.value and self._slow_count < self.settings.bulk_slow_max:
-            connection.slow = True
-            self._slow_count += 1
-            self._places.release()
+        place, connection.place = connection.place, None
+        assert place is not None
+        self.shares.give_back(place)
 
     def maintain_paused(self) -> None:
         """See to transfers that nobody goes on with. Called every moment."""
@@ -185,9 +182,9 @@ class _Transfer:
         """Nobody has gone on with it for so long."""
 
     def make_way(self) -> None:
-        """Its client is slow: see `BulkPool.make_way`."""
-        if self._connection is not None:
-            self._pool.make_way(self._connection)
+        """Its client is slow: see `Shares.make_way`."""
+        if self._connection is not None and self._connection.place is not None:
+            self._pool.shares.make_way(self._connection.place)
 
     def _use(self, connection: _BulkConnection) -> None:
         self._pool.transfers[self] = None

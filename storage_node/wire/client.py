@@ -109,6 +109,7 @@ from storage_node.wire.operations import (
 )
 from storage_node.wire.remembered import FIRST, Remembered, is_old_copy, is_replacement
 from storage_node.wire.settings import ClientSettings
+from storage_node.wire.shares import Shares
 from storage_node.wire.sockets import parse_address
 
 __all__ = ["BulkFailed", "BulkRead", "BulkWrite", "DeviceClient", "PutBlobHeader"]
@@ -396,6 +397,11 @@ class DeviceClient:
         return answer
 
     # --------------------------------------------------------------------------------------------------------- transfers
+
+    @property
+    def shares(self) -> Shares:
+        """The places of its transfers. Whoever opens transfers to several devices does so within `shares.queued`."""
+        return self._pool.shares
 
     def try_open_write(self) -> BulkWrite | None:
         """`open_write` on a connection that was kept; None if that would have to wait."""

@@ -62,7 +62,7 @@ class ClientSettings:
     suspect_s_max: float = 10.0
     """A suspected connection that stays silent is given up after this, and made anew."""
     bulk_connections_max: int = 16
-    """Transfers at once; more wait for one of these to end."""
+    """Transfers of one project at once; more wait for one of these to end."""
     bulk_idle_s: float = 10.0
     """How long a bulk connection is kept for the next transfer."""
     bulk_pause_s: float = 5.0
@@ -75,4 +75,5 @@ class ClientSettings:
     bulk_slow_s: float = 0.5
     """A transfer that has waited so long for its client is slow, and lets another begin beside it."""
     bulk_slow_max: int = 48
-    """Slow transfers in addition to `bulk_connections_max`. A write holds about 2 MiB of the server's memory."""
+    """Slow transfers of one project in addition to `bulk_connections_max`. All projects together get twice the sum of both.
+    A write holds about 2 MiB of the server's memory."""

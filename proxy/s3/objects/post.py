@@ -55,6 +55,7 @@ from proxy.s3.xml import CONTENT_TYPE, DECLARATION, MalformedDocument, element
 from proxy.store.bucket_names import BucketNames
 from proxy.store.model import ObjectInfo, PutObjectRequest
 from proxy.store.store import ObjectStore
+from storage_node.wire.shares import PROJECT
 
 _STATUSES = {"200": 200, "201": 201}
 _FILE_NAME = "${filename}"
@@ -112,6 +113,7 @@ class Posting:
         who = Who(None if user is ANONYMOUS else user, facts=facts)
         settings = await self._access.admit_operation(who, "PostObject", bucket, key)
         request.account = settings.account
+        PROJECT.set(settings.account)
         locks = lock_metadata(settings, headers, self._store.now_us)
         acl = await self._acls.of_object(user, settings, headers)
         storage = await requested_storage(self._store, settings, headers)

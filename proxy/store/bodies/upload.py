@@ -30,6 +30,7 @@ from storage_node.wire.bulk import Block, make_block
 from storage_node.wire.client import BulkFailed, PutBlobHeader
 from storage_node.wire.frames import Buffer
 from storage_node.wire.operations import SHORT_FRAGMENT_BYTES_MAX, Status, Written
+from storage_node.wire.shares import queued
 
 STRAGGLER_S: Final = 3.0
 """How long further devices are waited for once K have answered. The record's lock must outlast it."""
@@ -105,10 +106,11 @@ class FragmentUpload(Sender):
             else:
                 self._targets.append(Target(replica, kept, index))
         if unconnected:
-            async with trio.open_nursery() as nursery:
-                limit(nursery.cancel_scope)
-                for index, replica in unconnected:
-                    nursery.start_soon(open_one, index, replica, nursery.cancel_scope)
+            with queued(replica.client.shares for _, replica in unconnected):
+                async with trio.open_nursery() as nursery:
+                    limit(nursery.cancel_scope)
+                    for index, replica in unconnected:
+                        nursery.start_soon(open_one, index, replica, nursery.cancel_scope)
 
     def _devices(self) -> list[Device]:
         return [target.replica.device for target in self._targets]

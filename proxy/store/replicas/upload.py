@@ -21,6 +21,7 @@ from storage_node.wire.bulk import CHUNK_BYTES, Block, make_block
 from storage_node.wire.client import BulkFailed, PutBlobHeader
 from storage_node.wire.frames import Buffer
 from storage_node.wire.operations import Status, Written
+from storage_node.wire.shares import queued
 
 
 class Upload(Sender):
@@ -59,9 +60,10 @@ class Upload(Sender):
                 self._targets.append(Target(replica, kept))
         try:
             if unconnected:
-                async with trio.open_nursery() as nursery:
-                    for replica in unconnected:
-                        nursery.start_soon(open_one, replica)
+                with queued(replica.client.shares for replica in unconnected):
+                    async with trio.open_nursery() as nursery:
+                        for replica in unconnected:
+                            nursery.start_soon(open_one, replica)
             self._check()
         except BaseException:
             await self.abort()

@@ -30,6 +30,7 @@ from proxy.swift.errors import SwiftError, reason, response_to
 from proxy.swift.objects.tempurl import parse_signature
 from proxy.swift.paths import Target, check_lengths, check_utf8
 from proxy.swift.subrequests import subrequest
+from storage_node.wire.shares import PROJECT
 
 VALUE_BYTES_MAX: Final = 4096
 """The rest of a field is dropped."""
@@ -144,6 +145,7 @@ class _Form:
         target = Target(call.account, call.container, call.name + file_name)
         call.signed, call.by_form = SignedUrl(*target, container_only), True
         call.request.account = call.account
+        PROJECT.set(call.account)
         try:
             check_utf8(target.name)
             check_lengths(target.container, target.name, service.settings)

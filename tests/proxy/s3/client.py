@@ -139,9 +139,9 @@ class S3World:
 
 
 @asynccontextmanager
-async def s3_world(settings: S3Settings | None = None, devices: int = 1) -> AsyncIterator[S3World]:
+async def s3_world(settings: S3Settings | None = None, devices: int = 1, local: bool = True) -> AsyncIterator[S3World]:
     """A small cluster with the S3 dialect on it, two users, and the bucket `bucket` of the first."""
-    async with small_cluster(devices) as small:
+    async with small_cluster(devices, local=local) as small:
         identity = Identity(small.store, CLUSTER_KEY)
         app = S3App(
             small.store,

@@ -61,7 +61,7 @@ async def test_an_upload_waits_its_turn_while_all_devices_are_busy(monkeypatch):
             other.lend()
 
         async def make_room():
-            await until(lambda: any(client._pool._places.statistics().tasks_waiting for client in clients))
+            await until(lambda: any(client.shares.waiting_count for client in clients))
             monkeypatch.setattr(upload, "STRAGGLER_S", 30.0)
             for other in others:
                 await other.abort()
