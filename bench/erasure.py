@@ -1,6 +1,6 @@
-"""Erasure coding beside the peers: disk use, large uploads and downloads, a rebuild, and small objects.
+"""Erasure coding beside the peers: disk use, large uploads and downloads, and small objects.
 
-    python -m bench.erasure [--against CHECKOUT] [--floor PROGRAM] [--only disk,get,rebuild,put,small]
+    python -m bench.erasure [--against CHECKOUT] [--floor PROGRAM] [--only disk,get,put,small]
 
 Prints every figure, then each target with its verdict. Exits with 1 if one is missed. The method is in README.md.
 """
@@ -30,7 +30,7 @@ from bench.load import WrongAnswerError, send_each
 from bench.measure import Subject, container_of, say
 from bench.plan import object_name
 from bench.report import machine
-from bench.systems.base import NotInstalled, System, SystemFailed, wait_s
+from bench.systems.base import NotInstalled, System, SystemFailed
 from bench.systems.coded_ringstead import DATA_COUNT, WIDTH, CodedRingstead
 from bench.systems.minio import CodedMinio, Minio
 from bench.systems.ringstead import Ringstead
@@ -40,14 +40,13 @@ from bench.verify import ask
 from bench.workloads import MIB, SMALL, Names, Workload, in_s3, of_size
 
 OURS, REPLICATED, BEFORE, MINIO = CodedRingstead.name, Ringstead.name, "before", Minio.name
-PARTS: Final = ("disk", "get", "rebuild", "put", "small")
-"""In the order in which they run. The rebuild comes before the uploads, so that it has a known amount to do."""
+PARTS: Final = ("disk", "get", "put", "small")
+"""In the order in which they run."""
 PUT_1: Final = in_s3(of_size("PUT", "1 MiB", 8))
 PUT_64: Final = in_s3(of_size("PUT", "64 MiB", 2))
 GET_64: Final = in_s3(of_size("GET", "64 MiB", 2))
 LARGE_UPLOAD_COUNT: Final = 6
 """In one run of PUT 64 MiB."""
-REBUILD_S_MAX: Final = 180.0
 PLACING_TRIES_MAX: Final = 30
 SMALL_SHARE_MIN: Final = 0.95
 """What counts as no slower: two clusters of one version differ by as much."""
@@ -147,39 +146,6 @@ class Benchmark:
             degraded = self._measure(workload, [name for name in (OURS, MINIO) if name in self._subjects])
         self._findings.compare("GET 64 MiB, 4+2, two data fragments missing", degraded, OURS, MINIO, 0.5)
 
-    def rebuild(self) -> None:
-        """Wipe a device, and let clients work until it holds all its fragments again."""
-        ours, subject, device = self._ours, self._subjects[OURS], self._ours.devices[-1]
-        workloads = (self._read_stored, SMALL[0])
-        calm = [self._measure(workload, [OURS])[OURS] for workload in workloads]
-        lost, before = set(ours.fragments(device)), ours.rebuilder()
-        ours.wipe(device)
-        began_s = time.monotonic()
-
-        def rebuilt_count() -> int:
-            if time.monotonic() - began_s > REBUILD_S_MAX:
-                raise SystemFailed(f"{device} was not rebuilt within {REBUILD_S_MAX:.0f} s: {ours.rebuilder()}")
-            return len(lost.intersection(ours.fragments(device)))
-
-        while not rebuilt_count():
-            wait_s(0.1)
-        first_s = time.monotonic() - began_s
-        during: list[list[Sample]] = [[] for _ in workloads]
-        turn = 0
-        while True:
-            sample = _run(subject, workloads[turn], self._seconds)
-            if rebuilt_count() == len(lost):
-                break  # that run went on after the rebuild, so it is not counted
-            during[turn].append(sample)
-            turn = (turn + 1) % len(workloads)
-        lost_bytes = sum(fragment.size_bytes for fragment in lost)
-        times = (ours.rebuilder()["read_bytes"] - before["read_bytes"]) / lost_bytes / DATA_COUNT
-        last_s = time.monotonic() - began_s
-        case = f"rebuild of {lost_bytes / MIB:,.0f} MiB, from {first_s:.0f} to {last_s:.0f} s after the wipe"
-        self._findings.judge(case, f"read {times:.2f} K x the lost bytes", "at most 1.1 K x", reached=0 < times <= 1.1)
-        for workload, usual, runs in zip(workloads, calm, during, strict=True):
-            self._judge_clients(workload, usual, runs)
-
     def put(self) -> None:
         """Large uploads, and the floor of their processor time in the same rounds."""
         samples = self._measure(PUT_1, self._large)
@@ -262,15 +228,6 @@ class Benchmark:
         ]
         return bool(held) and max(held, key=lambda one: one.timestamp).number < DATA_COUNT
 
-    def _judge_clients(self, workload: Workload, usual: list[Sample], runs: list[Sample]) -> None:
-        case, target = f"{workload.title} during the rebuild", "at least 70 %"
-        if not runs:
-            self._findings.judge(case, "not measured: the rebuild ended first; raise --objects", target, reached=False)
-            return
-        self._findings.note(case, workload.size_bytes, {OURS: runs})
-        share = median(run.rate for run in runs) / median(run.rate for run in usual)
-        self._findings.judge(case, f"{share * 100:.0f} % of before, in {len(runs)} runs", target, reached=share >= 0.7)
-
     def _judge_coded(self) -> None:
         """A busy cluster may store an upload replicated, which would be another measurement."""
         counts = Counter(
@@ -346,7 +303,7 @@ def _arguments() -> argparse.Namespace:
         "--floor", type=Path, metavar="PROGRAM", help="a Python program that measures the least CPU time"
     )
     parser.add_argument("--only", default=",".join(PARTS), metavar="PARTS", help="which, with commas")
-    parser.add_argument("--objects", type=int, default=1024, help="of 1 MiB, for disk use and the rebuild")
+    parser.add_argument("--objects", type=int, default=1024, help="of 1 MiB, for disk use")
     parser.add_argument("--seconds", type=int, default=2, help="of each timed run")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--folder", type=Path, help="where the systems keep their data (the disk that is measured)")

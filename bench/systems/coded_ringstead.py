@@ -5,18 +5,13 @@ It reads the devices' directories to see which fragments they hold, so that a be
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from bench.systems.base import SystemFailed
 from bench.systems.ringstead import Ringstead
-from ringstead.processes.control import ask, control_path
-from storage_node.device.device import Device
-from storage_node.device.reads.reader import LocalReader
-from storage_node.wire.operations import LIST_ROWS_MAX, FoundEntries, ListEntries, ObjectEntry, Space, Status
+from storage_node.wire.operations import Space
 
 DATA_COUNT: Final = 4
 WIDTH: Final = 6
@@ -42,7 +37,6 @@ class CodedRingstead(Ringstead):
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder, "--zones", "3", "--devices-per-zone", "2", "--workers", "2")
-        self.devices_dir = self.data / "devices"
 
     def start(self) -> None:
         """See System."""
@@ -52,27 +46,10 @@ class CodedRingstead(Ringstead):
             self._ask("wait", within_s=55.0)
             self.command("storage-policy", "create", "coded", "--ec", "4+2", "--default")
 
-    @property
-    def devices(self) -> list[str]:
-        """Their names. The first two are one zone."""
-        return sorted(path.name for path in self.devices_dir.iterdir())
-
     def fragments(self, device: str) -> list[StoredFragment]:
         """All that a device holds; none while it can't be read."""
-        found, start = [], b""
-        with closing(LocalReader(self.devices_dir / device)) as reader:
-            while True:
-                page = reader.read(ListEntries(Space.FRAGMENT, start, None, LIST_ROWS_MAX))
-                if not isinstance(page, FoundEntries) or page.status != Status.FOUND:
-                    return []
-                found += [
-                    StoredFragment(key, entry.timestamp, hash_[-1], entry.size_bytes)
-                    for hash_, key, entry in page.entries
-                    if isinstance(entry, ObjectEntry) and hash_ != start
-                ]
-                if not page.truncated:
-                    return found
-                start = page.entries[-1].hash
+        entries = self.entries(device, Space.FRAGMENT)
+        return [StoredFragment(key, entry.timestamp, hash_[-1], entry.size_bytes) for hash_, key, entry in entries]
 
     @contextmanager
     def without(self, devices: Sequence[str]) -> Iterator[None]:
@@ -87,22 +64,3 @@ class CodedRingstead(Ringstead):
                 (self.folder / device).rename(self.devices_dir / device)
                 self._ask("release", name=self._process_of(device))
             self._ask("wait", within_s=55.0)
-
-    def wipe(self, device: str) -> None:
-        """Replace a device's disk by an empty one."""
-        self._ask("hold", name=self._process_of(device), signal="SIGKILL")
-        shutil.rmtree(self.devices_dir / device)
-        Device.create(self.devices_dir / device, device, replacement=True)
-        self._ask("release", name=self._process_of(device))
-        self._ask("wait", within_s=55.0)
-
-    def rebuilder(self) -> dict[str, Any]:
-        """The statistics of that daemon."""
-        daemons = ask(control_path(self.data / "run", "daemons"), "status", timeout_s=60.0)["daemons"]
-        return dict(daemons["rebuilder"]["statistics"])
-
-    def _process_of(self, device: str) -> str:
-        for service in self._ask("status")["services"]:
-            if service["kind"] == "storage" and str(service["name"]).endswith(device):
-                return str(service["name"])
-        raise SystemFailed(f"{self.name}: no process serves {device}")

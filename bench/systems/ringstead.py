@@ -5,18 +5,22 @@ from __future__ import annotations
 import argparse
 import os
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 from bench.systems.base import POLL_S, READY_TIMEOUT_S, S3Access, System, SystemFailed, swift_token, wait_s
 from bench.systems.certificate import issue
 from bench.systems.usage import tree_of
 from ringstead.processes.control import ask, control_path
+from storage_node.device.device import Device
+from storage_node.device.reads.reader import LocalReader
+from storage_node.wire.operations import LIST_ROWS_MAX, FoundEntries, ListEntries, ObjectEntry, Space, Status
 
 
 def checkout_path(text: str) -> Path:
@@ -38,6 +42,7 @@ class Ringstead(System):
     def __init__(self, folder: Path, *options: str) -> None:
         super().__init__(folder)
         self.data = folder / "data"
+        self.devices_dir = self.data / "devices"
         self.options = options or ("--devices-per-zone", "1", "--workers", "2")
 
     @property
@@ -107,6 +112,54 @@ class Ringstead(System):
         self._ask("release", name=self._storage_name())
         self._ask("wait", within_s=55.0)
 
+    @property
+    def devices(self) -> list[str]:
+        """Their names, zone by zone."""
+        return sorted(path.name for path in self.devices_dir.iterdir())
+
+    def entries(self, device: str, space: Space) -> list[tuple[bytes, bytes, ObjectEntry]]:
+        """Hash, key and entry of all objects or fragments of a device; none while it can't be read."""
+        found: list[tuple[bytes, bytes, ObjectEntry]] = []
+        start = b""
+        with closing(LocalReader(self.devices_dir / device)) as reader:
+            while True:
+                page = reader.read(ListEntries(space, start, None, LIST_ROWS_MAX))
+                if not isinstance(page, FoundEntries) or page.status != Status.FOUND:
+                    return []
+                found += [
+                    (hash_, key, entry)
+                    for hash_, key, entry in page.entries
+                    if isinstance(entry, ObjectEntry) and hash_ != start
+                ]
+                if not page.truncated:
+                    return found
+                start = page.entries[-1].hash
+
+    def wipe(self, device: str) -> None:
+        """Replace a device's disk by an empty one."""
+        self._ask("hold", name=self._process_of(device), signal="SIGKILL")
+        shutil.rmtree(self.devices_dir / device)
+        Device.create(self.devices_dir / device, device, replacement=True)
+        self._ask("release", name=self._process_of(device))
+        self._ask("wait", within_s=55.0)
+
+    @contextmanager
+    def repair_paused(self) -> Iterator[None]:
+        """Within the block nothing is copied or rebuilt."""
+        daemons = control_path(self.data / "run", "daemons")
+        for name in ("replicator", "rebuilder"):
+            ask(daemons, "pause", timeout_s=60.0, daemon=name)
+        try:
+            yield
+        finally:
+            for name in ("replicator", "rebuilder"):
+                ask(daemons, "resume", timeout_s=60.0, daemon=name)
+
+    def repaired_bytes(self) -> int:
+        """What the replicator and the rebuilder have written."""
+        daemons = ask(control_path(self.data / "run", "daemons"), "status", timeout_s=60.0)["daemons"]
+        return int(daemons["replicator"]["statistics"]["bytes"] + daemons["rebuilder"]["statistics"]["written_bytes"])
+
     def begin_rebalance(self) -> None:
         """A fourth zone joins; data moves as fast as the daemons' rates allow."""
         self.command("rebalance", "grow", "--zones", "4")
@@ -131,6 +184,12 @@ class Ringstead(System):
         self.stop()
         write_rows(self.data, self.swift.account_path.rpartition("/")[2], container, count)
         self.start()
+
+    def _process_of(self, device: str) -> str:
+        for service in self._ask("status")["services"]:
+            if service["kind"] == "storage" and str(service["name"]).endswith(device):
+                return str(service["name"])
+        raise SystemFailed(f"{self.name}: no process serves {device}")
 
     def _storage_name(self) -> str:
         services = self._ask("status")["services"]
