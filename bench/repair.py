@@ -143,9 +143,8 @@ class MinioDisk:
         self.size_bytes = sum(size_bytes for _, size_bytes in self._held)
 
     def wipe(self) -> None:
-        gone = self.path.rename(self.path.with_name("gone"))
+        self.path.rename(self.path.with_name("gone"))  # deleting would take long enough for healing to begin
         self.path.mkdir(exist_ok=True)
-        shutil.rmtree(gone)
 
     def count(self) -> int:
         """The objects on it."""

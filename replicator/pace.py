@@ -12,6 +12,7 @@ The arithmetic (`Bucket`) is pure and gets its time from the caller; `Pace` adds
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 
 import trio
@@ -98,3 +99,25 @@ class Pace(Pausable):
         else:
             await trio.lowlevel.checkpoint()
         await self.hold()
+
+
+class Speedometer:
+    """How fast a counter has grown lately. It has to be shown the counter as that grows."""
+
+    WINDOW_S = 20.0
+
+    def __init__(self) -> None:
+        self._samples: deque[tuple[float, float]] = deque()
+
+    def note(self, count: float, now_s: float) -> None:
+        """The counter has this value now."""
+        samples = self._samples
+        if not samples or now_s >= samples[-1][0] + 1:
+            samples.append((now_s, count))
+        while samples[0][0] < now_s - self.WINDOW_S:
+            samples.popleft()
+
+    def rate_per_s(self, count: float, now_s: float) -> float:
+        """Over the last WINDOW_S, or since it began to grow. 0 in the first second, and if it stands still."""
+        since_s, before = next((one for one in self._samples if one[0] >= now_s - self.WINDOW_S), (now_s, count))
+        return (count - before) / (now_s - since_s) if now_s >= since_s + 1 else 0.0

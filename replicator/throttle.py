@@ -11,7 +11,7 @@ while both have tokens.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 import trio
 
@@ -26,8 +26,11 @@ class Throttle(Pausable):
         bytes_per_s: float,
         device_bytes_per_s: float,
         monotonic: Callable[[], float] = trio.current_time,
+        shared: Callable[[int, int], Awaitable[None]] | None = None,
     ) -> None:
+        """`shared` is awaited by each `take`: a limit that holds for several throttles together."""
         super().__init__()
+        self._shared = shared
         self._monotonic = monotonic
         self._bytes_per_s = bytes_per_s
         self._device_bytes_per_s = device_bytes_per_s
@@ -91,3 +94,5 @@ class Throttle(Pausable):
             with trio.move_on_after(wait_s):
                 await self._changed.wait()
             await self._running.wait()
+        if self._shared is not None:
+            await self._shared(device, size_bytes)

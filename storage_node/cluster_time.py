@@ -73,6 +73,10 @@ class LocalTime:
         """The best guess of the time, in microseconds since 1970."""
         return self._wall_us()
 
+    def shared_us(self) -> int:
+        """The time that all machines agree on as closely as possible, for doing things in step."""
+        return self._wall_us()
+
     def reached_us(self) -> int:
         """The time by which data may be deleted, in microseconds since 1970. 0 if it is not known."""
         return self._wall_us()
@@ -108,6 +112,10 @@ class MajorityTime(LocalTime):
             return own_us
         cluster_us = self.monotonic_us() + self._offset_us
         return own_us if -TOLERANCE_US <= own_us - cluster_us <= TOLERANCE_US else cluster_us
+
+    def shared_us(self) -> int:
+        """The cluster's time, even if this machine's clock is within the tolerance."""
+        return self._wall_us() if self._offset_us is None else self.monotonic_us() + self._offset_us
 
     def reached_us(self) -> int:
         """The latest time that the clocks of more than half of the machines have passed. 0 if too few answer."""

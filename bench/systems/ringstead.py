@@ -148,12 +148,12 @@ class Ringstead(System):
         """Within the block nothing is copied or rebuilt."""
         daemons = control_path(self.data / "run", "daemons")
         for name in ("replicator", "rebuilder"):
-            ask(daemons, "pause", timeout_s=60.0, daemon=name)
+            ask(daemons, "change", timeout_s=60.0, name=name, paused=True)
         try:
             yield
         finally:
             for name in ("replicator", "rebuilder"):
-                ask(daemons, "resume", timeout_s=60.0, daemon=name)
+                ask(daemons, "change", timeout_s=60.0, name=name, paused=False)
 
     def repaired_bytes(self) -> int:
         """What the replicator and the rebuilder have written."""

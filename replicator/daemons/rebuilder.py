@@ -9,7 +9,8 @@ report: counts, and the least redundancy among the bodies that it can help. Then
 redundancy of any report. A group is listed again only when its digests or the devices have changed. Other nodes take over a
 group whose digests stay wrong in the same way.
 
-The pace is a share of the time as well as a rate, because small fragments cost processor time and hardly any bytes.
+Several groups are visited at once, and several bodies of each, so that disks and network never wait for each other. Only
+groups with the same least redundancy are. The pace is the node's (replicator/budget.py).
 
 Rejected: a queue of bodies, which needs memory for each, or a new scan of everything whenever it runs empty.
 
@@ -18,17 +19,18 @@ Invariants: memory grows with the number of groups, not of bodies; only a group'
 
 from __future__ import annotations
 
-import heapq
 import math
 import random
+from collections import Counter
 from collections.abc import Callable, Hashable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, Protocol
 
 import trio
 
+from replicator.budget import RepairBudget
 from replicator.daemons.daemon import Daemon, Rate
-from replicator.pace import Pace, Pausable
+from replicator.pace import Pace, Pausable, Speedometer
 from replicator.peers import Peers
 from replicator.retries import backoff_s
 from replicator.throttle import Throttle
@@ -41,9 +43,8 @@ CHANGE_POLL_S: Final = 0.5
 ORDERS_POLL_S: Final = 1.0
 """How often to look for pauses, rates and devices that are full."""
 REPAIR_S: Final = 10.0
-"""After repairing for so long a round ends with its present group, and the next begins at once."""
-STEP_S_MAX: Final = 1.0
-"""A step that took longer has waited for a device, which is no reason to rest."""
+"""After repairing for so long a round ends with its present groups, and the next begins at once."""
+GROUPS_AT_ONCE: Final = 8
 RANK_MAX: Final = 3
 RETRY_FIRST_S: Final = 2.0
 RETRY_MAX_S: Final = 600.0
@@ -66,8 +67,8 @@ class RebuilderSettings:
     bytes_per_s: float = 256.0 * MIB
     """Written to all devices together."""
     device_bytes_per_s: float = 128.0 * MIB
-    work_s_per_s: float = 0.3
-    """The share of the time in which it works. Even if it took the whole machine then, clients would keep the rest."""
+    work_s_per_s: float = 1.0
+    """The share of the time in which it works at most. It gets less while clients need the cluster."""
 
 
 class RebuilderStatistics(NamedTuple):
@@ -101,6 +102,14 @@ class RebuilderStatistics(NamedTuple):
     device_bytes_per_s: float
     work_s_per_s: float
     paused: bool
+    left_bytes: int = 0
+    """What it can write now. Fragments that wait for a device, or that can't be derived, do not count."""
+    repair_bytes_per_s: float = 0.0
+    """What it has written lately; 0 while nothing is left."""
+    left_s: float = 0.0
+    """How long `left_bytes` take at that rate; 0 if that is not known."""
+    time_share: float = 1.0
+    """The part of the time that clients left when it last worked."""
 
 
 class Comparison(Protocol):
@@ -127,6 +136,7 @@ class GroupReport(Protocol):
     critical: int
     unreadable: int
     misplaced: int
+    left_bytes: int
     redundancy: int | None
     """The least among the bodies that can be helped and were not tried; None if there is none."""
     moving: bool
@@ -158,42 +168,47 @@ class PlacementGroups(Protocol):
 class Work:
     """The pace of a rebuilder, and the count of what it has done."""
 
-    def __init__(self, settings: RebuilderSettings) -> None:
-        self.throttle = Throttle(settings.bytes_per_s, settings.device_bytes_per_s)
+    def __init__(self, settings: RebuilderSettings, budget: RepairBudget | None = None) -> None:
+        self._budget = budget
+        self.throttle = Throttle(settings.bytes_per_s, settings.device_bytes_per_s, shared=budget and budget.take)
         self.time = Pace(settings.work_s_per_s)
+        """Only its rate is used: the operator's limit on the share of the time."""
         self.pause = Pausable()
         """It takes effect between two bodies, so that no transfer is left open and counting goes on."""
         self.changed = trio.Event()
         """Devices or rings have changed since the round began."""
         self.rebuilt = self.moved = self.read_bytes = self.written_bytes = 0
-        self._since_s = math.inf
+        self.speed = Speedometer()
+        self.unreported_bytes: Counter[int] = Counter()
+        """By group: what the visit under way has written."""
 
     def begin(self) -> None:
         """Called when a round begins."""
-        self.changed, self._since_s = trio.Event(), trio.current_time()
+        self.changed = trio.Event()
 
     async def step(self) -> bool:
-        """Rest for the work since the last step. False: repair nothing more in this round."""
-        await self.time.take(min(max(0.0, trio.current_time() - self._since_s), STEP_S_MAX))
-        self._since_s = trio.current_time()
+        """Wait for repair's turn. False: repair nothing more in this round."""
+        if self._budget is not None:
+            await self._budget.wait_turn(self.time.rate_per_s)
         return not self.changed.is_set() and not self.pause.paused
 
     async def after_read(self, size_bytes: int) -> None:
         """Called after `size_bytes` were read."""
         self.read_bytes += size_bytes
+        await trio.lowlevel.checkpoint()
         await self.step()
 
     async def before_write(self, device: int, size_bytes: int) -> None:
         """Wait until so many bytes may go to that device."""
-        began_s = trio.current_time()
         await self.throttle.take(device, size_bytes)
-        self._since_s += trio.current_time() - began_s
+        self.speed.note(self.written_bytes, trio.current_time())
         self.written_bytes += size_bytes
 
-    def note_repair(self, rebuilt_count: int, moved_count: int) -> None:
+    def note_repair(self, group: int, rebuilt_count: int, moved_count: int, fragment_bytes: int) -> None:
         """So many fragments of a body were written."""
         self.rebuilt += rebuilt_count
         self.moved += moved_count
+        self.unreported_bytes[group] += (rebuilt_count + moved_count) * fragment_bytes
 
 
 @dataclass
@@ -225,11 +240,12 @@ class Rebuilder:
         *,
         move_orders: Callable[[], MoveOrders] = MoveOrders,
         shuffle: Callable[[list[Any]], None] = random.shuffle,
+        budget: RepairBudget | None = None,
     ) -> None:
         self._peers, self._groups = peers, groups
         self.settings = settings
-        self._move_orders, self._shuffle = move_orders, shuffle
-        self._work = Work(settings)
+        self._shuffle, self._budget = shuffle, budget or RepairBudget(peers, move_orders)
+        self._work = Work(settings, self._budget)
         self._open: dict[int, _Group] = {}
         self._view: Hashable = None
         self._passes = self._open_max = 0
@@ -242,6 +258,12 @@ class Rebuilder:
         now_s, work = trio.current_time(), self._work
         led = [group for group in self._open.values() if not group.rank]
         reports = [group.report for group in led if group.report is not None]
+        left_bytes = sum(
+            max(0, group.report.left_bytes - work.unreported_bytes[number])
+            for number, group in self._open.items()
+            if group.report is not None and not group.rank
+        )
+        speed = work.speed.rate_per_s(work.written_bytes, now_s) if left_bytes and not work.pause.paused else 0.0
         return RebuilderStatistics(
             backlog=sum(report.bodies for report in reports),
             oldest_s=now_s - min([now_s, *(group.backlog_since_s for group in led)]),
@@ -260,6 +282,10 @@ class Rebuilder:
             device_bytes_per_s=work.throttle.device_bytes_per_s,
             work_s_per_s=work.time.rate_per_s,
             paused=work.pause.paused,
+            left_bytes=left_bytes,
+            repair_bytes_per_s=speed,
+            left_s=left_bytes / speed if speed else 0.0,
+            time_share=self._budget.share,
         )
 
     def daemon(self) -> Daemon:
@@ -287,7 +313,7 @@ class Rebuilder:
                     lambda: throttle.device_bytes_per_s,
                     lambda value: throttle.set_rates(device_bytes_per_s=value),
                 ),
-                Rate.of(self._work.time, "work_s_per_s", "The fraction of time that it works; 1 means no pauses."),
+                Rate.of(self._work.time, "work_s_per_s", "The fraction of time that it works at most."),
             ),
         )
 
@@ -312,20 +338,11 @@ class Rebuilder:
         """End the round and begin the next when devices, rings or pauses change."""
         before: Hashable = None
         while True:
-            now = self._groups.connections(), self._obey(), self._work.pause.paused
+            now = self._groups.connections(), self._budget.obey().paused, self._work.pause.paused
             if before not in (None, now):
                 self._work.changed.set()
             before = now
             await next_change(self._peers.connectivity.upcoming, CHANGE_POLL_S, ORDERS_POLL_S)
-
-    def _obey(self) -> bool:
-        """Apply this node's share of the operator's rates while a ring move lasts; whether the move is paused."""
-        orders = self._move_orders() if len(self._peers.rings) > 1 else MoveOrders()
-        node_count = max(1, len({peer.device.node for peer in self._peers.by_id.values()}))
-        self._work.throttle.set_caps(
-            orders.bytes_per_s / node_count or math.inf, orders.device_bytes_per_s / node_count or math.inf
-        )
-        return orders.paused
 
     # ----------------------------------------------------------------------------------------------------------- a round
 
@@ -333,15 +350,14 @@ class Rebuilder:
         """Compare, count and repair; whether the next round should begin at once."""
         began_s, epochs = trio.current_time(), self._groups.epochs()
         self._work.begin()
-        comparison = await self._groups.compare(moves_paused=self._obey())
+        comparison = await self._groups.compare(moves_paused=self._budget.obey().paused)
         if comparison is None:
             return False
         self._take_note(comparison, epochs)
         ours = [number for number, group in self._open.items() if self._is_ours(group)]
-        for number in ours:
-            stale = self._needs_listing(self._open[number], complete=comparison.complete)
-            if self._work.changed.is_set() or (stale and not await self._visit(number, None)):
-                return False
+        stale = [number for number in ours if self._needs_listing(self._open[number], complete=comparison.complete)]
+        if not await self._visit_all(stale, None):
+            return False
         unfinished = await self._repair(ours)
         if comparison.complete:
             self._complete_s = began_s
@@ -382,29 +398,43 @@ class Rebuilder:
     async def _repair(self, ours: list[int]) -> bool:
         """Repair the bodies with the least redundancy, for about REPAIR_S; whether time ran out."""
         self._shuffle(ours)
-        queue: list[tuple[int, int, int, int]] = []
-
-        def enqueue(turn: int, number: int) -> None:
-            group = self._open[number]
-            if group.report is not None and group.report.redundancy is not None:
-                heapq.heappush(queue, (group.report.redundancy, group.rank, turn, number))
-
-        for turn, number in enumerate(ours):
-            enqueue(turn, number)
+        ours.sort(key=lambda number: self._open[number].rank)
         until_s = trio.current_time() + REPAIR_S
-        while queue and await self._work.step():
+        while await self._work.step():
+            reports = {number: self._open[number].report for number in ours}
+            waiting = {number: one.redundancy for number, one in reports.items() if one and one.redundancy is not None}
+            if not waiting:
+                break
             if trio.current_time() >= until_s:
                 return True
-            redundancy, _, turn, number = heapq.heappop(queue)
-            if not await self._visit(number, redundancy):
+            least = min(waiting.values())
+            if not await self._visit_all([number for number in waiting if waiting[number] == least], least, until_s):
                 break
-            enqueue(turn, number)
         return False
+
+    async def _visit_all(self, numbers: list[int], redundancy_max: int | None, until_s: float = math.inf) -> bool:
+        """Visit several groups at once, and begin no visit after `until_s`; whether the devices are still the same."""
+        queue, answering = iter(numbers), True
+
+        async def work_off() -> None:
+            nonlocal answering
+            for number in queue:
+                paused = redundancy_max is not None and self._work.pause.paused
+                if not answering or paused or self._work.changed.is_set() or trio.current_time() >= until_s:
+                    return
+                if not await self._visit(number, redundancy_max):
+                    answering = False
+
+        async with trio.open_nursery() as nursery:
+            for _ in numbers[:GROUPS_AT_ONCE]:
+                nursery.start_soon(work_off)
+        return answering and not (numbers and self._work.changed.is_set())
 
     async def _visit(self, number: int, redundancy_max: int | None) -> bool:
         """Visit a group and keep its report; whether all devices still answer."""
         group, began_s = self._open[number], trio.current_time()
         report = await self._groups.visit(number, redundancy_max, self._work)
+        self._work.unreported_bytes.pop(number, None)
         if report is None:
             return False
         now_s = trio.current_time()

@@ -35,6 +35,7 @@ import numpy as np
 import structlog
 import trio
 
+from replicator.budget import RepairBudget
 from replicator.comparing.differences import Difference
 from replicator.comparing.listing import gather
 from replicator.copying.catalogs import CatalogSettler
@@ -45,6 +46,7 @@ from replicator.daemons.daemon import Daemon, Rate
 from replicator.daemons.filling import Filling, doubtful_cells
 from replicator.daemons.rounds import SPACES, Cell, Round, Rounds
 from replicator.memory import SAVE_S
+from replicator.pace import Speedometer
 from replicator.peers import Peers
 from replicator.throttle import Throttle
 from ring.generations import Generations
@@ -128,6 +130,12 @@ class ReplicatorStatistics(NamedTuple):
     bytes_per_s: float
     device_bytes_per_s: float
     paused: bool
+    repair_bytes_per_s: float = 0.0
+    """What the round under way has copied lately."""
+    left_s: float = 0.0
+    """How long that round will still take at its pace so far; 0 if that is not known."""
+    time_share: float = 1.0
+    """The part of the time that clients left when it last worked."""
 
 
 @dataclass
@@ -161,10 +169,13 @@ class Replicator:
         shuffle: Callable[[list[tuple[int, Difference]]], None] = random.shuffle,
         reached_us: Callable[[], int] | None = None,
         fragments_moved: Callable[[float], Awaitable[bool]] | None = None,
+        budget: RepairBudget | None = None,
     ) -> None:
         self.peers = peers
         self.settings = settings
-        self.throttle = Throttle(settings.bytes_per_s, settings.device_bytes_per_s)
+        self.budget = budget or RepairBudget(peers, move_orders, now_us)
+        self.throttle = Throttle(settings.bytes_per_s, settings.device_bytes_per_s, shared=self.budget.take)
+        self._speed = Speedometer()
         self.moved = Moved()
         self.transfer = Transfer(peers, self.throttle, self.moved)
         old_copies = OldCopies(peers, peers.memory, settings.reclaim_age_s)
@@ -196,7 +207,7 @@ class Replicator:
         now_s = trio.current_time()
         last = self._last
         since_s = [open_.since_s for open_ in self._open.values() if open_.since_s < math.inf]
-        pending = self._rounds.pending
+        pending, done = self._rounds.pending, self._rounds.done
         if pending and now_s - self._began_s >= LONG_ROUND_S:
             since_s += [self._began_s] * pending
         return ReplicatorStatistics(
@@ -219,6 +230,9 @@ class Replicator:
             bytes_per_s=self.throttle.bytes_per_s,
             device_bytes_per_s=self.throttle.device_bytes_per_s,
             paused=self.throttle.paused,
+            repair_bytes_per_s=self._speed.rate_per_s(self.moved.bytes, now_s) if pending else 0.0,
+            left_s=(now_s - self._began_s) * pending / done if done and not self.throttle.paused else 0.0,
+            time_share=self.budget.share,
         )
 
     def daemon(self) -> Daemon:
@@ -267,10 +281,11 @@ class Replicator:
     async def run_round(self) -> Round:
         """Compare everything once and settle what can be settled."""
         self._began_s, began_us = trio.current_time(), self._reached_us()
+        self._speed = Speedometer()
         self._note_rings()
         await self._see_who_follows()
         await self._see_who_is_full()
-        self._obey()
+        self.budget.obey()
         await self._filling.poll()
         found = await self._rounds.run(self._manner_of, self._hold, self._is_held, self._after_comparing)
         self._last = found
@@ -371,21 +386,11 @@ class Replicator:
         if len(epochs) > 1:
             log.info("data moves to a new ring", epochs=list(epochs), cells=len(self._moving))
 
-    def _obey(self) -> None:
-        """Let the operator's rates hold while something moves. They are the cluster's, and each node takes its share."""
-        orders = self._move_orders()
-        if len(self._epochs) < 2:
-            self.throttle.set_caps()
-            return
-        nodes = len({peer.device.node for peer in self.peers.by_id.values()})
-        self.throttle.set_caps(
-            orders.bytes_per_s / nodes if orders.bytes_per_s else math.inf,
-            orders.device_bytes_per_s / nodes if orders.device_bytes_per_s else math.inf,
-        )
-
     async def _hold(self) -> None:
-        self._obey()
+        self.budget.obey()
         await self.throttle.hold()
+        await self.budget.wait_turn()
+        self._speed.note(self.moved.bytes, trio.current_time())
 
     def _after_comparing(self) -> None:
         """A round has compared everything and settled nothing yet."""

@@ -119,6 +119,7 @@ class Rounds:
         self._epochs: list[int] = []
         self.pending = 0
         """Cells of the round under way that differ and were not worked off yet."""
+        self._results: list[Compared] = []
         self.open: set[Cell] | None = None
         """Cells known to differ, as the last round that began has found them; None before the first."""
         self.silent: frozenset[int] = frozenset()
@@ -132,6 +133,11 @@ class Rounds:
         """Cells about which the rings in force disagree and in which a device held something when that round began."""
         self.full: frozenset[int] = frozenset()
         """Full devices, while a move lasts. Their moving cells may keep differing, so every node looks into those itself."""
+
+    @property
+    def done(self) -> int:
+        """Cells that the latest round has worked off."""
+        return len(self._results)
 
     @property
     def membership(self) -> Membership:
@@ -172,7 +178,7 @@ class Rounds:
         )
         self._shuffle(work)
         leaf_bits = await self._leaf_bits(membership.bits) if work else {}
-        results: list[Compared] = []
+        results = self._results = []
         queue = iter(work)
         self.pending = len(work)
         self.open = {Cell(space, difference.range.prefix) for space, difference in differing}

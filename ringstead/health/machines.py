@@ -13,6 +13,7 @@ from proxy.store.model import StoreError
 from proxy.store.store import ObjectStore
 from ringstead.errors import ClusterDown
 from ringstead.health.controllers import Controller
+from ringstead.health.repair import RepairProgress
 from ringstead.node.controllers.choice import ControllerEntry, Controllers
 from ringstead.node.controllers.stored import StoredControllers
 from ringstead.node.hosts import HostPorts
@@ -87,6 +88,14 @@ class Machines:
     def jobs(self) -> list[dict[str, Any]] | None:
         """The active controller's periodic jobs; None if it does not report them."""
         return self.judgement.get("jobs")
+
+    @property
+    def repair(self) -> RepairProgress | None:
+        """The repair and the moves on all nodes; None while there are none."""
+        figures = [self.daemons.get(name, {}).get("statistics", {}) for name in ("replicator", "rebuilder")]
+        for _, report in self.others:
+            figures += [report.replicator, report.rebuilder] if report else [{}]
+        return RepairProgress.of(figures)
 
     def ask_process(self, name: str, operation: str) -> dict[str, Any]:
         """What a process of this machine says; nothing if it does not answer. Blocks."""

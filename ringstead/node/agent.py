@@ -370,6 +370,7 @@ class Agent:
             replicator,
             silent,
             bodies=bodies._asdict(),
+            rebuilder=daemons.get("rebuilder", {}).get("statistics", {}),
             ring_disks=ring,
             cloud=cloud,
             crashed=crashed_services(status("supervisor").get("services", ())),

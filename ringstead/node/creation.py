@@ -49,6 +49,7 @@ from ringstead.rings.in_force import load_generations
 from ringstead.settings.cluster_key import is_copy, load_cluster_key, make_cluster_key, write_private
 from ringstead.settings.config import ApiConfig, ComputeConfig
 from ringstead.settings.config_file import load_any, read_document
+from ringstead.settings.store_config import FULL_SPEED_REPAIR
 
 
 @dataclass(frozen=True)
@@ -77,7 +78,7 @@ def token_for(at: Place, cluster_key: bytes) -> Token:
 
 def found(request: Request, replicas: int, part_power: int) -> tuple[Node, list[Token]]:
     """Make the first node of a new cluster; -> it, and tokens for the next ones. Raises RingsteadError, OSError."""
-    settings = _check(request, {"run_controller": True})
+    settings = _check(request, {"run_controller": True, "daemons": FULL_SPEED_REPAIR})
     host = _check_host(settings, request.place)
     described = disks.describe(request.disks, request.classes)
     if all(disk.bodies_only for disk in described):

@@ -63,6 +63,8 @@ class Report:
     """See `AddressKeeper.state`."""
     netboot: Mapping[str, Any] = field(default_factory=dict)
     """See `BootKeeper.state`."""
+    rebuilder: Mapping[str, Any] = field(default_factory=dict)
+    """Its statistics. Earlier versions report none."""
 
 
 def refusal_text(error: str) -> str:
@@ -147,6 +149,7 @@ async def ask_reports(
                 said.get("crashed", ()),
                 said.get("address", {}),
                 said.get("netboot", {}),
+                said.get("rebuilder", {}),
             )
 
     async with trio.open_nursery() as nursery:

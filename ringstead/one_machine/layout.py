@@ -53,6 +53,7 @@ from ringstead.settings.config import (
 )
 from ringstead.settings.config_file import literal, load, render
 from ringstead.settings.hosts_file import write_hosts
+from ringstead.settings.store_config import FULL_SPEED_REPAIR
 
 FORMAT_VERSION: Final = 1
 NODE: Final = "127.0.0.1"
@@ -358,7 +359,10 @@ def _write_configs(directory: DataDirectory, shape: Shape, places: list[DevicePl
             write_config(
                 directory,
                 DaemonsConfig(
-                    **common(name), devices_dir=directory.devices_dir, state_file=directory.path / "daemons.json"
+                    **common(name),
+                    devices_dir=directory.devices_dir,
+                    state_file=directory.path / "daemons.json",
+                    **FULL_SPEED_REPAIR,
                 ),
             )
     _write_controller(directory, shape, common)

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from ringstead.rings.change import Progress
 
 DEFAULT_RATES: Final = (256.0 * 1024**2, 128.0 * 1024**2)
-"""What replicators do unless told otherwise: all together, and to one device."""
+"""What plans assume unless the operator gives a rate: all together, and to one device."""
 BALANCING: Final = "This change balances the placement groups, so that fragments fill the disks evenly."
 
 

@@ -41,6 +41,7 @@ from proxy.sites.s3_api import replication_operations
 from proxy.store.model import StoreError
 from proxy.store.names import accounts_of
 from proxy.store.replicas.cluster import Cluster
+from proxy.store.replicas.repair_limit import limit_repair
 from proxy.store.store import ObjectStore
 from proxy.swift.app import SwiftApp
 from proxy.swift.settings import SwiftSettings
@@ -216,6 +217,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         await nursery.start(store.default_cors.follow)
         await nursery.start(metrics.run)
         nursery.start_soon(health.run)
+        nursery.start_soon(limit_repair, cluster, server.statistics)
         nursery.start_soon(ledger.run, accounts)
         nursery.start_soon(activity.logs.run, config.bucket_log_interval_s)
         operations = {"statistics": statistics, **listing_operations(identity)}

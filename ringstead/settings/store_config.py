@@ -7,7 +7,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 from pathlib import Path
-from typing import ClassVar
+from typing import Any, ClassVar, Final
 
 from proxy.networks import PRIVATE_NETWORKS, THIS_MACHINE, parse_networks
 from ringstead.settings.common_config import (
@@ -228,6 +228,16 @@ class ProxyConfig(ServiceConfig):
     )
 
 
+FULL_SPEED_REPAIR: Final[dict[str, Any]] = {
+    "replicator_bytes_per_s": 4.0 * 1024**3,
+    "replicator_device_bytes_per_s": 1.0 * 1024**3,
+    "rebuilder_bytes_per_s": 4.0 * 1024**3,
+    "rebuilder_device_bytes_per_s": 1.0 * 1024**3,
+    "rebuilder_work_s_per_s": 1.0,
+}
+"""What new clusters set in `DaemonsConfig`. Its defaults stay, because the nodes of earlier clusters rely on them."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class DaemonsConfig(ServiceConfig):
     """The background work of one node: replicator, auditor, updater and the others, in one process."""
@@ -259,10 +269,14 @@ class DaemonsConfig(ServiceConfig):
         10.0, "How often all replicas are compared. Seconds.", minimum=0.1, maximum=86400.0
     )
     replicator_bytes_per_s: float = setting(
-        256.0 * 1024**2, "The replicator's bandwidth limit for all devices together. Bytes per second.", minimum=1.0
+        256.0 * 1024**2,
+        "The replicator's bandwidth limit for all devices together. Bytes per second. New clusters set 4 GiB.",
+        minimum=1.0,
     )
     replicator_device_bytes_per_s: float = setting(
-        128.0 * 1024**2, "The replicator's bandwidth limit for one device. Bytes per second.", minimum=1.0
+        128.0 * 1024**2,
+        "The replicator's bandwidth limit for one device. Bytes per second. New clusters set 1 GiB.",
+        minimum=1.0,
     )
     replicator_move_s: float = setting(
         30.0,
@@ -284,14 +298,19 @@ class DaemonsConfig(ServiceConfig):
     )
     rebuilder_bytes_per_s: float = setting(
         256.0 * 1024**2,
-        "The write limit of a node's rebuilder for all devices together. Bytes per second.",
+        "The write limit of a node's rebuilder for all devices together. Bytes per second. New clusters set 4 GiB.",
         minimum=1.0,
     )
     rebuilder_device_bytes_per_s: float = setting(
-        128.0 * 1024**2, "The write limit of a node's rebuilder for one device. Bytes per second.", minimum=1.0
+        128.0 * 1024**2,
+        "The write limit of a node's rebuilder for one device. Bytes per second. New clusters set 1 GiB.",
+        minimum=1.0,
     )
     rebuilder_work_s_per_s: float = setting(
-        0.3, "The fraction of time that the rebuilder works. 1: it never pauses.", minimum=0.01, maximum=1.0
+        0.3,
+        "The fraction of time that the rebuilder works at most. New clusters set 1, so that only clients slow it down.",
+        minimum=0.01,
+        maximum=1.0,
     )
     collector_interval_s: float = setting(
         86400.0, "How often the collector searches for bodies that no object uses. Seconds.", minimum=1.0

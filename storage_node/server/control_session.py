@@ -20,6 +20,7 @@ import trio
 from storage_node.device.device import Device
 from storage_node.device.files.suspects import WRITES_MAX
 from storage_node.fragments import PROTOCOL_OF_FRAGMENTS, body_id_of
+from storage_node.repair_time import RepairLimits
 from storage_node.server.group_commit import GroupCommit
 from storage_node.server.recalls import Recalls
 from storage_node.wire.codec import READS, VERSION, decode_requests, encode_answer
@@ -38,6 +39,7 @@ from storage_node.wire.operations import (
     FoundNewest,
     FoundRings,
     GetRings,
+    LimitRepair,
     Locked,
     LockObject,
     PutObject,
@@ -75,6 +77,7 @@ class ControlSession:
         rings: Callable[[GetRings], FoundRings],
         version: int = VERSION,
         recalls: Recalls | None = None,
+        repair_limits: RepairLimits | None = None,
     ) -> None:
         """`nursery` is where requests are served that had to wait for their turn; `rings` answers GetRings.
 
@@ -88,6 +91,7 @@ class ControlSession:
         self._on_lost = on_lost
         self._rings = rings
         self._recalls = recalls or Recalls()
+        self._repair_limits = repair_limits or RepairLimits()
         self._connection = Connection(
             hub, transport, REQUEST_FRAME_BYTES_MAX, self._on_payload, self._lost, self._go_on, RECEIVE_BYTES
         )
@@ -186,6 +190,9 @@ class ControlSession:
                 self._recalls.remove(connection, ended=True)
             elif kind is ConfirmRecall:
                 self._recalls.confirm(connection)
+            elif kind is LimitRepair:
+                lowest = self._repair_limits.note(operation.percent, trio.current_time())
+                connection.queue(encode_answer(request_id, Written(Status.APPLIED, lowest), version))
             elif submit(operation, self, request_id):
                 self._writes += 1
                 if kind in _LISTED:

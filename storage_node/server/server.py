@@ -32,6 +32,7 @@ import trio
 
 from storage_node.device.device import Device
 from storage_node.polling import next_poll
+from storage_node.repair_time import RepairLimits
 from storage_node.server.bulk_server import BulkSession
 from storage_node.server.control_session import ControlSession
 from storage_node.server.group_commit import GroupCommit
@@ -134,6 +135,7 @@ class StorageServer:
         self._hub_scope = trio.CancelScope(shield=True)
         self._committers = {name: self._committer_of(device) for name, device in self._devices.items()}
         self._recalls: dict[str, Recalls] = {}
+        self._repair_limits = RepairLimits()
         self._scopes: dict[str, trio.CancelScope] = {}
         """Of what runs for each device beside its committer."""
         self._ended: dict[str, trio.Event] = {}
@@ -421,6 +423,7 @@ class StorageServer:
             self._answer_rings,
             opened.agreed.version,
             self._recalls[name],
+            self._repair_limits,
         )
         self._control[session] = opened.agreed.peer_version_max
         session.start()

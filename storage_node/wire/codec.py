@@ -71,6 +71,7 @@ from storage_node.wire.operations import (
     GetRows,
     GetStatistics,
     JoinCatalog,
+    LimitRepair,
     ListedEntry,
     ListEntries,
     ListRows,
@@ -109,7 +110,7 @@ PROTOCOL_OF_RECALLS: Final = 6
 UNASKED: Final = 0
 """In the place of a request id: a device's RecallSettings, or a client's ConfirmRecall."""
 
-Request: TypeAlias = Operation | Ping | GetRings | RecallSettings | ConfirmRecall
+Request: TypeAlias = Operation | Ping | GetRings | RecallSettings | ConfirmRecall | LimitRepair
 
 _EMPTY_BIN, _BIN_32 = b"\xc4\x00", b"\xc6"
 
@@ -160,6 +161,7 @@ _ANSWERS: dict[type, type] = {
     DeleteByBallot: Written,
     RecallSettings: Written,
     ConfirmRecall: Written,
+    LimitRepair: Written,
 }
 """In the order of the opcodes: new ones go to the end, and into SINCE."""
 
@@ -174,6 +176,7 @@ SINCE: dict[type, int] = {
     DeleteByBallot: PROTOCOL_OF_BALLOTS,
     RecallSettings: PROTOCOL_OF_RECALLS,
     ConfirmRecall: PROTOCOL_OF_RECALLS,
+    LimitRepair: 6,
 }
 """Operations that version 1 of the protocol does not have, and the version that brought them."""
 

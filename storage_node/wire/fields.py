@@ -64,6 +64,7 @@ from storage_node.wire.operations import (
     GetStatistics,
     HeldRing,
     JoinCatalog,
+    LimitRepair,
     ListedEntry,
     ListEntries,
     ListRows,
@@ -448,6 +449,7 @@ _FIELDS: dict[type, dict[str, str]] = {
     GetRings: {"epoch": _COUNT, "start": _COUNT, "newest": _COUNT},
     RecallSettings: {"key": _KEY},
     ConfirmRecall: {"ended": _BOOL},
+    LimitRepair: {"percent": _int(1, 100)},
     HeldRing: {"epoch": _COUNT, "size_bytes": _COUNT, "digest": _bytes(16, 16)},
     FoundRings: {
         "status": _STATUS,

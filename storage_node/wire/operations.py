@@ -686,6 +686,15 @@ class ConfirmRecall(NamedTuple):
     """Instead, the client is ending, and will use no cached settings any more."""
 
 
+class LimitRepair(NamedTuple):
+    """Limit repair to a part of the time, for a few seconds (storage_node.repair_time). -> Written
+
+    The answer's `timestamp` is the lowest limit that the server was told, so 100 only asks. Since version 6 of the protocol.
+    """
+
+    percent: int
+
+
 class HeldRing(NamedTuple):
     """A ring that is in force at a node."""
 

@@ -242,16 +242,16 @@ async def test_the_operators_rates_hold_while_something_moves():
     """They cap the replicator's own, in equal shares of the nodes, and end with the move."""
     async with fleet_of(6) as fleet:
         old, new = fleet.ring, ring_of(7, epoch=2)
-        fleet.replicator._move_orders = lambda: MoveOrders(1, bytes_per_s=7000.0)
+        fleet.replicator.budget._move_orders = lambda: MoveOrders(1, bytes_per_s=7000.0)
         fleet.add(new)
         fleet.peers.adopt((new, old), fleet.local_devices())
         await fleet.start(6)
         await fleet.replicator.run_round()
         nodes = len({peer.device.node for peer in fleet.peers.by_id.values()})
-        assert fleet.replicator.throttle.caps == (7000.0 / nodes, math.inf)
+        assert fleet.replicator.budget.throttle.caps == (7000.0 / nodes, math.inf)
         fleet.peers.adopt((new,), fleet.local_devices())
         await fleet.replicator.run_round()
-        assert fleet.replicator.throttle.caps == (math.inf, math.inf)
+        assert fleet.replicator.budget.throttle.caps == (math.inf, math.inf)
 
 
 async def test_a_device_that_was_removed_for_good_is_not_waited_for():

@@ -34,6 +34,7 @@ from storage_node.wire.operations import (
     GetStatistics,
     HeldRing,
     JoinCatalog,
+    LimitRepair,
     ListedEntry,
     ListEntries,
     ListRows,
@@ -129,6 +130,7 @@ operations: st.SearchStrategy[Any] = st.one_of(
     st.builds(CheckProgress, st.binary(max_size=64)),
     st.builds(RecallSettings, keys),
     st.builds(ConfirmRecall, st.booleans()),
+    st.builds(LimitRepair, st.integers(1, 100)),
     st.builds(GetRings, counts, counts, counts),
 )
 

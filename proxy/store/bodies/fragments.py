@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from functools import partial
+from functools import lru_cache, partial
 from typing import Final, NamedTuple
 
 import trio
@@ -48,12 +48,18 @@ class Fragment(NamedTuple):
 def listed_fragment(replica: Replica, listed: ListedEntry) -> Fragment | None:
     """An entry of the space of fragments; None if it makes no sense."""
     entry = listed.entry
-    body = unpack_body(entry.meta) if isinstance(entry, ObjectEntry) else None
-    if not isinstance(entry, ObjectEntry) or body is None or body.id != listed.hash[:BODY_ID_BYTES]:
+    if not isinstance(entry, ObjectEntry):
         return None
-    if not body.is_valid or listed.hash[-1] >= width_of(body.group):
+    body, width = _body_and_width(entry.meta)
+    if body is None or body.id != listed.hash[:BODY_ID_BYTES] or listed.hash[-1] >= width:
         return None
     return Fragment(replica, body, listed.hash[-1], record_key_of(listed.key), entry.timestamp, entry.meta_timestamp)
+
+
+@lru_cache(maxsize=512)  # all devices list the same bodies
+def _body_and_width(meta: bytes) -> tuple[Body | None, int]:
+    body = unpack_body(meta)
+    return (body, width_of(body.group)) if body is not None and body.is_valid else (None, 0)
 
 
 def stores_fragments(replica: Replica) -> bool:

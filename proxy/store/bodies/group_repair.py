@@ -8,8 +8,9 @@ Invariants: an unused body is freed instead of repaired, and is not counted; err
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import lru_cache, partial
 from typing import Final, NamedTuple, Protocol
 
 import structlog
@@ -17,17 +18,21 @@ import trio
 
 from proxy.store.bodies.fragments import Fragment, ask_each, stores_fragments
 from proxy.store.bodies.freeing import Freeing
+from proxy.store.bodies.owners import is_surely_named
 from proxy.store.bodies.rewriting import Meter, carry_out
 from proxy.store.bodies.survey import Span, Surveyor, list_bodies
 from proxy.store.model import Unavailable
+from proxy.store.policies.body import Body
 from proxy.store.policies.repair_plan import Copy, DeviceStates, RepairPlan, plan_repair
 from proxy.store.replicas.cluster import Cluster, Replica
 from ring.layouts import CLASS_KEY, Groups, body_weight
 from storage_node.timestamp import FUTURE_US, microseconds
 from storage_node.wire.operations import FoundStatistics, GetStatistics
 
-STALE_S: Final = 2.0
+STALE_S: Final = 5.0
 """A body that was listed longer ago is listed again before it is repaired: another node may have done that."""
+BODIES_AT_ONCE: Final = 8
+"""Of all groups together. Each holds up to 1 MiB of K fragments, and one of a device's 16 bulk connections."""
 
 log = structlog.get_logger("ringstead.rebuilder")
 
@@ -36,9 +41,9 @@ class Work(Meter, Protocol):
     """The daemon's side of a visit."""
 
     async def step(self) -> bool:
-        """Rest as the pace demands. False: change nothing more, because of a pause or other devices or rings."""
+        """Wait for repair's turn. False: change nothing more, because of a pause or other devices or rings."""
 
-    def note_repair(self, rebuilt_count: int, moved_count: int) -> None:
+    def note_repair(self, group: int, rebuilt_count: int, moved_count: int, fragment_bytes: int) -> None:
         """So many fragments of a body were written."""
 
 
@@ -59,6 +64,7 @@ class GroupReport:
     critical: int = 0
     unreadable: int = 0
     misplaced: int = 0
+    left_bytes: int = 0
     redundancy: int | None = None
     moving: bool = False
     undecided: bool = False
@@ -82,12 +88,14 @@ class GroupRepair:
     ) -> None:
         self._cluster, self._freeing = cluster, freeing
         self._surveyor = Surveyor(cluster)
+        self._places = trio.Semaphore(BODIES_AT_ONCE)
         self._settle_us = int(settle_s * 1_000_000)
         self._delay_s, self._critical_delay_s = delay_s, min(critical_delay_s, delay_s)
         self._away_since_s: dict[int, float] = {}
         self._groups: tuple[int, list[Groups]] = (0, [])
         """The groups of the rings in force, with the count of ring changes at which they were made."""
         self._states = DeviceStates({}, (), frozenset(), frozenset())
+        self._plans = _planner(self._states)
         self._replicas: list[Replica] = []
         """Those that answered the last comparison."""
 
@@ -140,6 +148,7 @@ class GroupRepair:
         )
         devices = {number: replica.device for number, replica in self._cluster.replicas.items()}
         self._replicas, self._states = replicas, DeviceStates(devices, self._all_groups(), *sets, moves_paused)
+        self._plans = _planner(self._states)
         groups = {group: (self._rank(group), wrong) for group, wrong in survey.syndromes.items()}
         return Comparison((changes, sets, moves_paused), not away_s, groups)
 
@@ -179,11 +188,32 @@ class GroupRepair:
                 bodies, listed_s = await list_bodies(self._replicas, span), trio.current_time()
                 if bodies is None:
                     spans += await self._surveyor.narrow(self._replicas, span)
-                for fragments in bodies or ():
-                    await self._maintain(fragments, listed_s, redundancy_max, work, report)
+                elif not await self._maintain_all(bodies, listed_s, redundancy_max, work, report):
+                    return None
         except Unavailable:
             return None
         return report
+
+    async def _maintain_all(
+        self, bodies: list[list[Fragment]], listed_s: float, redundancy_max: int | None, work: Work, report: GroupReport
+    ) -> bool:
+        """Several bodies at once; whether all devices still answer."""
+        queue, answering = iter(bodies), True
+
+        async def work_off() -> None:
+            nonlocal answering
+            for fragments in queue:
+                async with self._places:
+                    try:
+                        if answering:
+                            await self._maintain(fragments, listed_s, redundancy_max, work, report)
+                    except Unavailable:
+                        answering = False
+
+        async with trio.open_nursery() as nursery:
+            for _ in bodies[:BODIES_AT_ONCE]:
+                nursery.start_soon(work_off)
+        return answering
 
     async def _maintain(
         self,
@@ -193,7 +223,7 @@ class GroupRepair:
         work: Work,
         report: GroupReport,
     ) -> None:
-        plan = self._plan(fragments)
+        plan = self._plan(fragments[0].body, _copies(fragments))
         if not plan.missing_count and not plan.misplaced_count:
             return
         report.moving |= self._states.moves_paused and plan.misplaced_count > 0
@@ -207,12 +237,14 @@ class GroupRepair:
             return
         # What is left of a deleted body looks like a damaged one. A body that waits for its repair is checked then.
         suspicious = plan.redundancy < 0 or (not plan.has_work and (plan.vacant or plan.misplaced_count > 0))
-        if (due or suspicious) and not await self._is_needed(fragments, plan, work, report):
+        suspicious = suspicious or (due and not await is_surely_named(self._cluster, fragments[0]))
+        if suspicious and not await self._is_needed(fragments, plan, work, report):
             return
         if due:
             await self._repair(fragments, plan, work, report)
             return
         report.count(plan)
+        report.left_bytes += (len(plan.rebuilds) + len(plan.moves)) * fragments[0].body.fragment_bytes
         if plan.has_work and (report.redundancy is None or plan.redundancy < report.redundancy):
             report.redundancy = plan.redundancy
 
@@ -236,19 +268,23 @@ class GroupRepair:
             report.count(plan)
             return
         report.undecided = True  # if the same digests come back, the fragments were lost again
-        work.note_repair(len(plan.rebuilds), len(plan.moves))
+        body = fragments[0].body
+        work.note_repair(body.group, len(plan.rebuilds), len(plan.moves), body.fragment_bytes)
         copies = {*_copies(fragments), *plan.rebuilds, *plan.moves} - {surplus for surplus, _ in plan.removals}
-        body = fragments[0].body
-        report.count(plan_repair(self._states, body.group, body.layout.data_count, copies))
+        report.count(self._plan(body, copies))
 
-    def _plan(self, fragments: Sequence[Fragment]) -> RepairPlan:
-        body = fragments[0].body
-        return plan_repair(self._states, body.group, body.layout.data_count, _copies(fragments))
+    def _plan(self, body: Body, copies: Collection[Copy]) -> RepairPlan:
+        return self._plans(body.group, body.id[2], frozenset(copies))
 
     def _is_young(self, fragment: Fragment) -> bool:
         """Whether its writer may still be committing fragments. A timestamp from a wrong clock does not delay repair."""
         age_us = self._cluster.time.now_us() - microseconds(fragment.timestamp)
         return abs(age_us) < min(self._settle_us, FUTURE_US)
+
+
+def _planner(states: DeviceStates) -> Callable[[int, int, frozenset[Copy]], RepairPlan]:
+    """`plan_repair` with a cache, because most bodies of a group lack the same."""
+    return lru_cache(maxsize=4096)(partial(plan_repair, states))
 
 
 def _copies(fragments: Sequence[Fragment]) -> list[Copy]:

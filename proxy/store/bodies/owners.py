@@ -59,6 +59,16 @@ async def use_of(cluster: Cluster, fragment: Fragment) -> Use:
     return use if use is Use.NAMED or changes == cluster.changes else Use.UNKNOWN
 
 
+async def is_surely_named(cluster: Cluster, fragment: Fragment) -> bool:
+    """Whether one primary, picked by the body's id, names the body. That is enough to keep it; False proves nothing."""
+    placement = cluster.place(fragment.record_key)
+    filled = [one for one in placement.primaries if one.client.connected and one.filled]
+    if not filled:
+        return False
+    client = filled[fragment.body.id[-1] % len(filled)].client
+    return _names([(await client.call(GetObject(placement.hash, fragment.record_key, False))).entry], fragment)
+
+
 async def _prove(cluster: Cluster, fragment: Fragment) -> Use:
     placement = cluster.place(fragment.record_key)
     primaries, others = placement.primaries, list(placement.handoffs())

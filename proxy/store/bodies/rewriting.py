@@ -27,7 +27,7 @@ from proxy.store.replicas.cluster import Cluster, Replica
 from storage_node.fragments import BODY_ID_BYTES, fragment_key
 from storage_node.wire.client import BulkFailed, BulkWrite, PutBlobHeader
 from storage_node.wire.frames import Buffer
-from storage_node.wire.operations import Status, UpdateObject
+from storage_node.wire.operations import SHORT_FRAGMENT_BYTES_MAX, Status, UpdateObject
 
 
 class Meter(Protocol):
@@ -120,6 +120,8 @@ async def _read_units(
     size_bytes, counted_bytes = body.fragment_bytes, 0
     reader = UnitReader(cluster, body, sources[0].record_key, sources, search=search)
     try:
+        if size_bytes <= SHORT_FRAGMENT_BYTES_MAX:
+            await reader.load(wanted)
         for start in range(0, size_bytes, UNIT_BYTES):
             units = await reader.read(wanted, start, min(start + UNIT_BYTES, size_bytes), lambda _: size_bytes)
             await meter.after_read(reader.read_bytes - counted_bytes)

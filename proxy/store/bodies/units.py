@@ -51,6 +51,19 @@ class _FragmentReader:
         self.missing = False
         """The device has said that it has no such fragment."""
 
+    def open_later(self) -> Callable[[], None] | None:
+        """If the fragment is in the log of a local device: a function that reads it, for a thread."""
+        reader = self._replica.reader
+        opening = None if reader is None else reader.open_later(self._hash, self._key)
+        if opening is None:
+            return None
+
+        def load() -> None:
+            self._local = opening()
+            self._tried_locally = self._local is not None
+
+        return load
+
     def try_read(self, start: int, stop: int) -> Buffer | None:
         """The bytes, if they are in this machine's memory and sound."""
         if self._ahead_start == start and stop - start <= len(self._ahead):
@@ -151,6 +164,12 @@ class UnitReader:
                 self._known.add((index, replica))
                 reader = _FragmentReader(replica, self._body.fragment_hash(index), self._key)
                 self._copies.setdefault(index, []).append(reader)
+
+    async def load(self, wanted: Sequence[int]) -> None:
+        """Before the first `read`: fetch its sources from local logs in a thread. It would block on them one by one."""
+        loads = [load for index in self._choose(wanted, {}) if (load := self._copies[index][0].open_later())]
+        if loads:
+            await trio.to_thread.run_sync(lambda: [load() for load in loads])
 
     async def read(self, wanted: Sequence[int], start: int, stop: int, until: Callable[[int], int]) -> list[Buffer]:
         """Bytes start..stop, within one stripe, of each wanted fragment. Raises Unavailable.

@@ -240,7 +240,7 @@ def _devices(settings: ProxyConfig) -> list[DeviceStatus]:
 
 
 def _rates(home: RingHome, rate: str | None, device_rate: str | None) -> tuple[float, float]:
-    """The rates that a move would go at: those given, those ordered, or the replicators' own."""
+    """The rates that a move would go at: those given, those ordered, or assumed ones."""
     orders = home.generations().state.orders
     whole = parse_rate(rate) if rate else orders.bytes_per_s or DEFAULT_RATES[0]
     device = parse_rate(device_rate) if device_rate else orders.device_bytes_per_s or DEFAULT_RATES[1]

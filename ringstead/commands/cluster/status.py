@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from proxy.sites.watch import LinkReport
     from ringstead.alerts.report import AlertReport
     from ringstead.health.controllers import Controller
+    from ringstead.health.repair import RepairProgress
     from ringstead.node.pending import Pending
     from ringstead.processes.findings import Finding
     from ringstead.rings.change import Progress
@@ -103,6 +104,8 @@ class ClusterStatus:
     """None in a copy, and while that can't be read."""
     jobs: list[dict[str, Any]] | None = None
     """The active controller's periodic jobs; None if it does not report them."""
+    repair: RepairProgress | None = None
+    """None while nothing is repaired or moved."""
 
     @property
     def has_outage(self) -> bool:
@@ -198,6 +201,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         [*health.findings, *undelivered],
         alerts,
         machines.jobs,
+        machines.repair,
     )
 
 
@@ -259,6 +263,8 @@ def _print(found: ClusterStatus) -> None:
         say(f"rings      {ring_problem}", "red")
     elif found.rebalance.under_way:
         console.print(f"rebalance  {progress_text(found.rebalance)} (`ringstead rebalance`)")
+    if found.repair:
+        say(f"repair     {found.repair.text}", "yellow" * found.repair.paused)
     for line, style in link_lines(found.replication, found.now_us) if found.replication else ():
         say(line, style)
     if found.alerts and (found.alerts.targets or len({device.node for device in found.devices}) > 1):

@@ -24,6 +24,7 @@ from proxy.store.bodies.group_repair import GroupRepair
 from proxy.store.bodies.presence import is_gone
 from proxy.store.bodies.rewriting import replace_fragment
 from proxy.store.store import ObjectStore
+from replicator.budget import RepairBudget
 from replicator.daemons.aborter import Aborter, AborterSettings
 from replicator.daemons.auditor import Auditor, AuditorSettings
 from replicator.daemons.collector import Collector, CollectorSettings
@@ -103,7 +104,8 @@ def make_store_daemons(
         delay_s=settings.rebuilder.delay_s,
         critical_delay_s=settings.rebuilder.critical_delay_s,
     )
-    rebuilder = Rebuilder(peers, repair, settings.rebuilder, move_orders=move_orders, shuffle=shuffle)
+    budget = RepairBudget(peers, move_orders, store.cluster.time.shared_us)
+    rebuilder = Rebuilder(peers, repair, settings.rebuilder, budget=budget, shuffle=shuffle)
     return StoreDaemons(
         Replicator(
             peers,
@@ -115,6 +117,7 @@ def make_store_daemons(
             move_orders=move_orders,
             shuffle=shuffle,
             fragments_moved=rebuilder.has_moved,
+            budget=budget,
         ),
         Auditor(
             peers,

@@ -90,7 +90,7 @@ class InlineReader:
 
     __slots__ = ("_data", "entry")
 
-    def __init__(self, entry: ObjectEntry, data: bytes) -> None:
+    def __init__(self, entry: ObjectEntry, data: bytes | memoryview) -> None:
         self.entry = entry
         self._data = data
 

@@ -32,7 +32,7 @@ comes later, so the writer goes on in a new segment).
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import pairwise
 from struct import Struct
 from typing import NamedTuple
@@ -162,6 +162,23 @@ class SegmentCache:
             self._open.move_to_end(number)
         self.latest = found
         return found
+
+    def read_later(self, number: int, offset: int, length: int) -> Callable[[], bytes | None]:
+        """A function for any thread that reads and verifies one record; it returns None if that fails. Raises as `get`."""
+        disk, path, seed = self._disk, f"{self._directory}/{segment_name(number)}", self.get(number).seed
+
+        def read() -> bytes | None:
+            try:
+                fd = disk.open(path, READ)  # the cache may close its own meanwhile
+                try:
+                    raw = disk.pread(fd, length, offset)
+                finally:
+                    disk.close(fd)
+            except OSError:
+                return None
+            return raw if len(raw) == length and verified(raw, seed, offset) else None
+
+        return read
 
     def drop(self, number: int) -> None:
         """Forget a segment that is about to be removed."""

@@ -201,6 +201,14 @@ class LocalReader:
             self._note_lost(hash_, key)
         return found
 
+    def open_later(self, hash_: bytes, key: bytes) -> Callable[[], ObjectReader | None] | None:
+        """`open_read` for an object in the log, as a function that another thread can call and wait for the disk in.
+
+        None, now or from the function: use `open_read`, which also says what is wrong.
+        """
+        found = self._attempt(View.open_later, (hash_, key))
+        return found if callable(found) else None
+
     def audit(self, operation: AuditEntries | AuditRows) -> Audited | Status:
         """A page of an audit of this device; UNREACHABLE as in read()."""
         found: Audited | Status = self._attempt(_audit, operation)
@@ -240,7 +248,7 @@ class LocalReader:
 
     # ------------------------------------------------------------------------------------------------ opening, again
 
-    def _attempt(self, read: Callable[[View, T], Answer | ObjectReader | Audited | Status], argument: T) -> Any:
+    def _attempt(self, read: Callable[[View, T], object], argument: T) -> Any:
         """Read on one pair of snapshots, and again where the device moved under it."""
         if self._now_ms() >= self._check_at_ms:
             self._check_at_ms = self._now_ms() + CHECK_MS

@@ -270,6 +270,18 @@ class View:
         finally:
             reader.close()
 
+    def open_later(self, name: tuple[bytes, bytes]) -> Callable[[], ObjectReader | None] | None:
+        """See LocalReader.open_later. Raises PlaceGone."""
+        value = self.value(entry_index_key(*name))
+        if value is None or (item := decode_entry(value)).kind != OBJECT or item.key != name[1]:
+            return None
+        try:
+            read = self._segments.read_later(item.segment, item.offset, item.length)
+        except (CorruptData, OSError):
+            return None
+        entry, start = item.entry(), item.length - item.size
+        return lambda: InlineReader(entry, memoryview(raw)[start:]) if (raw := read()) else None
+
     def open_read(self, hash_: bytes, key: bytes, timestamp: int | None) -> ObjectReader | Status:
         """Open an object's data. Raises PlaceGone."""
         self.reads += 1

@@ -14,7 +14,7 @@ from proxy.store.bodies.rewriting import carry_out
 from proxy.store.model import Unavailable
 from proxy.store.policies.body import UNIT_BYTES
 from proxy.store.policies.repair_plan import Copy, RepairPlan
-from replicator.daemons.rebuilder import RebuilderSettings, Work
+from replicator.daemons.rebuilder import Work
 from ring.builder.new_ring import build_ring
 from ring.layouts import BODY_WEIGHT_KEY, Layout, left_without_a_zone
 from ring.moves import MoveOrders
@@ -338,11 +338,40 @@ async def test_a_fragment_that_cannot_be_derived_stays():
         assert await get(small, b"o0", 0, MIB) == objects[b"o0"][:MIB]
 
 
-async def test_work_takes_only_its_share_of_the_time(autojump_clock):
-    """Thirty seconds of work last a hundred."""
-    work = Work(RebuilderSettings())
-    work.begin()
-    for _ in range(3000):
-        await trio.sleep(0.01)
-        await work.step()
-    assert trio.current_time() == pytest.approx(100, rel=0.02)
+@pytest.mark.parametrize("group_count", [1, 1024])
+async def test_several_bodies_are_rebuilt_at_once_and_the_rest_is_counted(monkeypatch, group_count):
+    """No more than the limit are, whether they lie in one group or in many. What is left falls with each."""
+    monkeypatch.setattr(group_repair, "BODIES_AT_ONCE", 3)
+    monkeypatch.setattr(Layout, "groups", property(lambda _: range(5 << 10, (5 << 10) + group_count)))
+    running, counts, left, full = set(), [], [], trio.Event()
+
+    async def noting(cluster, plan, fragments, work):
+        running.add(fragments[0].body.id)
+        counts.append(len(running))
+        left.append(node.rebuilder.statistics().left_bytes)
+        if len(running) == 3:
+            full.set()
+        await full.wait()
+        await carry_out(cluster, plan, fragments, work)
+        running.remove(fragments[0].body.id)
+
+    monkeypatch.setattr(group_repair, "carry_out", noting)
+    async with small_cluster() as small, daemon_node(small) as node:
+        await fill(small, 7, MIB)
+        await remove_fragments(one for one in all_fragments(small) if one.number == 2)
+        await node.rebuilder.run_round()
+        assert all_at_home(small)
+        assert (max(counts), left[0], node.rebuilder.statistics().left_bytes) == (3, 7 * MIB // 4, 0)
+        assert left[-1] <= 3 * MIB // 4
+
+
+async def test_a_damaged_source_in_the_log_is_not_used():
+    """Another fragment takes its place, so the rebuilt one is right."""
+    async with small_cluster() as small, daemon_node(small) as node:
+        objects = await fill(small, 1, MIB)
+        by_number = {one.number: one for one in all_fragments(small)}
+        rot(small, by_number[1], 0)
+        await remove_fragments([by_number[0]])
+        await node.rebuilder.run_round()
+        assert all_at_home(small)
+        await assert_readable(small, objects)
