@@ -44,7 +44,7 @@ ORDERS_POLL_S: Final = 1.0
 """How often to look for pauses, rates and devices that are full."""
 REPAIR_S: Final = 10.0
 """After repairing for so long a round ends with its present groups, and the next begins at once."""
-GROUPS_AT_ONCE: Final = 8
+GROUPS_AT_ONCE: Final = 24
 RANK_MAX: Final = 3
 RETRY_FIRST_S: Final = 2.0
 RETRY_MAX_S: Final = 600.0

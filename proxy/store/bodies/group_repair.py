@@ -9,6 +9,7 @@ Invariants: an unused body is freed instead of repaired, and is not counted; err
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from typing import Final, NamedTuple, Protocol
@@ -19,7 +20,7 @@ import trio
 from proxy.store.bodies.fragments import Fragment, ask_each, stores_fragments
 from proxy.store.bodies.freeing import Freeing
 from proxy.store.bodies.owners import is_surely_named
-from proxy.store.bodies.rewriting import Meter, carry_out
+from proxy.store.bodies.rewriting import Meter, carry_out, is_short
 from proxy.store.bodies.survey import Span, Surveyor, list_bodies
 from proxy.store.model import Unavailable
 from proxy.store.policies.body import Body
@@ -31,8 +32,10 @@ from storage_node.wire.operations import FoundStatistics, GetStatistics
 
 STALE_S: Final = 5.0
 """A body that was listed longer ago is listed again before it is repaired: another node may have done that."""
-BODIES_AT_ONCE: Final = 8
-"""Of all groups together. Each holds up to 1 MiB of K fragments, and one of a device's 16 bulk connections."""
+BODIES_AT_ONCE: Final = 24
+"""Of all groups together. Each holds up to 1 MiB of K fragments."""
+TRANSFERS_AT_ONCE: Final = 8
+"""Those of them that write through a bulk connection. A device has 16, and their reads need some too."""
 
 log = structlog.get_logger("ringstead.rebuilder")
 
@@ -89,6 +92,7 @@ class GroupRepair:
         self._cluster, self._freeing = cluster, freeing
         self._surveyor = Surveyor(cluster)
         self._places = trio.Semaphore(BODIES_AT_ONCE)
+        self._transfers = trio.Semaphore(TRANSFERS_AT_ONCE)
         self._settle_us = int(settle_s * 1_000_000)
         self._delay_s, self._critical_delay_s = delay_s, min(critical_delay_s, delay_s)
         self._away_since_s: dict[int, float] = {}
@@ -259,7 +263,8 @@ class GroupRepair:
 
     async def _repair(self, fragments: Sequence[Fragment], plan: RepairPlan, work: Work, report: GroupReport) -> None:
         try:
-            await carry_out(self._cluster, plan, fragments, work)
+            async with nullcontext() if is_short(plan, fragments[0].body) else self._transfers:
+                await carry_out(self._cluster, plan, fragments, work)
         except Unavailable as error:
             if not report.failed:
                 key = fragments[0].record_key.decode("utf-8", "replace")

@@ -7,6 +7,9 @@ Two nodes can disagree about which of two copies is surplus. So the remover firs
 copy a `meta_timestamp` that it never had, and then removes the surplus at exactly the listed version. Both removals could
 succeed only if each node had listed after the other's second step, which is impossible.
 
+A short fragment that is only rebuilt travels as in an upload, so that several share a frame and a sync. It gets no fresh
+`meta_timestamp`, and needs none: no removal rests on it before it is confirmed.
+
 Invariants: a copy is removed only for one that was just written or read whole; every copy keeps the body's `timestamp`.
 """
 
@@ -21,13 +24,15 @@ import trio
 from proxy.store.bodies.fragments import Fragment, find_fragments, remove_fragments
 from proxy.store.bodies.units import UnitReader
 from proxy.store.model import Unavailable
-from proxy.store.policies.body import UNIT_BYTES
+from proxy.store.policies.body import UNIT_BYTES, Body
 from proxy.store.policies.repair_plan import Copy, RepairPlan
 from proxy.store.replicas.cluster import Cluster, Replica
+from proxy.store.replicas.quorum import Gather
+from proxy.store.replicas.sender import COMMIT_TIMEOUT_S
 from storage_node.fragments import BODY_ID_BYTES, fragment_key
 from storage_node.wire.client import BulkFailed, BulkWrite, PutBlobHeader
 from storage_node.wire.frames import Buffer
-from storage_node.wire.operations import SHORT_FRAGMENT_BYTES_MAX, Status, UpdateObject
+from storage_node.wire.operations import SHORT_FRAGMENT_BYTES_MAX, PutFragment, Status, UpdateObject
 
 
 class Meter(Protocol):
@@ -46,8 +51,10 @@ async def carry_out(cluster: Cluster, plan: RepairPlan, fragments: Sequence[Frag
     written = (*plan.rebuilds, *plan.moves)
     if any(copy.device not in cluster.replicas for copy in written):
         raise Unavailable("the ring has changed")
-    if written:
-        targets = {copy.number: cluster.replicas[copy.device] for copy in written}
+    targets = {copy.number: cluster.replicas[copy.device] for copy in written}
+    if written and is_short(plan, fragments[0].body):
+        await _put_short(cluster, fragments, targets, meter)
+    elif written:
         async with _sent(cluster, fragments, targets, meter) as writes:
             stored = [await _commit(cluster, write, fragments[0], number) for number, write in writes.items()]
         if sum(stored) < len(targets):
@@ -56,6 +63,33 @@ async def carry_out(cluster: Cluster, plan: RepairPlan, fragments: Sequence[Frag
         await _confirm(cluster, listed[keeper], meter)
     if await remove_fragments(listed[surplus] for surplus, _ in plan.removals) < len(plan.removals):
         raise Unavailable("a surplus copy has changed, or its device does not answer")
+
+
+def is_short(plan: RepairPlan, body: Body) -> bool:
+    """Whether a plan's fragments are sent as requests, without a bulk connection."""
+    return body.fragment_bytes <= SHORT_FRAGMENT_BYTES_MAX and not plan.moves and not plan.removals
+
+
+async def _put_short(
+    cluster: Cluster, sources: Sequence[Fragment], targets: Mapping[int, Replica], meter: Meter
+) -> None:
+    """Write short fragments as an upload does. Raises Unavailable."""
+    body, key, timestamp = sources[0].body, fragment_key(sources[0].record_key), sources[0].timestamp
+    units: dict[int, list[Buffer]] = {number: [] for number in targets}
+
+    async def keep(number: int, unit: Buffer) -> None:
+        await meter.before_write(targets[number].device.id, len(unit))
+        units[number].append(unit)
+
+    await _read_units(cluster, sources, list(targets), meter, keep)
+    gather = Gather(len(targets) + 1)
+    for number, parts in units.items():
+        data = memoryview(parts[0]) if len(parts) == 1 else b"".join(parts)
+        put = PutFragment(body.fragment_hash(number), key, timestamp, body.pack(), data)
+        gather.ask(targets[number], put, COMMIT_TIMEOUT_S)
+    await gather.wait()
+    if sum(answer.status == Status.APPLIED for _, answer in gather.answers) < len(targets):
+        raise Unavailable("a device did not take its fragment")
 
 
 async def replace_fragment(cluster: Cluster, device: int, hash_: bytes, meter: Meter) -> bool:

@@ -4,7 +4,7 @@ Problem: what makes replicas agree, keeps bytes right, totals exact and tombston
 devices and beside the clients, on machines with two processors and little memory.
 
 Idea: one process a node for all of it. The daemons share the rings in force and the connections to all devices (`Peers`),
-and take turns in one thread: they are there to be slow. A process each would cost 35 MiB and a connection to every device
+and take turns in one thread. A process each would cost 35 MiB and a connection to every device
 five times over. Its one advantage is that a daemon that fails does not stop the others, and control.py ensures that as well.
 
 What acts on objects as a client would (expirer, lifecycle, reaper, aborter, and the auditor where a listing lacks an
