@@ -264,15 +264,19 @@ class Benchmark:
                 yield subject
 
     def _clients(self, name: str, subject: Subject, disk: OurDisk, reading: Workload) -> None:
-        """Each workload with repair paused, and then during it, on a disk that was just wiped."""
+        """Each workload before a disk is wiped, then with repair paused, and then during repair."""
         system, seconds = subject.system, self._arguments.seconds
         assert isinstance(system, Ringstead)
+        healthy_rates: dict[Workload, float] = {}
         for workload in (reading, SMALL[2], SMALL[1], in_s3(of_size("PUT", "1 MiB", 8))):
             subject.prepare(workload)
             subject.warm_up(workload, 1)
-            healthy = _rate(subject, workload, seconds)
+            healthy_rates[workload] = _rate(subject, workload, seconds)
+        for number, (workload, healthy) in enumerate(healthy_rates.items()):
             with system.repair_paused():
-                disk.wipe()
+                if not number:
+                    disk.wipe()
+                subject.warm_up(workload, 1)
                 paused = _rate(subject, workload, seconds)
             subject.warm_up(workload, 2)
             before_bytes, began_s = system.repaired_bytes(), time.monotonic()

@@ -48,7 +48,7 @@ PIECE_BYTES: Final = 512 * 1024
 GROUP_BYTES: Final = 4 * 1024 * 1024
 GROUP_COUNT: Final = 512
 """Small objects that are read and sent together: so many, or so many bytes."""
-STREAMS_MAX: Final = 4
+STREAMS_MAX: Final = 8
 """Large objects that stream at a time."""
 OPERATION_BYTES: Final = 256
 """What an operation costs on the wire beside its key, data and metadata, about."""

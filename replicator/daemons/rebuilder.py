@@ -170,7 +170,8 @@ class Work:
 
     def __init__(self, settings: RebuilderSettings, budget: RepairBudget | None = None) -> None:
         self._budget = budget
-        self.throttle = Throttle(settings.bytes_per_s, settings.device_bytes_per_s, shared=budget and budget.take)
+        shared = budget.take if budget else None
+        self.throttle = Throttle(settings.bytes_per_s, settings.device_bytes_per_s, shared=shared)
         self.time = Pace(settings.work_s_per_s)
         """Only its rate is used: the operator's limit on the share of the time."""
         self.pause = Pausable()

@@ -60,7 +60,8 @@ LEAF_ENTRIES: Final = 64
 """A range that holds about so many entries is listed instead of narrowed further."""
 FAN_OUT_BITS: Final = 8
 RANGE_BITS_MAX: Final = 48
-CELLS_AT_ONCE: Final = 4
+CELLS_AT_ONCE: Final = 12
+"""Their copies share frames and syncs. Each may have GROUP_BYTES under way, and a device's client takes 64 MiB."""
 SPACES: Final = (Space.OBJECT, Space.CONTAINER, Space.ACCOUNT)
 
 
