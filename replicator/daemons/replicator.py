@@ -174,7 +174,7 @@ class Replicator:
         self.peers = peers
         self.settings = settings
         self.budget = budget or RepairBudget(peers, move_orders, now_us)
-        self.throttle = Throttle(settings.bytes_per_s, settings.device_bytes_per_s, shared=self.budget.take)
+        self.throttle = Throttle(settings.bytes_per_s, settings.device_bytes_per_s, shared=self._before_copy)
         self._speed = Speedometer()
         self.moved = Moved()
         self.transfer = Transfer(peers, self.throttle, self.moved)
@@ -390,6 +390,9 @@ class Replicator:
         self.budget.obey()
         await self.throttle.hold()
         await self.budget.wait_turn()
+
+    async def _before_copy(self, device: int, size_bytes: int) -> None:
+        await self.budget.take(device, size_bytes)
         self._speed.note(self.moved.bytes, trio.current_time())
 
     def _after_comparing(self) -> None:
