@@ -1,6 +1,6 @@
 """What a small S3 request costs each process: function calls, system calls, syncs, wake-ups and CPU time.
 
-    python -m bench.cost                                 PUT 4 KiB (1), PUT 4 KiB (32) and GET 4 KiB (32)
+    python -m bench.cost                                 PUT 4 KiB (1), and PUT, GET and DELETE 4 KiB (32)
     python -m bench.cost --against CHECKOUT              each cell reads "that version -> this one"
     python -m bench.cost --only GET --meters calls --top 30
 
@@ -26,7 +26,7 @@ from bench.load import WrongAnswerError
 from bench.measure import say
 from bench.systems.base import SystemFailed
 from bench.systems.ringstead import Ringstead, checkout_path
-from bench.workloads import SMALL, Workload
+from bench.workloads import SMALL, Workload, in_s3, of_size
 
 KERNEL_METERS: Final[dict[str, meters.Meter]] = {
     "cpu": meters.scheduling,
@@ -35,6 +35,7 @@ KERNEL_METERS: Final[dict[str, meters.Meter]] = {
 }
 PERF_EVENTS: Final = {"syscalls": meters.SYSTEM_CALL_EVENT, "instructions": meters.INSTRUCTIONS}
 METERS: Final = ("calls", *KERNEL_METERS)
+CASES: Final = (*SMALL, in_s3(of_size("DELETE", "4 KiB", 32)))
 
 Rounds = dict[Workload, list[Costs]]
 
@@ -94,7 +95,7 @@ def _arguments() -> argparse.Namespace:
     arguments = parser.parse_args()
     if min(arguments.requests, arguments.rounds, arguments.workers) < 1:
         parser.error("--requests, --rounds and --workers must be at least 1")
-    arguments.workloads = [workload for workload in SMALL if arguments.only in workload.title]
+    arguments.workloads = [workload for workload in CASES if arguments.only in workload.title]
     if not arguments.workloads:
         parser.error(f"no case has {arguments.only!r} in its title")
     arguments.meters = set(arguments.meters)

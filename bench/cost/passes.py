@@ -27,6 +27,8 @@ READ_COUNT: Final = 256
 """Objects that GET reads."""
 SETTLE_S: Final = 0.02
 """The third replica finishes after the answer, and its work belongs to the pass."""
+BURST_END_S: Final = 0.2
+"""After so long, the last rows of the uploads that a DELETE needs are written."""
 
 Costs = dict[Key, float]
 
@@ -56,6 +58,8 @@ class Client:
             size = workload.connections
             connections = [stack.enter_context(socket.create_connection(address, TIMEOUT_S)) for _ in range(size)]
             waves = [self._requests(workload.method, size) for _ in range(1 + wave_count)]
+            if workload.method == "DELETE":
+                wait_s(BURST_END_S)
             send_waves(connections, waves[:1])
             yield lambda: send_waves(connections, waves[1:])
 
@@ -64,7 +68,11 @@ class Client:
         numbers = [next(self._numbers) for _ in range(request_count)]
         if method == "GET":
             return [head("GET", BUCKET, object_name(number % READ_COUNT)) for number in numbers]
-        return [head("PUT", BUCKET, object_name(n), body_bytes=bodies.size_bytes) + bodies.body(n) for n in numbers]
+        puts = [head("PUT", BUCKET, object_name(n), body_bytes=bodies.size_bytes) + bodies.body(n) for n in numbers]
+        if method == "PUT":
+            return puts
+        send_each(self.system.port, puts)
+        return [head("DELETE", BUCKET, object_name(number)) for number in numbers]
 
 
 def send_waves(connections: Sequence[socket.socket], waves: Sequence[Sequence[bytes]]) -> None:
