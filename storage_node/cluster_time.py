@@ -25,6 +25,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from storage_node.timestamp import FUTURE_US, Clock, wall_clock_us
@@ -51,6 +52,9 @@ class _Reading(NamedTuple):
     """Certain: the clock was read before the answer came."""
     taken_us: int
     """By the monotonic clock."""
+
+
+_OFFSET_US_MIN: Callable[[_Reading], int] = attrgetter("offset_us_min")
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,10 +123,8 @@ class MajorityTime(LocalTime):
 
     def reached_us(self) -> int:
         """The latest time that the clocks of more than half of the machines have passed. 0 if too few answer."""
-        offsets_us = sorted((reading.offset_us_min for reading in self._fresh().values()), reverse=True)
-        if len(offsets_us) < self._majority:
-            return 0
-        return max(0, self.monotonic_us() + offsets_us[self._majority - 1])
+        offsets_us, majority = sorted(map(_OFFSET_US_MIN, self._fresh().values())), self._majority
+        return max(0, self.monotonic_us() + offsets_us[-majority]) if len(offsets_us) >= majority else 0
 
     def agreed_us(self) -> int | None:
         """`now_us` if the clocks of a majority agree with it, else None."""

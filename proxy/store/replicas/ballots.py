@@ -19,7 +19,8 @@ from enum import Enum
 from typing import Final
 
 from proxy.store.names import ObjectName, split_object_key
-from proxy.store.version_names import own_name, position, version_name
+from proxy.store.version_names import own_name, position, version_prefix
+from ring.versions import pack_age
 from storage_node.timestamp import microseconds
 
 _DELETIONS: Final = 1 << 52
@@ -40,11 +41,17 @@ def ballot_keys(key: bytes, ballot: Ballot) -> tuple[bytes, ...]:
     """Where a lock of the entry with this key stores its timestamp."""
     if ballot is Ballot.NONE:
         return ()
-    shared = version_name(own_name(ObjectName(*split_object_key(key))), 0).key
-    return (shared,) if ballot is Ballot.CHANGE else (shared, deletion_key(key))
+    stored = ObjectName(*split_object_key(key))
+    prefix = version_prefix(own_name(stored))
+    shared = prefix + pack_age(0)
+    return (shared,) if ballot is Ballot.CHANGE else (shared, prefix + _deletion_age(stored))
 
 
 def deletion_key(key: bytes) -> bytes:
     """The key of an entry's deletion ballot."""
     stored = ObjectName(*split_object_key(key))
-    return version_name(own_name(stored), _DELETIONS + microseconds(position(stored, 0))).key
+    return version_prefix(own_name(stored)) + _deletion_age(stored)
+
+
+def _deletion_age(stored: ObjectName) -> bytes:
+    return pack_age(_DELETIONS + microseconds(position(stored, 0)))

@@ -155,7 +155,7 @@ class Placement:
     def handoffs(self) -> Iterator[Replica]:
         """The other devices, in the order in which they stand in for a primary."""
         cluster = self._cluster
-        if all(replica in self.primaries for replica in cluster.replicas.values()):
+        if all(map(self.primaries.__contains__, cluster.replicas.values())):
             return
         for device in cluster.ring.handoffs(cluster.ring.partition(self.hash)):
             replica = cluster.replicas[device.id]
@@ -172,11 +172,13 @@ class Placement:
 
     def suffices(self, replicas: Iterable[Replica]) -> bool:
         """Whether the primaries among these distinct devices are a majority."""
-        return sum(replica in self.primaries for replica in replicas) >= self.need
+        return sum(map(self.primaries.__contains__, replicas)) >= self.need
 
     def informed(self, answered: Collection[Replica], filling: Collection[Replica]) -> bool:
         """Whether these distinct devices' answers cover every acknowledged write; of them `filling` were being filled."""
-        if filling and self._is_majority({replica for replica in filling if replica.replacement}):
+        if not filling:
+            return self.suffices(answered)
+        if self._is_majority({replica for replica in filling if replica.replacement}):
             return False
         known = [replica for replica in answered if replica in self.primaries]
         return informed(len(self.primaries), len(known), sum(replica not in filling for replica in known))

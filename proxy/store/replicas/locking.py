@@ -129,6 +129,8 @@ class Hold:
 
     def _spread(self, operation: WriteOperation) -> None:
         """The write is decided: primaries that could not be locked take it as any other."""
+        if len(self._holders) == len(self.placement.primaries):
+            return
         if isinstance(operation, (PutObject, DeleteObject, DeleteReleased, DeleteByBallot)):
             unlocked: WriteOperation = operation._replace(lock=None)
         elif isinstance(operation, UpdateHeldObject):
@@ -156,9 +158,8 @@ class Hold:
 
 def release(placement: Placement, timestamp: int, holders: list[Replica]) -> None:
     """Let go of locks; answers are not waited for."""
-    unlock = UnlockObject(placement.hash, timestamp)
     for replica in holders:
-        replica.client.submit(unlock, _ignore, WRITE_TIMEOUT_S)
+        replica.client.submit(UnlockObject(placement.hash, timestamp), _ignore, WRITE_TIMEOUT_S)
 
 
 class DeviceTime:
@@ -192,7 +193,7 @@ async def hold_object(
     Raises what `check` raises, Busy, InsufficientStorage, Unavailable.
     """
     placement = cluster.place(key)
-    ballots = [(cluster.place(one).hash, one) for one in ballot_keys(key, ballot)]
+    ballots = [(cluster.ring.hash_key(one), one) for one in ballot_keys(key, ballot)]
     delay_s, must_be_decided = RETRY_BASE_S, check is not None
     for _ in range(HOLD_ATTEMPTS):
         timestamp = cluster.stamp(key)
@@ -303,7 +304,7 @@ class _Locks:
     @property
     def newest(self) -> ObjectEntry | None:
         """The newest entry among the lock's holders."""
-        return max(self.held.values(), key=version_of, default=None)
+        return max(dict.fromkeys(self.held.values()), key=version_of, default=None)
 
     @property
     def clock_us(self) -> int:
@@ -317,15 +318,17 @@ class _Locks:
 
     def hold(self, cluster: Cluster, timestamp: int, ballot: Ballot) -> Hold:
         """The hold of these locks. With a ballot, only devices that have stored it by now can commit."""
+        placement = self._placement
         if ballot is Ballot.NONE:
-            return Hold(cluster, self._placement, timestamp, self.holders, self.unheard)
-        placement, held, newest, holders = self._placement, self.held, self.newest, self.holders
-        if ballot is Ballot.CHANGE and newest is not None:
+            return Hold(cluster, placement, timestamp, self.holders, self.unheard)
+        held = self.held
+        holders = self.holders
+        if ballot is Ballot.CHANGE and (newest := self.newest) is not None:
             holders = [replica for replica, entry in held.items() if version_of(entry) == version_of(newest)]
             release(placement, timestamp, [replica for replica in self.holders if replica not in holders])
         hold = Hold(cluster, placement, timestamp, holders, self.unheard)
         hold.drop_unheard()
-        hold.by_ballot = newest is not None and is_decided(placement, held) and _all_know(placement, DeleteByBallot)
+        hold.by_ballot = bool(held) and is_decided(placement, held) and _all_know(placement, DeleteByBallot)
         return hold
 
     def shortage(self) -> Exception:
@@ -360,8 +363,12 @@ class _Locks:
         if len(answers) < count:
             return
         self.unheard.remove(replica)
-        refusals = [one for one in answers if one.status not in _APPLIED_OR_MISSING]
-        locked = next(one for one in answers if isinstance(one, Locked))
+        refusals = []
+        for one in answers:
+            if one.status not in _APPLIED_OR_MISSING:
+                refusals.append(one)
+            if isinstance(one, Locked):
+                locked = one
         if not refusals:
             self.holders.append(replica)
             if not replica.client.filled:

@@ -234,6 +234,8 @@ async def _ask_others(
                 break
             if wanted(replica):
                 others.append(replica)
+    if not others:
+        return []
     gather = Gather(len(others) + 1)
     for replica in others:
         if replica.reader is not None or replica.reachable:
@@ -253,9 +255,13 @@ def _found(answers: Sequence[tuple[Replica, Answer]]) -> list[tuple[Replica, Fou
 def choose(placement: Placement, key: bytes, found: list[tuple[Replica, Found]], degraded: bool) -> Version:
     """The newest of what was found: newest data (of equal times the tombstone), then newest metadata."""
     held = {replica: answer.entry for replica, answer in found if answer.entry is not None}
-    best = max(held.values(), key=version_of, default=None)
-    if best is None:
+    if not held:
         return Version(placement, key, None, None, (), degraded)
+    if len(held) == len(found) >= placement.need and (agreed := _unanimous(placement, key, found)):
+        agreed.degraded, agreed.replicated = degraded, agreed.entry
+        agreed.undecided = None if placement.suffices(held) else held
+        return agreed
+    best = max(held.values(), key=version_of)
     holders = [
         (replica, answer) for replica, answer in found if answer.entry is not None and same_data(answer.entry, best)
     ]

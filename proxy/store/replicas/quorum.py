@@ -392,7 +392,7 @@ def without_old_copies(
     placement: Placement, answers: list[tuple[Replica, T]], filling: Sequence[Replica]
 ) -> list[tuple[Replica, T]]:
     """The good answers to a read, without those of old copies where the others cover every acknowledged write."""
-    if not any(replica.old_copy for replica in filling):
+    if not filling or not any(replica.old_copy for replica in filling):
         return answers
     others = [pair for pair in answers if not pair[0].old_copy]
     return others if placement.informed([replica for replica, _ in others], filling) else answers

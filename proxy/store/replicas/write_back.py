@@ -43,7 +43,10 @@ def version_of(entry: ObjectEntry) -> tuple[int, bool, int]:
 
 def is_decided(placement: Placement, held: Mapping[Replica, ObjectEntry]) -> bool:
     """Whether a majority of the primaries holds the newest of these entries, or none of them is an object."""
-    if all(entry.deleted for entry in held.values()):
+    entries = set(held.values())
+    if len(entries) == 1:
+        return entries.pop().deleted or placement.suffices(held)
+    if all(entry.deleted for entry in entries):
         return True
     newest = max(map(version_of, held.values()))
     return placement.suffices(replica for replica, entry in held.items() if version_of(entry) == newest)
