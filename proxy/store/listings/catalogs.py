@@ -24,7 +24,8 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -32,7 +33,7 @@ from functools import partial
 import trio
 
 from proxy.store.entry import decode_text, encode_text
-from proxy.store.listings.listing import FRUITLESS_ROUNDS_MAX, Fruitless, merged_page, page_request
+from proxy.store.listings.listing import FRUITLESS_ROUNDS_MAX, Fruitless, merged_page, page_request, rolled_up
 from proxy.store.listings.pending.entries import corrected_page, has_pending
 from proxy.store.listings.pending.reader import PendingReader
 from proxy.store.model import (
@@ -344,10 +345,29 @@ class Catalogs:
         catalog, consistency, items, truncated = await self._stored_part(space, key, longer, unless_pending=False)
         if catalog is None or not is_live(catalog):
             return catalog, consistency, items, truncated
+        if limit and query.delimiter:
+            items, degraded = await self._without_emptied_prefixes(key, query, items, resolved.rows.values())
+            resolved.degraded |= degraded
         if limit:
             items = corrected_page(items, truncated, resolved.rows.values(), query)
         consistency = DEGRADED if resolved.degraded else consistency
         return _with_totals(catalog, resolved.catalogs), consistency, items[:limit], truncated or len(items) > limit
+
+    async def _without_emptied_prefixes(
+        self, key: bytes, query: ListQuery, items: Sequence[Row | CommonPrefix], rows: Collection[Row]
+    ) -> tuple[Sequence[Row | CommonPrefix], bool]:
+        """A page without the prefixes all of whose objects `rows` delete, and whether too few replicas answered."""
+        counts = Counter(rolled_up(row.name, query.prefix, query.delimiter) for row in rows if row.deleted)
+        kept, degraded = [], False
+        for item in items:
+            if isinstance(item, CommonPrefix) and item.prefix in counts:
+                below = replace(query, prefix=item.prefix, delimiter=b"", limit=counts[item.prefix] + 1)
+                _, consistency, stored, truncated = await self._stored_part(CONTAINER, key, below, unless_pending=False)
+                degraded |= consistency.degraded
+                if not truncated and not corrected_page(stored, truncated, rows, below):
+                    continue
+            kept.append(item)
+        return kept, degraded
 
     async def _stored_part(
         self, space: int, key: bytes, query: ListQuery, *, unless_pending: bool

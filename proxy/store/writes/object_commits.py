@@ -34,6 +34,7 @@ from proxy.store.entry import object_info, pack_meta, row_payload
 from proxy.store.imported import check_conditions
 from proxy.store.listings.containers import Containers
 from proxy.store.listings.late_rows import LateRows
+from proxy.store.listings.pending.writer import PendingWrite
 from proxy.store.model import (
     NO_CONDITIONS,
     Conditions,
@@ -262,9 +263,16 @@ class Commits:
         return version, info
 
     async def delete(
-        self, target: ObjectName, placement: Placement, conditions: Conditions = NO_CONDITIONS
+        self,
+        target: ObjectName,
+        placement: Placement,
+        conditions: Conditions = NO_CONDITIONS,
+        pending: PendingWrite | None = None,
     ) -> tuple[WriteResult, bool]:
-        """Delete what was found, and its row; also whether that is less than certain. Raises as `find_to_delete`."""
+        """Delete what was found, and its row; also whether that is less than certain. Raises as `find_to_delete`.
+
+        `pending`: an entry that may stand for the row of an unconditional deletion.
+        """
         if conditions:
             # The store's own objects, such as an upload's marker, are replaced whole and never changed.
             ballot = Ballot.NONE if internal(own_name(target).container) else Ballot.DELETION
@@ -274,8 +282,10 @@ class Commits:
             result = await hold.commit(deletion, _TOMBSTONE_SUCCESS)
         else:
             confirm = partial(self._containers.check_replaceable, target)
-            timestamp, result = await self.put_tombstone(target, placement, confirm)
+            timestamp, result = await self.put_tombstone(target, placement, confirm, pending)
         result.tombstone = timestamp
+        if pending is not None and not result.degraded and await pending.confirm(0, b"", True):
+            return result, False
         try:
             row_degraded = await self._late_rows.write(target, timestamp, 0, 0, b"", deleted=True)
         except NoSuchContainer:
@@ -284,17 +294,21 @@ class Commits:
         return result, row_degraded or result.degraded
 
     async def put_tombstone(
-        self, target: ObjectName, placement: Placement, confirm: Confirm | None = None
+        self,
+        target: ObjectName,
+        placement: Placement,
+        confirm: Confirm | None = None,
+        pending: PendingWrite | None = None,
     ) -> tuple[int, WriteResult]:
         """Delete whatever is there, without its row; the tombstone's timestamp."""
         kind = DeleteReleased if is_version(target) else DeleteObject
-        return await write_newest(
-            self._cluster,
-            placement,
-            lambda stamp: kind(placement.hash, target.key, stamp),
-            _TOMBSTONE_SUCCESS,
-            confirm=confirm,
-        )
+
+        def make(stamp: int) -> DeleteObject | DeleteReleased:
+            if pending is not None:
+                pending.announce(stamp)
+            return kind(placement.hash, target.key, stamp)
+
+        return await write_newest(self._cluster, placement, make, _TOMBSTONE_SUCCESS, confirm=confirm)
 
     async def take_back(self, target: ObjectName, timestamp: int) -> WriteResult:
         """Delete the write with this timestamp, without its row. Any later write stays."""

@@ -371,7 +371,16 @@ class Writes:
         if is_version(target):  # of a deleted account
             check_deletion(info.metadata, self._now_us(), bypass=False)
         noted = await self._leftover_segments.before(target.key) if found.entry.manifest else None
-        result, degraded = await self._commits.delete(target, found.placement, conditions)
+        # The queue for another site and the note of an object's parts need further rounds anyway.
+        plain = not (conditions or found.entry.manifest or self._containers.last_settings(target).links)
+        pending = self.pending.begin_deletion(target) if plain else None
+        try:
+            result, degraded = await self._commits.delete(target, found.placement, conditions, pending)
+        finally:
+            if pending is not None:
+                pending.close()
+        if plain and not degraded:
+            self.pending.note_listed(target, result.tombstone)
         degraded |= await self._versions.after_plain_deletion(target)
         await self._leftover_segments.after(target.key, noted, result)
         on_handoffs = (result.tombstone, 0) if result.degraded else None

@@ -5,7 +5,7 @@ no write, so listings stay complete on full disks.
 
 Invariants:
 - An entry is ignored only if a majority of the object's primaries lacks its write, so that it was not acknowledged, or
-  if it has become a null version that was deleted.
+  if it has become a null version that was deleted, and another version is left.
 - A pending row is deleted only in the version that was read, and after a majority has the rows of its entries.
 - An entry without an object is dropped only if the object was still missing after its writer's lease had ended.
 - A row is written only for an object that a majority has.
@@ -34,8 +34,9 @@ from proxy.store.listings.pending.entries import (
     removal_of,
 )
 from proxy.store.model import StoreError, Unavailable
-from proxy.store.names import CONTAINER
+from proxy.store.names import CONTAINER, ObjectName, split_object_key
 from proxy.store.replicas.cluster import Cluster, Placement
+from proxy.store.replicas.newest_version import find_newest
 from proxy.store.replicas.quorum import ROW_SUCCESS, read, write, write_together
 from storage_node.wire.operations import (
     NAMED_ROWS_MAX,
@@ -170,9 +171,13 @@ class PendingReader:
             name, timestamp = entry
             try:
                 found, on_majority, degraded = await self._written_since(key + b"/" + name, timestamp)
-                # With versions a tombstone stands for the null version only, and its deleter lists the current one.
-                if found is not None and not (found.deleted and _has_versions(pages)):
-                    resolved.rows[name] = _row_of(name, found)
+                # With versions a tombstone stands for the null version only.
+                if found is not None and found.deleted and _has_versions(pages):
+                    row = await self._row_without_versions(key, resolved.rows.get(name))
+                else:
+                    row = found and _row_of(name, found)
+                if row is not None:
+                    resolved.rows[name] = row
                     if not on_majority:
                         resolved.doubtful.add(name)
             except (Unavailable, CorruptEntry):
@@ -196,6 +201,16 @@ class PendingReader:
             if page.catalog
         ]
         return resolved
+
+    async def _row_without_versions(self, key: bytes, listed: Row | None) -> Row | None:
+        """What removes a row whose object has no version left. It beats no later row. Raises Unavailable."""
+        if listed is None or listed.deleted:
+            return None
+        target = ObjectName(*split_object_key(key + b"/" + listed.name))
+        newest = await find_newest(self._cluster, target, data=False)
+        if newest.degraded:
+            raise Unavailable("too few devices that should have this object's versions answer; retry")
+        return None if newest.live else Row(listed.name, listed.timestamp, listed.sub_timestamp + 1, True, 1, 0, b"")
 
     async def _written_since(self, key: bytes, timestamp: int) -> tuple[ObjectEntry | None, bool, bool]:
         """Find the object's newest write from `timestamp` on that may have been acknowledged.

@@ -18,11 +18,13 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable
+from operator import attrgetter
 from typing import Final
 
 import trio
 
 from proxy.store.cache import remember
+from proxy.store.data_format import has_format_4
 from proxy.store.listings.pending.entries import LEASE_S, PendingEntry, pending_row, removal_of
 from proxy.store.listings.pending.reader import PendingReader
 from proxy.store.names import CONTAINER, ObjectName, container_key, internal
@@ -41,6 +43,7 @@ _ENTRY_BYTES: Final = 16
 _PAYLOAD_BYTES_MAX: Final = 4096
 """The size of an object's row, so that ENTRIES_MAX rows fit one frame."""
 _PROTOCOL: Final = SINCE[PutRows]
+_TAKES_WRITES: Final = attrgetter("client.takes_writes")
 _STORED: Final = frozenset((Status.APPLIED,))
 
 
@@ -59,6 +62,11 @@ class PendingWrites:
         """Begin an unconditional write to a container without versions. None: it has to take two rounds."""
         writer = self._writers.get(target[:2])
         return PendingWrite(writer, target.name) if writer is not None and writer.is_usable() else None
+
+    def begin_deletion(self, target: ObjectName) -> PendingWrite | None:
+        """`begin` for a deletion. Readers of release 0.3 would still list a prefix whose last object it has deleted."""
+        writer = self._writers.get(target[:2])
+        return self.begin(target) if writer is not None and writer.takes_deletions() else None
 
     def note_listed(self, target: ObjectName, timestamp: int) -> None:
         """A write has ended well in two rounds. It may be the first of a burst."""
@@ -95,7 +103,7 @@ class PendingWrite:
         self._began_s = self._writer.monotonic()
         self._round = self._writer.add(self._entry)
 
-    async def confirm(self, size_bytes: int, payload: bytes) -> bool:
+    async def confirm(self, size_bytes: int, payload: bytes, deleted: bool = False) -> bool:
         """A majority of its primaries has the object. False: the entry does not count, and the caller writes the row."""
         round_, writer = self._round, self._writer
         now_s = writer.monotonic()
@@ -110,7 +118,7 @@ class PendingWrite:
             return False
         self._round = None
         writer.active_s = now_s
-        writer.confirmed.append(tuple.__new__(Row, (*self._entry, 0, False, 1, size_bytes, payload)))
+        writer.confirmed.append(tuple.__new__(Row, (*self._entry, 0, deleted, 1, size_bytes, payload)))
         return True
 
     def close(self) -> None:
@@ -146,7 +154,7 @@ class _Writer:
         self._timestamp = self._version = self._entry_bytes = 0
         self._entries: dict[PendingEntry, None] = {}
         self._next: _Round | None = None
-        self._running = False
+        self._running = self._deletions = False
         self.finished: trio.Event | None = None
         """Set when the latest burst has nothing left to send."""
         self.monotonic = cluster.monotonic
@@ -165,6 +173,11 @@ class _Writer:
                 self._follow_rings()
                 return False
         return True
+
+    def takes_deletions(self) -> bool:
+        self._deletions = self._deletions or has_format_4(self._cluster)
+        # On a full device, each pending row that is refused would leave a tombstone in the reserve.
+        return self._deletions and all(map(_TAKES_WRITES, self._placement.primaries))
 
     def add(self, entry: PendingEntry) -> _Round | None:
         """Send the entry at the end of this turn. None if there is no room for it."""

@@ -21,6 +21,7 @@ from proxy.store.version_names import NULL
 from ring.layouts import Layout
 from storage_node.wire.operations import (
     PENDING_PREFIX,
+    DeleteObject,
     ForgetRow,
     GetObject,
     ListRows,
@@ -111,7 +112,7 @@ async def begun(*, local: bool = False):
         burst = Burst(small)
         await small.store.create_container(*PLACE, {})
         await burst.put(b"first")
-        await small.store.delete_object(*PLACE, b"first")
+        await burst.other.delete_object(*PLACE, b"first")
         yield burst
 
 
@@ -160,6 +161,76 @@ async def test_pages_keep_their_limit(reverse: bool) -> None:
             page = await burst.other.list_objects(*PLACE, query)
             assert (len(page.items), page.next_marker, page.truncated) == (1, name, count < 3)
             query = replace(query, marker=name)
+
+
+async def _stored_and_deleted(burst: Burst, stored: tuple[bytes, ...], deleted: tuple[bytes, ...]) -> None:
+    """The last deletion has an entry, and its object still has a row."""
+    for name in stored:
+        await burst.put(name)
+    await burst.pending.clear_abandoned(KEY)
+    async with trio.open_nursery() as nursery:
+        for name in deleted:
+            nursery.start_soon(burst.store.delete_object, *PLACE, name)
+    assert set(deleted) & await burst.entries() & {row.name for row in await burst.stored()}
+
+
+@pytest.mark.parametrize("local", [False, True])
+async def test_an_acknowledged_deletion_is_unlisted_before_its_row(local: bool) -> None:
+    """Totals are exact too, and the emptied container can be deleted at once."""
+    async with begun(local=local) as burst:
+        await _stored_and_deleted(burst, (b"a", b"b"), (b"a",))
+        assert await burst.listed() == {b"b": 1}
+        await burst.store.delete_object(*PLACE, b"b")
+        assert await burst.listed() == {}
+        await burst.other.delete_container(*PLACE)
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+async def test_a_prefix_goes_with_its_last_object(reverse: bool) -> None:
+    """One that has another object stays, and pages keep their limit."""
+    async with begun(local=True) as burst:
+        await _stored_and_deleted(
+            burst, (b"a/1", b"a/2", b"b/1", b"b/2", b"c/1", b"d"), (b"a/1", b"a/2", b"b/1", b"c/1")
+        )
+        query = ListQuery(delimiter=b"/", limit=1, reverse=reverse)
+        for name in sorted((b"b/", b"d"), reverse=reverse):
+            page = await burst.other.list_objects(*PLACE, query)
+            assert (len(page.items), page.next_marker) == (1, name)
+            query = replace(query, marker=name)
+        assert not (await burst.other.list_objects(*PLACE, query)).items
+
+
+async def test_a_deletion_stays_unlisted_when_versioning_begins() -> None:
+    """Its writer died before the row, so nobody else would remove it."""
+    async with begun() as burst:
+        await _stored_and_deleted(burst, (b"a", b"b"), (b"a",))
+        await burst.other.update_container(*PLACE, {VERSIONING: ENABLED})
+        assert await burst.listed() == {b"b": 1}
+        await burst.pending.clear_abandoned(KEY)
+        assert (await burst.listed(), await burst.entries()) == ({b"b": 1}, set())
+
+
+@pytest.mark.parametrize("reason", ["format 3", "full"])
+async def test_a_deletion_that_cannot_rely_on_an_entry_writes_its_row(reason: str) -> None:
+    """Release 0.3 would list an emptied prefix, and a full device has no room for entries."""
+    async with begun() as burst:
+        await burst.put(b"a")
+        await burst.pending.clear_abandoned(KEY)
+        if reason == "full":
+            burst.replicas[2].client.takes_writes = False
+        else:
+            burst.replicas[2].client.version = 5
+        await burst.store.delete_object(*PLACE, b"a")
+        assert not await burst.stored()
+
+
+async def test_a_refused_deletion_stays_listed() -> None:
+    """Its entry alone hides nothing."""
+    async with begun() as burst:
+        await burst.put(b"a")
+        with losing(burst.replicas, DeleteObject), pytest.raises(Unavailable):
+            await burst.store.delete_object(*PLACE, b"a")
+        assert await burst.listed() == {b"a": 1}
 
 
 @pytest.mark.parametrize("copies", [0, 1])
