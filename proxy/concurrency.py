@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sized
 from typing import TypeVar
 
 import trio
@@ -27,7 +27,7 @@ async def for_each(items: Iterable[T], action: Callable[[T], Awaitable[None]], w
             nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
-        for _ in range(width):
+        for _ in range(min(width, len(items)) if isinstance(items, Sized) else width):
             nursery.start_soon(work)
     if raised:
         raise raised[0]

@@ -24,11 +24,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
-import trio
-
+from proxy.concurrency import for_each
 from proxy.store.bucket_names import BucketNames
 from proxy.store.imported import whiteouts_container
 from proxy.store.listings.accounts import DELETED, DELETED_ACCOUNTS, UNFINISHED
+from proxy.store.listings.deleted_rows import DELETIONS_AT_ONCE
 from proxy.store.listings.expiry_queue import rank_of
 from proxy.store.model import (
     NO_CONDITIONS,
@@ -51,7 +51,7 @@ from storage_node.timestamp import microseconds, wall_clock_us
 from storage_node.wire.operations import Row
 
 PAGE: Final = 500
-CONCURRENCY: Final = 8
+CONCURRENCY: Final = DELETIONS_AT_ONCE
 STALE_US: Final = 3_600_000_000
 """A row of this age for an account that is not marked: whoever wrote it died before the mark."""
 _WHITEOUTS: Final = whiteouts_container(b"")
@@ -194,26 +194,22 @@ class DeletedAccounts:
 
     async def _empty(self, deleted: DeletedAccount, container: bytes, take: Take, note: Note) -> None:
         """Delete every object of a container. Raises StoreError where one could not be deleted."""
-        limit = trio.CapacityLimiter(CONCURRENCY)
         key = container_key(deleted.account, container)
         marker = b""
         failures: list[StoreError] = []
 
         async def delete(row: Row) -> None:
-            async with limit:
-                try:
-                    await self._delete(deleted, container, row)
-                except StoreError as error:
-                    failures.append(error)
-                else:
-                    note(1, 0)
+            await take()
+            try:
+                await self._delete(deleted, container, row)
+            except StoreError as error:
+                failures.append(error)
+            else:
+                note(1, 0)
 
         while rows := await self._store.list_rows(CONTAINER, key, ListQuery(marker=marker, limit=PAGE)):
             await self._confirm(deleted)
-            async with trio.open_nursery() as nursery:
-                for row in rows:
-                    await take()
-                    nursery.start_soon(delete, row)
+            await for_each(rows, delete, CONCURRENCY)
             if failures:
                 raise failures[0]
             marker = rows[-1].name

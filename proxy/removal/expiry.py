@@ -114,14 +114,16 @@ class Expiry:
         """Delete this very version. Raises PreconditionFailed where it is not what a majority has."""
         store = self._store
         stored = ObjectName(*split_object_key(version.key))
-        check_deletion(object_info(entry).metadata, self._now_us(), bypass=False)  # a refusal leaves no ballot
+        info = object_info(entry, version_id=version_id(stored))
+        check_deletion(info.metadata, self._now_us(), bypass=False)  # a refusal leaves no ballot
         noted = await store.leftover_segments.note_version(version)
         time = DeviceTime()
 
         def check(newest: ObjectEntry | None) -> None:
             if newest is None or version_of(newest) != version_of(entry):
                 raise PreconditionFailed("the object has changed", "X-Delete-At", racing=True)
-            check_deletion(object_info(newest).metadata, min(self._now_us(), time.now_us), bypass=False)
+            if metadata := (info if newest == entry else object_info(newest)).metadata:
+                check_deletion(metadata, min(self._now_us(), time.now_us), bypass=False)
 
         store.cluster.observe(version.key, max(entry.timestamp, entry.meta_timestamp))
         hold = await hold_object(store.cluster, version.key, check, time=time, ballot=Ballot.DELETION)
@@ -136,14 +138,16 @@ class Expiry:
             await hold.release()
             raise
         await hold.delete(version.key, timestamp, released=is_version(stored))
-        if object_info(entry).delete_marker:
+        if info.delete_marker:
             await self.unlist_version(stored, timestamp)
         else:
             await self._unlist(version.key, timestamp, entry.timestamp)
-        named = is_version(stored) or store.containers.last_settings(stored).versioning
-        await store.changes.add(stored, object_info(entry, version_id=version_id(stored)), Kind.DELETED)
-        with expiring():
-            await store.events.removed(own_name(stored), hold.timestamp, version_id(stored) if named else "")
+        await store.changes.add(stored, info, Kind.DELETED)
+        settings = store.containers.last_settings(stored)
+        if settings.notifications:
+            named = is_version(stored) or settings.versioning
+            with expiring():
+                await store.events.removed(own_name(stored), hold.timestamp, info.version if named else "")
         if noted is not None:
             await store.leftover_segments.clear(noted.leftover, take, self._now_us())
 
@@ -161,6 +165,6 @@ class Expiry:
             if await self._store.containers.versioning(target):
                 await self._store.versions.unlist(target, timestamp, deleted_timestamp)
             else:
-                await self._store.put_row(*target, timestamp, 0, 0, b"", deleted=True)
+                await self._store.late_rows.write(target, timestamp, 0, 0, b"", deleted=True)
         except NoSuchContainer:
             return

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from proxy.networks import THIS_MACHINE
 from proxy.slow_answers import QUIET_S
 from proxy.store.listings.containers import CACHE_S
+from proxy.store.listings.deleted_rows import DELETIONS_AT_ONCE
 
 KEY_BYTES_MAX = 1024
 LIST_KEYS_MAX = 1000
@@ -57,7 +58,7 @@ class S3Settings:
     """Host names of the service: `bucket.SUFFIX` addresses a bucket by host, SUFFIX itself and every other host by path."""
     host_id: str = "ringstead"
     """What x-amz-id-2 and HostId say."""
-    delete_concurrency: int = 16
+    delete_concurrency: int = DELETIONS_AT_ONCE
     """Deletes of one DeleteObjects that are under way at once."""
     part_concurrency: int = 16
     """Parts that one request looks up or removes at once."""

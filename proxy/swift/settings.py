@@ -16,6 +16,7 @@ from proxy.http.limits import HttpLimits
 from proxy.s3 import settings as s3
 from proxy.slow_answers import QUIET_S
 from proxy.store.listings.containers import CACHE_S
+from proxy.store.listings.deleted_rows import DELETIONS_AT_ONCE
 from proxy.store.model import CONTAINER_NAME_BYTES_MAX, LIST_LIMIT_MAX, OBJECT_NAME_BYTES_MAX, OBJECT_SIZE_BYTES_MAX
 from proxy.store.reads.dynamic_large import SEGMENTS_MAX
 from proxy.store.reads.symlinks import SYMLOOP_MAX
@@ -58,7 +59,7 @@ class SwiftSettings:
     bulk_delete_count_max: int = 10_000
     bulk_delete_failure_count_max: int = 1_000
     """After so many that could not be deleted a bulk delete ends."""
-    bulk_delete_concurrency: int = 8
+    bulk_delete_concurrency: int = DELETIONS_AT_ONCE
     public_url: str = ""
     """Where clients reach the cluster: `https://store.example.com`. Empty: as each request says."""
     quiet_s_max: float = QUIET_S

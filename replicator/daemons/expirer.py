@@ -27,13 +27,14 @@ from typing import Any, Final, Literal, NamedTuple, Protocol
 import structlog
 import trio
 
+from replicator.batch_pace import BATCH_MAX, BatchPace
 from replicator.daemons.daemon import Daemon, Rate, poll_every
 from replicator.pace import Pace
 from replicator.retries import Retries
 from storage_node.timestamp import wall_clock_us
 
 PAGE: Final = 500
-CONCURRENCY: Final = 16
+CONCURRENCY: Final = BATCH_MAX
 LOOK_BACK_S: Final = 900
 THOROUGH_S: Final = 600.0
 """How often a poll begins at the very beginning."""
@@ -134,6 +135,7 @@ class Expirer:
     ) -> None:
         self.settings = settings
         self.pace = Pace(settings.objects_per_s_max)
+        self.batch_pace = BatchPace(self.pace)
         self._queue = queue
         self._now_us = now_us
         self._retries: Retries[_Place] = Retries(RETRY_FIRST_S, RETRY_MAX_S, FAILING_MAX)
@@ -254,8 +256,8 @@ class Expirer:
 
     async def _settle(self, place: _Place, row: DueRow, limit: trio.CapacityLimiter) -> None:
         async with limit:
-            await self.pace.take()
-            outcome = await self._queue.settle(row, self.pace.take)
+            await self.batch_pace.take()
+            outcome = await self._queue.settle(row, self.batch_pace.take)
             self._working.pop(place.name, None)
         if outcome == "failed":
             self._failed += 1

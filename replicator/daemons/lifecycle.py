@@ -36,6 +36,7 @@ from typing import Any, Final, NamedTuple, Protocol
 import structlog
 import trio
 
+from replicator.batch_pace import BatchPace
 from replicator.comparing.container_watch import ContainerWatch, is_listed, split_container_key
 from replicator.daemons.daemon import Daemon, Rate
 from replicator.pace import Pace
@@ -257,6 +258,7 @@ class Lifecycle:
     ) -> None:
         self.settings = settings
         self.pace = Pace(settings.objects_per_s_max)
+        self.batch_pace = BatchPace(self.pace)
         self.row_pace = Pace(settings.rows_per_s_max)
         self.byte_pace = Pace(settings.bytes_per_s_max)
         self._watch_pace = Pace(CONTAINERS_PER_S)
@@ -448,7 +450,7 @@ class Lifecycle:
         walks.retries.forget(bucket)
 
     async def _expire_page(self, bucket: Bucket, marker: bytes, until_us: int) -> Page | None:
-        page = await self._buckets.expire_page(bucket, marker, until_us, self.pace.take)
+        page = await self._buckets.expire_page(bucket, marker, until_us, self.batch_pace.take)
         if page is not None:
             self._count("objects were deleted by a lifecycle rule", bucket, page.expired, self._expired)
             self._count("unfinished uploads were aborted by a lifecycle rule", bucket, page.aborted, self._aborted)

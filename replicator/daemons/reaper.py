@@ -22,6 +22,7 @@ from typing import Any, Final, NamedTuple, Protocol
 import structlog
 import trio
 
+from replicator.batch_pace import BatchPace
 from replicator.daemons.daemon import Daemon, Rate, poll_every
 from replicator.pace import Pace
 from replicator.retries import Retries
@@ -104,6 +105,7 @@ class Reaper:
     ) -> None:
         self.settings = settings
         self.pace = Pace(settings.objects_per_s_max)
+        self.batch_pace = BatchPace(self.pace)
         self._deleted_accounts = graves
         self._now_us = now_us
         self._due: dict[str, float] = {}
@@ -162,7 +164,7 @@ class Reaper:
 
     async def _remove(self, deleted: DeletedAccount) -> None:
         account = deleted.account
-        if await self._deleted_accounts.remove(deleted, self.pace.take, self._note):
+        if await self._deleted_accounts.remove(deleted, self.batch_pace.take, self._note):
             self._accounts += 1
             self._due.pop(account, None)
             self._retries.forget(account)

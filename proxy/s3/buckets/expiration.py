@@ -36,6 +36,7 @@ from typing import Final, NamedTuple
 import trio
 from xxhash import xxh3_64_intdigest
 
+from proxy.concurrency import for_each
 from proxy.removal.expiry import Expiry
 from proxy.removal.markers import cover_version
 from proxy.s3.buckets.version_pages import read_version_page
@@ -61,6 +62,7 @@ from proxy.store.cache import remember
 from proxy.store.entry import CorruptEntry, object_info
 from proxy.store.expired_copies import COVERS_COPY, covers_copy, may_be_copy, store_receipt
 from proxy.store.listings.catalogs import is_live, items_of
+from proxy.store.listings.deleted_rows import DELETIONS_AT_ONCE
 from proxy.store.listings.expiry_queue import lead_of
 from proxy.store.listings.lifecycle_versions import DueVersion, due_versions, lines_needed, still_due
 from proxy.store.listings.version_listing import ListedVersion, list_versions
@@ -87,7 +89,7 @@ from storage_node.timestamp import microseconds, wall_clock_us
 
 PAGE: Final = 1_000
 RULES_S: Final = 2.0
-CONCURRENCY: Final = 16
+CONCURRENCY: Final = DELETIONS_AT_ONCE
 ATTEMPTS: Final = 3
 """At an object that changes while it is looked at."""
 _IN_VERSIONS: Final = b"\x00v"
@@ -135,6 +137,7 @@ class Expiration:
 
     async def rules_version(self, account: str, bucket: bytes) -> int:
         """A number that changes with the bucket's rules; 0: it has none. Raises Unavailable."""
+        self._rules.pop((account, bucket), None)  # a walk for these rules must not begin with older ones
         packed = await self._packed_rules(account, bucket)
         return xxh3_64_intdigest(packed.encode()) or 1 if unpack(packed) else 0
 
@@ -230,22 +233,20 @@ class Expiration:
         """Delete those that have ended; -> how many by which rule, and how many can't be deleted now."""
         expired: Counter[str] = Counter()
         failed = 0
-        limit = trio.CapacityLimiter(CONCURRENCY)
 
-        async def settle(name: bytes, rule: Rule) -> None:
+        async def settle(candidate: tuple[bytes, Rule]) -> None:
             nonlocal failed
-            async with limit:
-                await take()
-                try:
-                    by = await self._settle(ObjectName(account, bucket, name), bool(rule.tags), until_us, take)
-                except (StoreError, CorruptEntry):
-                    failed += 1
-                else:
-                    expired.update([by] if by is not None else [])
+            name, rule = candidate
+            await take()
+            try:
+                by = await self._settle(ObjectName(account, bucket, name), bool(rule.tags), until_us, take)
+            except (StoreError, CorruptEntry):
+                failed += 1
+            else:
+                if by is not None:
+                    expired[by] += 1
 
-        async with trio.open_nursery() as nursery:
-            for name, rule in due:
-                nursery.start_soon(settle, name, rule)
+        await for_each(due, settle, CONCURRENCY)
         return expired, failed
 
     async def _settle(self, target: ObjectName, check_first: bool, until_us: int, take: Take) -> str | None:
@@ -300,7 +301,7 @@ class Expiration:
         """As at AWS, no rule deletes what the other site still lacks. That holds during a pause too."""
         store, place = self._store, target[:2]
         links = [link.resumed() for link in (store.cached_settings(*place) or await store.settings(*place)).links]
-        return await replication_status(store.containers, links, target.name, info) in (PENDING, FAILED)
+        return bool(links) and await replication_status(store.containers, links, target.name, info) in (PENDING, FAILED)
 
     def _ended_by(self, rules: Rules, target: ObjectName, version: Version, until_us: int) -> str | None:
         """The rule by which a version has ended; None: there is none, or nothing to end."""
@@ -357,14 +358,15 @@ class Expiration:
         """Delete those that have ended; -> how many by which rule, and how many can't be deleted now."""
         expired: Counter[str] = Counter()
         failed = 0
-        limit = trio.CapacityLimiter(CONCURRENCY)
 
         # The versions of a name share one lock on the devices, so they go one at a time.
-        turns: defaultdict[bytes, trio.Lock] = defaultdict(trio.Lock)
+        by_name: defaultdict[bytes, list[DueVersion]] = defaultdict(list)
+        for version in due:
+            by_name[version.name].append(version)
 
-        async def settle(version: DueVersion) -> None:
+        async def settle(versions: list[DueVersion]) -> None:
             nonlocal failed
-            async with turns[version.name], limit:
+            for version in versions:
                 await take()
                 try:
                     by = await self._settle_version(ObjectName(account, bucket, version.name), version, until_us, take)
@@ -374,9 +376,7 @@ class Expiration:
                 except (StoreError, CorruptEntry):
                     failed += 1
 
-        async with trio.open_nursery() as nursery:
-            for version in due:
-                nursery.start_soon(settle, version)
+        await for_each(by_name.values(), settle, CONCURRENCY)
         return expired, failed
 
     async def _settle_version(self, target: ObjectName, due: DueVersion, until_us: int, take: Take) -> str | None:

@@ -13,8 +13,6 @@ from collections import defaultdict
 from dataclasses import dataclass
 from xml.etree.ElementTree import Element
 
-import trio
-
 from proxy.access.authorization import Refused, authorize
 from proxy.access.operations import NEEDS
 from proxy.access.side_permissions import authorize_sides
@@ -82,13 +80,15 @@ class Deletes:
         outcomes: list[S3Error | ObjectInfo | None] = [None] * len(deletions)
 
         # The versions of a key share one lock on the devices, so they go one at a time.
-        turns: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
+        by_key: defaultdict[str, list[int]] = defaultdict(list)
+        for index, deletion in enumerate(deletions):
+            by_key[deletion.key].append(index)
 
-        async def delete(index: int) -> None:
-            async with turns[deletions[index].key]:
+        async def delete(indexes: list[int]) -> None:
+            for index in indexes:
                 outcomes[index] = await self._delete(call, deletions[index])
 
-        await for_each(range(len(deletions)), delete, self._settings.delete_concurrency)
+        await for_each(by_key.values(), delete, self._settings.delete_concurrency)
         rows = "".join(_row(deletion, outcome, quiet) for deletion, outcome in zip(deletions, outcomes, strict=True))
         return Response(200, [CONTENT_TYPE], document("DeleteResult", rows))
 

@@ -4,6 +4,7 @@ Each burst has a container and a writer of its own, so its totals are known.
 
 Invariants:
 - A listing that is not degraded shows every acknowledged write, and none whose object no device took.
+- It shows no object whose deletion was acknowledged, and no prefix for one.
 - Totals are exact right after a write, unless a replica of the container may have missed a row.
 - While all devices answer, a deletion that finds a tombstone leaves the object on no majority.
 - No container is deleted with an acknowledged object in it, and every emptied one can be deleted in the end.
@@ -21,11 +22,14 @@ from unittest.mock import AsyncMock, patch
 
 import trio
 
+from proxy.concurrency import for_each
 from proxy.store.entry import pack_meta
 from proxy.store.listings import late_rows
+from proxy.store.listings.catalogs import Catalogs
+from proxy.store.listings.deleted_rows import DELETIONS_AT_ONCE
 from proxy.store.listings.pending import reader, writer
 from proxy.store.listings.pending.entries import LEASE_S
-from proxy.store.model import ListQuery, NoSuchContainer, NoSuchObject, ObjectInfo, PutObjectRequest
+from proxy.store.model import ListedPrefix, ListQuery, NoSuchContainer, NoSuchObject, ObjectInfo, PutObjectRequest
 from proxy.store.names import ObjectName
 from proxy.store.replicas.newest import find_version
 from proxy.store.replicas.quorum import ROW_SUCCESS
@@ -59,6 +63,7 @@ ENDINGS = (
     "lost rows",
     "deletion",
     "one tombstone",
+    "batch of deletions",
 )
 """What happens to the last writes of a burst."""
 _NAMES = (b"a", b"b", b"c", b"d", b"e")
@@ -111,7 +116,10 @@ class _Burst:
         tried = [[write for write in name.writes if not write.refused] for name in self.names.values()]
         if any(write.done_s == NEVER or write.degraded for writes in tried for write in writes):
             return None
-        sizes = [len(max(writes, key=lambda write: write.low).value) for writes in tried if writes]
+        last = [(max(writes, key=lambda write: write.low), writes) for writes in tried if writes]
+        if any(other is not write and other.high >= write.low for write, writes in last for other in writes):
+            return None  # the timestamp of a deletion is known only roughly
+        sizes = [len(write.value) for write, _ in last if write.value is not None]
         return len(sizes), sum(sizes)
 
 
@@ -146,11 +154,15 @@ class Bursts(Clients):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._meanwhile, random, burst)
             await self._put_some(random, burst)
+            if ending == "batch of deletions":
+                await self._delete_batch(random, burst)
             if random.random() < 0.5:
                 await trio.sleep(grid(random.uniform(0, 3 * writer.BURST_GAP_S)))
             if random.random() < 0.7:
                 self._world.note(f"     the writer of {burst.container.decode()} dies")
                 burst.writer.lost = tuple(burst.writer.cluster.replicas)
+            if ending == "batch of deletions":
+                await self._check_prefix(burst, self._other(random, burst), random.choice(_NAMES))
             await self._check(burst, self._other(random, burst), burst.totals())
         if ending == "one tombstone":
             await self._delete_objects(burst, burst.writer)
@@ -200,6 +212,41 @@ class Bursts(Clients):
             register.acknowledged(write, self._world.now_s, stamp, stamp, outcome.consistency.degraded)
         else:
             register.unknown(write, burst.writer.newest_stamp)
+
+    async def _delete_batch(self, random: Random, burst: _Burst) -> None:
+        """Side by side, as DeleteObjects does. After a pause their rows share a batch instead of a pending row."""
+
+        async def delete(name: bytes) -> None:
+            register = burst.names[name]
+            write = register.begin(None, self._world.now_s)
+            outcome = await self.ask(
+                f"delete {register.key} #{write.number}",
+                burst.writer,
+                lambda store: store.delete_object(ACCOUNT, burst.container, name),
+                self.draw_interruption(random, 0.1, 4, (0.5, _LATE_S)),
+            )
+            if isinstance(outcome, ObjectInfo):
+                stamps = outcome.timestamp + 1, burst.writer.newest_stamp
+                register.acknowledged(write, self._world.now_s, *stamps, outcome.consistency.degraded)
+            elif isinstance(outcome, NoSuchObject):
+                register.refused(write)
+            else:
+                register.unknown(write, burst.writer.newest_stamp)
+
+        if random.random() < 0.3:
+            await trio.sleep(grid(3 * writer.BURST_GAP_S))
+        await for_each(random.sample(_NAMES, 4), delete, DELETIONS_AT_ONCE)
+
+    async def _check_prefix(self, burst: _Burst, proxy: Proxy, name: bytes) -> None:
+        """With itself as the delimiter, a name is listed as a prefix."""
+        register, began_s = burst.names[name], self._world.now_s
+        listing = await self._ask("list_objects", burst, proxy, ListQuery(delimiter=name))
+        if isinstance(listing, Exception) or listing.container.consistency.degraded:
+            return
+        if ListedPrefix(name) not in listing.items:
+            register.listed(None, began_s, self._world.now_s)
+        elif not any(write.value is not None and write.high >= register.floor(began_s) for write in register.writes):
+            raise Violation(f"{register.key}: deleted, and listed as a prefix")
 
     async def _delete_objects(self, burst: _Burst, proxy: Proxy) -> None:
         burst.rows_missed = True  # the answers to another process are not watched
@@ -300,6 +347,10 @@ def _entries_are_dropped_early() -> AbstractContextManager[object]:
     return patch.object(writer._Writer, "_send", drop_and_send)
 
 
+def _emptied_prefixes_stay() -> AbstractContextManager[object]:
+    return patch.object(Catalogs, "_without_emptied_prefixes", AsyncMock(side_effect=lambda *given: (given[2], False)))
+
+
 @contextmanager
 def _any_copy_is_listed() -> Iterator[None]:
     """The row's harm shows only if a name without copies can't be deleted either."""
@@ -336,6 +387,7 @@ AREA = Area(
         _canary("an entry is shown without its object", 1, _entries_are_believed, "refused object"),
         _canary("a writer ignores its lease", 1, partial(patch.object, writer, "LEASE_S", 60.0), "late object"),
         _canary("an entry is dropped before its row is stored", 1, _entries_are_dropped_early, "lost rows"),
+        _canary("a prefix outlives its last object", 1, _emptied_prefixes_stay, "batch of deletions"),
         _canary(
             "a repeated deletion trusts one tombstone",
             3,

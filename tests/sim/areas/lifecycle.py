@@ -253,7 +253,7 @@ class Expiring(WebClients):
                 if self._stalls_rows:
                     keeper.store.late_rows.write = partial(write_late, keeper.store.late_rows)
                 else:
-                    keeper.lifecycle.pace.take = take
+                    keeper.lifecycle.batch_pace.take = take
                 for device, replica in keeper.cluster.replicas.items():
                     if not self._cuts and not isinstance(replica.client, LossyLink):
                         replica.client = LossyLink(replica.client, partial(self._is_cut, device, primary=False))

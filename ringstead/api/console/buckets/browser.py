@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from itertools import groupby
 from operator import attrgetter
 from typing import Final
 
@@ -10,10 +11,12 @@ import trio
 from starlette.responses import Response, StreamingResponse
 
 from proxy.access.actions import Action
+from proxy.concurrency import for_each
 from proxy.identity.project_buckets import ProjectBucket, list_buckets, possible_owners
 from proxy.s3.errors import S3Error
 from proxy.s3.request.names import check_bucket
 from proxy.store.bucket_settings.settings import ENABLED, ContainerSettings
+from proxy.store.listings.deleted_rows import DELETIONS_AT_ONCE
 from proxy.store.model import NoSuchAccount, NoSuchContainer, NoSuchPolicy, Unavailable
 from proxy.store.policies.policy import STORAGE_POLICY, pack_policy
 from proxy.store.storage_classes.policy_table import name_of
@@ -51,7 +54,6 @@ routes = Routes()
 
 ROUND_KEYS: Final = 200
 """A folder is deleted in rounds, one request each, so that the browser can show progress."""
-_CONCURRENCY: Final = 16
 _NAME_RULE: Final = "3 to 63 lower-case letters, digits, hyphens and dots."
 
 
@@ -350,19 +352,21 @@ async def empty(visit: Visit) -> Done:
 
 async def _delete_round(visit: Visit, prefix: str, *, versions: bool) -> Done:
     """One DELETE for each key: the XML of DeleteObjects cannot hold every name."""
-    s3, limiter, failures = client_of(visit), trio.CapacityLimiter(_CONCURRENCY), list[tuple[ListingEntry, S3Error]]()
+    s3, failures = client_of(visit), list[tuple[ListingEntry, S3Error]]()
     entries, more = await list_page(s3, prefix, versions=versions, recursive=True, limit=ROUND_KEYS)
 
     async def delete_one(entry: ListingEntry) -> None:
-        async with limiter:
-            try:
-                await s3.ask("DELETE", entry.key, of_version(entry.version))
-            except S3Error as error:
-                failures.append((entry, error))
+        try:
+            await s3.ask("DELETE", entry.key, of_version(entry.version))
+        except S3Error as error:
+            failures.append((entry, error))
 
-    async with trio.open_nursery() as nursery:
-        for entry in entries:
-            nursery.start_soon(delete_one, entry)
+    # The versions of a key share one lock on the devices, so they go one at a time.
+    async def delete_key(same: list[ListingEntry]) -> None:
+        for entry in same:
+            await delete_one(entry)
+
+    await for_each([list(same) for _, same in groupby(entries, attrgetter("key"))], delete_key, DELETIONS_AT_ONCE)
     count = visit.integer("count", 0) + len(entries) - len(failures)
     message = f"Deleted {count:,} {'version' if versions else 'object'}{'s' * (count != 1)} in {prefix or s3.name}"
     if failures:

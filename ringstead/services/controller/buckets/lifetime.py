@@ -15,16 +15,18 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
+from itertools import groupby
+from operator import attrgetter
 from typing import Final, NamedTuple
 
-import trio
-
+from proxy.concurrency import for_each
 from proxy.http.message import HeaderList
 from proxy.s3.errors import S3Error
 from proxy.s3.request.names import check_new_bucket
 from proxy.store.bucket_settings.grants import CREATOR
 from proxy.store.bucket_settings.settings import SOURCE, versioning_of
 from proxy.store.listings.catalogs import is_live
+from proxy.store.listings.deleted_rows import DELETIONS_AT_ONCE
 from proxy.store.listings.version_listing import ListedVersion, list_versions
 from proxy.store.model import (
     NO_CONDITIONS,
@@ -56,7 +58,6 @@ from storage_node.wire.operations import PutCatalog
 MARK: Final = "sys:stack-resource"
 INTENT: Final = "sys:stack-intent"
 PURGE_BATCH: Final = 256
-PURGE_WORKERS: Final = 8
 
 
 class _Listed(NamedTuple):
@@ -244,7 +245,7 @@ async def _purge(client: Client, request: DeleteBucket, metadata: Metadata) -> b
     """Delete one batch. False if the bucket is empty."""
     if not (contents := await _contents(client, request.name.encode(), metadata)):
         return False
-    await _delete_all(client, request, contents.copy(), conditional=True)
+    await _delete_all(client, request, contents, conditional=True)
     # An object that has lost all its copies meets no condition.
     if left := [each for each in await _contents(client, request.name.encode(), metadata) if each in contents]:
         await _delete_all(client, request, left, conditional=False)
@@ -263,16 +264,15 @@ async def _delete_all(client: Client, request: DeleteBucket, contents: list[_Lis
     await _confirm(client, request)
     failures: list[ServiceError] = []
 
-    async def work() -> None:
-        while contents and not failures:
+    # The versions of a key share one lock on the devices, so they go one at a time, the oldest first.
+    async def delete_key(versions: list[_Listed]) -> None:
+        while versions and not failures:
             try:
                 with refusals(f"the bucket {request.name} can't be emptied: "):
-                    await _delete_one(client, request.name, contents.pop(), conditional)
+                    await _delete_one(client, request.name, versions.pop(), conditional)
             except ServiceError as error:
                 failures.append(error)
 
-    async with trio.open_nursery() as nursery:
-        for _ in range(PURGE_WORKERS):
-            nursery.start_soon(work)
+    await for_each([list(same) for _, same in groupby(contents, attrgetter("key"))], delete_key, DELETIONS_AT_ONCE)
     if failures:
         raise failures[0]

@@ -138,7 +138,7 @@ async def test_a_note_of_parts_is_cleared_by_the_next_look(
             await trio.sleep_forever()
         await trio.lowlevel.checkpoint()
 
-    monkeypatch.setattr(stopped.pace, "take", take_four)
+    monkeypatch.setattr(stopped.batch_pace, "take", take_four)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(stopped.poll)
         await amid.wait()
