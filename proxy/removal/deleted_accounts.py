@@ -28,8 +28,8 @@ from proxy.concurrency import for_each
 from proxy.store.bucket_names import BucketNames
 from proxy.store.imported import whiteouts_container
 from proxy.store.listings.accounts import DELETED, DELETED_ACCOUNTS, UNFINISHED
-from proxy.store.listings.deleted_rows import DELETIONS_AT_ONCE
 from proxy.store.listings.expiry_queue import rank_of
+from proxy.store.listings.row_batches import DELETIONS_AT_ONCE
 from proxy.store.model import (
     NO_CONDITIONS,
     Conditions,

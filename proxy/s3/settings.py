@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from proxy.networks import THIS_MACHINE
 from proxy.slow_answers import QUIET_S
 from proxy.store.listings.containers import CACHE_S
-from proxy.store.listings.deleted_rows import DELETIONS_AT_ONCE
+from proxy.store.listings.row_batches import DELETIONS_AT_ONCE
 
 KEY_BYTES_MAX = 1024
 LIST_KEYS_MAX = 1000

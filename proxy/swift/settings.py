@@ -16,7 +16,7 @@ from proxy.http.limits import HttpLimits
 from proxy.s3 import settings as s3
 from proxy.slow_answers import QUIET_S
 from proxy.store.listings.containers import CACHE_S
-from proxy.store.listings.deleted_rows import DELETIONS_AT_ONCE
+from proxy.store.listings.row_batches import DELETIONS_AT_ONCE
 from proxy.store.model import CONTAINER_NAME_BYTES_MAX, LIST_LIMIT_MAX, OBJECT_NAME_BYTES_MAX, OBJECT_SIZE_BYTES_MAX
 from proxy.store.reads.dynamic_large import SEGMENTS_MAX
 from proxy.store.reads.symlinks import SYMLOOP_MAX

@@ -62,9 +62,9 @@ from proxy.store.cache import remember
 from proxy.store.entry import CorruptEntry, object_info
 from proxy.store.expired_copies import COVERS_COPY, covers_copy, may_be_copy, store_receipt
 from proxy.store.listings.catalogs import is_live, items_of
-from proxy.store.listings.deleted_rows import DELETIONS_AT_ONCE
 from proxy.store.listings.expiry_queue import lead_of
 from proxy.store.listings.lifecycle_versions import DueVersion, due_versions, lines_needed, still_due
+from proxy.store.listings.row_batches import DELETIONS_AT_ONCE
 from proxy.store.listings.version_listing import ListedVersion, list_versions
 from proxy.store.model import (
     ListedObject,

@@ -30,7 +30,6 @@ from proxy.store.bodies.fragments import stores_fragments
 from proxy.store.entry import CorruptEntry, object_info, payload_of
 from proxy.store.listings.containers import Containers
 from proxy.store.listings.current_rows import show_current, version_payload, version_rows
-from proxy.store.listings.deleted_rows import DeletedRows
 from proxy.store.listings.row_batches import RowBatches
 from proxy.store.model import MODIFIED, NoSuchContainer, NoSuchObject, StoreError, Unavailable
 from proxy.store.names import ObjectName, split_object_key
@@ -75,7 +74,6 @@ class LateRows:
     def __init__(self, store: Containers) -> None:
         self._store = store
         self._batches = RowBatches(store.cluster)
-        self._deleted_rows = DeletedRows(store.cluster)
         self._late: dict[bytes, _Late] = {}
         self._running = False
         self._written = self._left = 0
@@ -102,7 +100,8 @@ class LateRows:
         """
         if deleted and not (changed or size_bytes or payload):
             with suppress(trio.Cancelled):  # `write_row` sees to a cancelled write
-                if await self._deleted_rows.write(target, timestamp):
+                row = Row(target.name, timestamp, 0, True, 1, 0, b"")
+                if await self._batches.write(target.account, {target.container: row}):
                     return False
         return (await self.write_row(target, timestamp, changed, size_bytes, payload, deleted=deleted)).degraded
 

@@ -24,6 +24,9 @@ from proxy.store.replicas.quorum import ROW_SUCCESS, Waiter, read, write
 from storage_node.wire.codec import SINCE
 from storage_node.wire.operations import NAMED_ROWS_MAX, FoundRows, GetRows, PutRows, Row
 
+DELETIONS_AT_ONCE: Final = 64
+"""For callers that delete many objects (docs/decisions/deletions-run-in-step.md): a commit's cost vanishes, and other
+requests wait no longer than for a cohort."""
 ROWS_MIN: Final = 2
 BYTES_MAX: Final = 256 * 1024
 """Of a batch's names and payloads: well within a frame."""

@@ -26,9 +26,9 @@ from proxy.concurrency import for_each
 from proxy.store.entry import pack_meta
 from proxy.store.listings import late_rows
 from proxy.store.listings.catalogs import Catalogs
-from proxy.store.listings.deleted_rows import DELETIONS_AT_ONCE
 from proxy.store.listings.pending import reader, writer
 from proxy.store.listings.pending.entries import LEASE_S
+from proxy.store.listings.row_batches import DELETIONS_AT_ONCE
 from proxy.store.model import ListedPrefix, ListQuery, NoSuchContainer, NoSuchObject, ObjectInfo, PutObjectRequest
 from proxy.store.names import ObjectName
 from proxy.store.replicas.newest import find_version

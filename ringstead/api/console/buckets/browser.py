@@ -16,7 +16,7 @@ from proxy.identity.project_buckets import ProjectBucket, list_buckets, possible
 from proxy.s3.errors import S3Error
 from proxy.s3.request.names import check_bucket
 from proxy.store.bucket_settings.settings import ENABLED, ContainerSettings
-from proxy.store.listings.deleted_rows import DELETIONS_AT_ONCE
+from proxy.store.listings.row_batches import DELETIONS_AT_ONCE
 from proxy.store.model import NoSuchAccount, NoSuchContainer, NoSuchPolicy, Unavailable
 from proxy.store.policies.policy import STORAGE_POLICY, pack_policy
 from proxy.store.storage_classes.policy_table import name_of

@@ -26,7 +26,7 @@ from proxy.s3.request.names import check_new_bucket
 from proxy.store.bucket_settings.grants import CREATOR
 from proxy.store.bucket_settings.settings import SOURCE, versioning_of
 from proxy.store.listings.catalogs import is_live
-from proxy.store.listings.deleted_rows import DELETIONS_AT_ONCE
+from proxy.store.listings.row_batches import DELETIONS_AT_ONCE
 from proxy.store.listings.version_listing import ListedVersion, list_versions
 from proxy.store.model import (
     NO_CONDITIONS,

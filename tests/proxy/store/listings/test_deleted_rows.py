@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from proxy.concurrency import for_each
-from proxy.store.listings import deleted_rows
+from proxy.store.listings import row_batches
 from proxy.store.model import ListQuery, NoSuchContainer, PutObjectRequest, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.streams import EMPTY_BODY
@@ -48,10 +48,10 @@ async def listed(store) -> list[bytes]:
     return [item.name for item in (await store.list_objects(*PLACE, ListQuery())).items]
 
 
-@pytest.mark.parametrize(("rows_max", "operations"), [(384, [1, 3]), (2, [1, 1, 2])])
+@pytest.mark.parametrize(("rows_max", "operations"), [(384, [4]), (3, [1, 3])])
 async def test_the_rows_of_one_turn_share_an_operation(rows_max: int, operations: list[int], monkeypatch) -> None:
-    """After the first, as many as an operation may hold."""
-    monkeypatch.setattr(deleted_rows, "NAMED_ROWS_MAX", rows_max)
+    """As many as an operation may hold."""
+    monkeypatch.setattr(row_batches, "NAMED_ROWS_MAX", rows_max)
     async with filled() as (store, _, sent):
         await for_each(NAMES[1:], partial(unlist, store), 64)
         assert (sorted(sent), await listed(store)) == (operations, [b"a"])
@@ -70,7 +70,7 @@ async def test_the_rows_of_a_failed_batch_are_written_alone() -> None:
     async with filled() as (store, replicas, sent):
         with losing(replicas[1:], PutRows):
             await for_each(NAMES, partial(unlist, store), 64)
-        assert (sent, await listed(store)) == ([1, 4, *[1] * 4], [])
+        assert (sent, await listed(store)) == ([5, *[1] * 5], [])
 
 
 async def test_each_row_has_its_own_error() -> None:
