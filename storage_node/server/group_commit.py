@@ -218,7 +218,7 @@ class GroupCommit:
                 self._commit()
             except Exception as error:  # run() raises it; the hub must go on, to send the last answers
                 self._failure = error
-        if self._failure is not None or (self._operations and self._thread_since_s is None):
+        if self._failure is not None or self._stopping or (self._operations and self._thread_since_s is None):
             self._bell.ring()
 
     def _commit(self) -> None:

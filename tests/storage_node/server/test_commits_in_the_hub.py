@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import socket
+import threading
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -86,6 +88,30 @@ async def test_a_bug_in_a_commit_is_answered_and_raised(tmp_path, step, inline_s
         with pytest.RaisesGroup(ZeroDivisionError):
             await writer.run()
         assert writer.statuses == [Status.UNREACHABLE]
+
+
+async def test_a_stop_during_a_sync_ends_the_committer(tmp_path):
+    """The hub commits the last write, which needs no thread, while the task waits."""
+    with closing(open_device(tmp_path / "d")) as device, closing(hubs.EpollHub()) as hub:
+        committer = GroupCommit(device, ServerSettings(inline_s_max=0.0), hub=hub)
+        gate, sync, sink = threading.Event(), device.sync, Mock()
+        device.sync = lambda batch: gate.wait() and sync(batch)
+        async with trio.open_nursery() as nursery:
+            await nursery.start(hub.run)
+            async with trio.open_nursery() as commits:
+                commits.start_soon(committer.run)
+                for token in range(2):
+                    committer.submit(an_object(1), sink, token)
+                    await trio.testing.wait_all_tasks_blocked()
+                committer.stop()
+                await trio.testing.wait_all_tasks_blocked()
+                gate.set()
+                await committer.wait_published()
+                await trio.testing.wait_all_tasks_blocked()
+                ended = not commits.child_tasks
+                committer.nudge()
+            nursery.cancel_scope.cancel()
+        assert (sink.answer.call_count, ended) == (2, True)
 
 
 async def test_background_work_keeps_the_event_loop_turning(tmp_path):
