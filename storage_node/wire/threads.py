@@ -58,8 +58,11 @@ class Threads:
         """One call has ended."""
         os.eventfd_read(self.fd)
         self._running_count -= 1
-        if not self._defer(done := self._ended.popleft()):
-            done()
+        if not self._defer(self._deliver):
+            self._deliver()
+
+    def _deliver(self) -> None:
+        self._ended.popleft()()
 
     async def close(self) -> None:
         """Wait for the calls that are under way, even if cancelled, and end the threads."""
@@ -67,6 +70,8 @@ class Threads:
             while self._running_count:
                 await trio.lowlevel.wait_readable(self.fd)
                 self.on_ready()
+        while self._ended:  # the hub has failed before it made the deferred calls
+            self._deliver()
         os.eventfd_write(self._calls_fd, len(self._threads))
         for thread in self._threads:
             thread.join()

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import select
 import threading
+from contextlib import closing
 from itertools import pairwise
 
+import pytest
 import trio
 from trio.testing import MockClock
 
@@ -85,3 +88,17 @@ async def test_a_busy_caller_does_not_wake_the_others(autojump_clock: MockClock)
         assert resting == [1, 21, 41, 51, 60]
         nursery.cancel_scope.cancel()
     hub.close()
+
+
+async def test_a_bug_in_the_hub_loses_no_result_of_a_thread() -> None:
+    """Else a committer would wait for its sync for ever, and the process would not end."""
+    results = []
+    with closing(EpollHub()) as hub, pytest.RaisesGroup(pytest.RaisesGroup(ZeroDivisionError)):
+        async with trio.open_nursery() as nursery:
+            await nursery.start(hub.run)
+            hub.call_in_thread(int, results.append)
+            threads = hub._threads
+            select.select([threads.fd], [], [])
+            on_ready = threads.on_ready
+            threads.on_ready = lambda events: (on_ready(events), 1 / 0)
+    assert [result.unwrap() for result in results] == [0]
