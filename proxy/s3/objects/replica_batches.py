@@ -43,7 +43,7 @@ async def receive_batch(call: Call, handle: Handler) -> Response:
         raise S3Error("MaxMessageLengthExceeded", f"A batch has at most {BATCH_BYTES_MAX:,} bytes.", close=True)
     entries = unpack_entries(await call.whole_body(BATCH_BYTES_MAX))
     parser, results = HeadParser(HttpLimits()), [Result(400)] * len(entries)
-    path, host = batch.path.rstrip(b"/"), batch.headers[b"host"]
+    path, host = batch.path.rstrip(b"/"), batch.headers.get(b"host", b"")
     origin = batch.client, batch.transaction_id, batch.scheme, batch.tls_version
 
     async def store(index: int) -> None:

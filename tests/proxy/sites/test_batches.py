@@ -6,6 +6,7 @@ from unittest.mock import patch
 import msgpack
 import pytest
 
+from proxy.s3.objects.replica_batches import receive_batch
 from proxy.s3.request.replica_batches import BATCH_BYTES_MAX, ENTRIES_MAX, Entry, pack, unpack_results
 from proxy.s3.request.replicas import REPLICA_HEADER, ReplicaWrite, Verb
 from proxy.sites import batches
@@ -266,6 +267,18 @@ async def test_a_batch_beyond_its_limits_is_refused_whole(peer):
     answers = [await peer.world.main("POST", f"/{peer.name}", body, AS_BATCH) for body in bodies]
     assert {answer.status for answer in answers} == {400}
     assert "Contents" not in await peer.list_objects_v2()
+
+
+async def test_a_batch_needs_no_host(peer):
+    """HTTP/1.0 allows that, and a signature then covers an empty one."""
+
+    async def without_host(call, handle):
+        del call.request.headers[b"host"]
+        return await receive_batch(call, handle)
+
+    await peer.create()
+    with patch("proxy.s3.app.receive_batch", without_host):
+        assert await statuses(peer, [entry(peer, b"k")]) == [200]
 
 
 async def test_the_signature_must_cover_a_batch(here, peer):
