@@ -142,8 +142,10 @@ class FragmentUpload(Sender):
             unanswered.remove(target)
             if answer.status == Status.APPLIED:
                 stored.append(Fragment(target.replica, body, target.index, record_key, timestamp, timestamp))
-            else:
+            elif answer.status == Status.UNREACHABLE:
                 self._failed(BulkFailed(answer.status, answer.detail))
+            else:
+                self._failures.append(answer.status)
             if not unanswered:
                 waiter.decide()
             elif answer.status == Status.APPLIED and len(stored) >= data_count:
