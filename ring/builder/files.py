@@ -105,6 +105,14 @@ class State:
         return self.memory is not None and self.contents.ring == dump_ring(self.memory.ring)
 
     @property
+    def ring_is_balanced(self) -> bool:
+        """Whether the ring file has `balanced_groups`, as a first one will. A damaged one may be of release 0.3."""
+        try:
+            return self.contents.ring is None or Ring.loads(self.contents.ring).balanced_groups
+        except RingFileError:
+            return False
+
+    @property
     def epoch_floor(self) -> int:
         """No ring that was ever written for this file has a higher epoch."""
         epochs = [0]

@@ -144,8 +144,13 @@ def make_plan(design: Design, memory: Memory | None, now_min: int, seed: int | N
     return plan
 
 
-def rebalance(plan: RebalancePlan, memory: Memory | None, now_min: int, epoch: int) -> Rebalance:
-    """Carry out what is due of a plan; the new ring has that epoch, which must be above all before it."""
+def rebalance(
+    plan: RebalancePlan, memory: Memory | None, now_min: int, epoch: int, *, balanced_groups: bool = True
+) -> Rebalance:
+    """Carry out what is due of a plan; the new ring has that epoch, which must be above all before it.
+
+    `balanced_groups` counts only without a memory. Otherwise the ring keeps its setting.
+    """
     due = plan.due()
     table = np.where(due, plan.change.after, plan.change.before)
     moved_min = np.zeros(table.shape[1], dtype=np.uint32) if memory is None else memory.moved_min.copy()
@@ -158,7 +163,7 @@ def rebalance(plan: RebalancePlan, memory: Memory | None, now_min: int, epoch: i
         epoch=epoch,
         devices=_without_unused(plan, table),
         table=table,
-        balanced_groups=memory is None or memory.ring.balanced_groups,
+        balanced_groups=balanced_groups if memory is None else memory.ring.balanced_groups,
     )
     left = (plan.steps > 0) & ~due
     return Rebalance(

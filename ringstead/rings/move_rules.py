@@ -115,6 +115,11 @@ def refusal(rings: Sequence[Ring], after: Ring, conditions: Conditions, held_byt
     `held_bytes`: what each device holds now.
     """
     before = rings[0]
+    if after.balanced_groups and not (conditions.has_format_4 or any(ring.balanced_groups for ring in rings)):
+        return (
+            "release 0.3 can't load a ring with balanced placement groups, so this one needs a running cluster "
+            "after `ringstead upgrade finish`"
+        )
     given_up = {disk.id for disk in before.disks if not _works(conditions, disk.id)} - _ids(after.disks)
     for layout, names in conditions.layouts.items():
         title = f"the storage policy {names} ({layout})"
@@ -275,7 +280,7 @@ def plan_step(
     plan = make_plan(design, memory, now_min, seed)
     if start is Start.DEVICES:
         plan = replace(plan, locked=np.ones_like(plan.locked))
-    return plan, rebalance(plan, memory, now_min, epoch)
+    return plan, rebalance(plan, memory, now_min, epoch, balanced_groups=rings[0].balanced_groups)
 
 
 def same_placement(one: Ring, other: Ring) -> bool:

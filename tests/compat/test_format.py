@@ -14,6 +14,8 @@ import boto3
 import pytest
 from botocore.exceptions import ClientError
 
+from ring.generations import install
+from ring.ring import Ring
 from ringstead.cli import cli
 from ringstead.one_machine.layout import NODE
 from ringstead.services.storage.service import open_device
@@ -66,6 +68,15 @@ def test_rollback_to_release_0_2_works_until_format_3_is_enabled(tmp_path: Path)
     assert "has format 2, which release 0.1 can't read" in call(cli, [*rollback, "--to", "0.1"]).error
     enable_format(second / "devices" / "z3d1", 3)
     assert "has format 3, which release 0.2 can't read" in call(cli, rollback).error
+
+
+def test_rollback_is_refused_under_a_balanced_ring(tmp_path: Path) -> None:
+    """Disks restored from old copies have format 3 again, but release 0.3 could not load the ring."""
+    data = sample(3, tmp_path)
+    rollback, ring = ["upgrade", "rollback", "--data", str(data)], Ring.load(data / "cluster.ring")
+    assert call(cli, rollback).code == 0
+    install(data / "cluster.ring", ring.changed(epoch=ring.epoch + 1, balanced_groups=True))
+    assert "version 2 of the ring file, which release 0.3 can't read" in call(cli, rollback).error
 
 
 def test_a_device_of_format_2_keeps_it_without_its_list_of_openings(tmp_path: Path) -> None:

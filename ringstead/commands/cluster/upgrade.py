@@ -86,7 +86,8 @@ def finish(data: Path, config: Path | None) -> None:
 def rollback(data: Path, config: Path | None, release: str | None) -> None:
     """Prepare this machine's devices for an earlier release. Stop its services first."""
     settings: Any = service_settings(data, config, "proxy-1")
-    paths = devices_of_node(load_generations(settings.ring_file).rings, settings.node, settings.devices_dir).values()
+    rings = load_generations(settings.ring_file).rings
+    paths = devices_of_node(rings, settings.node, settings.devices_dir).values()
     if not paths:
         raise RingsteadError(f"the ring has no device at {settings.node}")
     try:
@@ -97,6 +98,11 @@ def rollback(data: Path, config: Path | None, release: str | None) -> None:
                 raise RingsteadError(
                     f"{path} has format {number}, which release {release} can't read; nothing was changed"
                 )
+        if (version := max(ring.file_version for ring in rings)) > 1:
+            raise RingsteadError(
+                f"the cluster has version {version} of the ring file, which release {release} can't read; "
+                "nothing was changed"
+            )
         for path in paths:
             if release == "0.1":
                 old_format.remove_index(path)

@@ -196,7 +196,7 @@ def rebalance_command(operator: Operator, seed: int | None, force: bool) -> None
     with operator.changing() as state:
         check_memory(state.design)
         plan = make_plan(state.design, state.memory, now_min, seed)
-        done = rebalance(plan, state.memory, now_min, state.epoch_floor + 1)
+        done = rebalance(plan, state.memory, now_min, state.epoch_floor + 1, balanced_groups=state.ring_is_balanced)
         devices_changed = state.memory is not None and state.memory.ring.devices != done.memory.ring.devices
         nothing = not (done.moved or plan.change.dropped or devices_changed or force)
         if not nothing:

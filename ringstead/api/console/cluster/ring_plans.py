@@ -14,6 +14,7 @@ from typing import Final, TypeVar
 import trio
 
 from proxy.monitoring.health.body_loss import removal_warnings
+from proxy.store.data_format import has_format_4
 from ring.builder.files import BuilderFiles
 from ring.builder.move_preview import MovePreview
 from ring.ring import Ring
@@ -88,7 +89,7 @@ async def with_topology(visit: Visit, work: Callable[[DeviceChanges], T]) -> T:
 async def conditions_of(visit: Visit) -> Conditions:
     found = await survey(visit)
     layouts = layouts_in_use(await known_policies(visit.backend.store), found.census)
-    return Conditions(found.states, layouts, found.census.fragment_bytes)
+    return Conditions(found.states, layouts, found.census.fragment_bytes, has_format_4(visit.backend.store.cluster))
 
 
 async def next_plan(visit: Visit) -> RingChangePlan | None:
