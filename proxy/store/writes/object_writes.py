@@ -141,7 +141,9 @@ class Writes:
         self._commits = commits
         self._bodies = BodyCommits(self._cluster, commits)
         self._late_rows = late_rows
-        self.pending = PendingWrites(self._cluster, containers.catalogs.pending, late_rows.add)
+        self.pending = PendingWrites(
+            self._cluster, containers.catalogs.pending, late_rows.add, containers.cached_settings
+        )
         self._expiry_queue = expiry_queue
         self._leftover_segments = leftover_segments
         self._versions = versions

@@ -12,17 +12,21 @@ Invariants:
 - A write relies on its entry only if a majority of the primaries has that entry, and LEASE_S has not passed.
 - Such an entry is in every later version of the pending row, until a majority of the primaries has the object's row.
 - A row is sent only for an object that a majority has.
+- A deletion's row is sent only while the container is confirmed to have no versions. A version may have an earlier
+  timestamp, and the row would hide it.
 - After a failure no further write relies on that pending row. It is cleared like that of a dead process (reader.py).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from operator import attrgetter
-from typing import Final
+from typing import Final, TypeAlias
 
 import trio
 
+from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.cache import remember
 from proxy.store.data_format import has_format_4
 from proxy.store.listings.pending.entries import LEASE_S, PendingEntry, pending_row, removal_of
@@ -45,13 +49,18 @@ _PAYLOAD_BYTES_MAX: Final = 4096
 _PROTOCOL: Final = SINCE[PutRows]
 _TAKES_WRITES: Final = attrgetter("client.takes_writes")
 _STORED: Final = frozenset((Status.APPLIED,))
+CachedSettings: TypeAlias = Callable[[str, bytes], ContainerSettings | None]
+"""See `Containers.cached_settings`."""
 
 
 class PendingWrites:
     """The pending rows of one process. `list_later` gets the key of an object whose row could not be written."""
 
-    def __init__(self, cluster: Cluster, reader: PendingReader, list_later: Callable[[bytes], None]) -> None:
+    def __init__(
+        self, cluster: Cluster, reader: PendingReader, list_later: Callable[[bytes], None], settings: CachedSettings
+    ) -> None:
         self._cluster = cluster
+        self._settings = settings
         self._reader = reader
         self._list_later = list_later
         self._writers: dict[tuple[str, bytes], _Writer] = {}
@@ -74,7 +83,7 @@ class PendingWrites:
         if writer is None or writer.failed:
             if not self.enabled or internal(target.container):
                 return
-            writer = _Writer(self._cluster, self._reader, self._list_later, target, timestamp)
+            writer = _Writer(self._cluster, self._reader, self._list_later, self._settings, target, timestamp)
             remember(self._writers, target[:2], writer)
         writer.active_s = self._cluster.monotonic()
 
@@ -141,10 +150,12 @@ class _Writer:
         cluster: Cluster,
         reader: PendingReader,
         list_later: Callable[[bytes], None],
+        settings: CachedSettings,
         first: ObjectName,
         timestamp: int,
     ) -> None:
         self._cluster = cluster
+        self._settings = partial(settings, first.account, first.container)
         self._reader = reader
         self._list_later = list_later
         self._key = container_key(first.account, first.container)
@@ -203,10 +214,22 @@ class _Writer:
         if self._ring_changes != self._cluster.changes:
             self._placement, self._ring_changes = self._cluster.place(self._key), self._cluster.changes
 
+    def _may_hide_versions(self, rows: list[Row]) -> bool:
+        """Whether one of these rows is a deletion's, and versioning may have begun."""
+        if not self._deletions:
+            return False
+        settings = self._settings()
+        return (settings is None or bool(settings.versioning)) and any(row.deleted for row in rows)
+
     def _send(self) -> None:
         """Send the confirmed rows, and the pending row if it has new entries."""
         round_, self._next = self._next, None
         confirmed, self.confirmed = self.confirmed, []
+        if self._may_hide_versions(confirmed):
+            self.failed = True  # their entries stay, and a reader asks the objects
+            confirmed = [row for row in confirmed if not row.deleted]
+            if round_ is None and not confirmed:
+                return
         rows = tuple(confirmed)
         if round_ is not None:
             self._version += 1
@@ -214,10 +237,11 @@ class _Writer:
 
         def ended(result: WriteResult) -> None:
             self.failed |= result.degraded
+            too_late = self._may_hide_versions(confirmed)  # the rows may have been under way for long
             for row in confirmed:
-                if result.degraded:
+                if result.degraded or (too_late and row.deleted):
                     self._list_later(self._key + b"/" + row.name)
-                else:
+                if not result.degraded:
                     self.drop(row[:2])
             if round_ is not None:
                 round_.stored = not result.degraded

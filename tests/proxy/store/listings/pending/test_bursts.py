@@ -10,15 +10,18 @@ import pytest
 import trio
 
 from proxy.store.bucket_settings.settings import ENABLED, VERSIONING
+from proxy.store.listings.late_rows import repair_row
 from proxy.store.listings.pending import reader, writer
 from proxy.store.listings.pending.entries import entries_of, pending_row, removal_of
 from proxy.store.model import ContainerNotEmpty, ListQuery, NoSuchContainer, PutObjectRequest, Unavailable
 from proxy.store.names import CONTAINER, ObjectName, container_key
 from proxy.store.policies.policy import Storage, StoragePolicy
+from proxy.store.replicas.quorum import start_write
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody, BytesStream, StreamBody
 from proxy.store.version_names import NULL
 from ring.layouts import Layout
+from storage_node.timestamp import Clock
 from storage_node.wire.operations import (
     PENDING_PREFIX,
     DeleteObject,
@@ -210,6 +213,33 @@ async def test_a_deletion_stays_unlisted_when_versioning_begins() -> None:
         assert (await burst.listed(), await burst.entries()) == ({b"b": 1}, set())
 
 
+@pytest.mark.parametrize("under_way", [False, True])
+async def test_the_row_of_a_deletion_hides_no_later_version(under_way: bool, monkeypatch) -> None:
+    """The version's clock is behind, and the row is still to be sent or is delayed in the network."""
+    async with begun() as burst:
+        await _stored_and_deleted(burst, (b"a",), (b"a",))
+        cluster, pending, late = burst.store.cluster, burst.store.writes.pending._writers[PLACE], []
+        delayed, ended = [], trio.Event()
+        monkeypatch.setattr(pending, "_list_later", late.append)
+        monkeypatch.setattr(writer, "start_write", lambda *arguments: delayed.append(arguments))
+        if under_way:
+            pending._send()
+        await burst.other.update_container(*PLACE, {VERSIONING: ENABLED})
+        burst.store.containers.drop(KEY)
+        behind_us = cluster.clock.now_us() - 60_000_000
+        monkeypatch.setattr(cluster, "clock", Clock(2, lambda: behind_us))
+        await burst.other.put_object(*PLACE, b"a", BytesBody(b"new"), PutObjectRequest())
+        assert await burst.listed() == {b"a": 3}
+        if not under_way:
+            pending._send()
+        for *arguments, on_decided in delayed:
+            start_write(*arguments, lambda result, tell=on_decided: (tell(result), ended.set()))
+            await ended.wait()
+        for key in late if under_way else ():
+            await repair_row(burst.store.containers, key)
+        assert await burst.listed() == {b"a": 3}
+
+
 @pytest.mark.parametrize("reason", ["format 3", "full"])
 async def test_a_deletion_that_cannot_rely_on_an_entry_writes_its_row(reason: str) -> None:
     """Release 0.3 would list an emptied prefix, and a full device has no room for entries."""
@@ -392,7 +422,10 @@ async def test_no_query_shows_a_pending_row() -> None:
 async def test_several_writes_wait_for_one_pending_row() -> None:
     """The objects' devices can answer before the container's."""
     async with begun() as burst:
-        writes = writer.PendingWrites(burst.store.cluster, burst.pending, burst.store.late_rows.add)
+        store = burst.store
+        writes = writer.PendingWrites(
+            store.cluster, burst.pending, store.late_rows.add, store.containers.cached_settings
+        )
         writes.enabled = True
         writes.note_listed(ObjectName(*PLACE, b"first"), 1)
 
