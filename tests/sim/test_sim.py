@@ -29,6 +29,7 @@ MAY_ASK = {
     "storage_node/device/files/disk.py": "the kernel's own disk, which is replaced",
     "storage_node/device/upkeep/work.py": "a thread, which is replaced",
     "storage_node/wire/bursts.py": "outside the event loop's thread, and a run has no other",
+    "storage_node/wire/threads.py": "of the epoll hub, which is replaced",
     "storage_node/device/files/index.py": "a lock of the process",
     "storage_node/device/files/log_writer.py": "a lock of the process",
 }
