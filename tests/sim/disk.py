@@ -300,6 +300,10 @@ class SimDisk(RealDisk):
             data = data[:at] + bytes((data[at] ^ 0x40,)) + data[at + 1 :]
         return data
 
+    def pread_direct(self, fd: int, length: int, offset: int, /) -> bytes:
+        """See Disk."""
+        return self.pread(fd, length, offset)
+
     def pread_cached(self, fd: int, buffer: bytearray, offset: int) -> int:
         """See Disk."""
         try:

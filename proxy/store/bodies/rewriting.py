@@ -154,8 +154,7 @@ async def _read_units(
     size_bytes, counted_bytes = body.fragment_bytes, 0
     reader = UnitReader(cluster, body, sources[0].record_key, sources, search=search)
     try:
-        if size_bytes <= SHORT_FRAGMENT_BYTES_MAX:
-            await reader.load(wanted)
+        await reader.load(wanted)
         for start in range(0, size_bytes, UNIT_BYTES):
             units = await reader.read(wanted, start, min(start + UNIT_BYTES, size_bytes), lambda _: size_bytes)
             await meter.after_read(reader.read_bytes - counted_bytes)

@@ -52,7 +52,7 @@ class _FragmentReader:
         """The device has said that it has no such fragment."""
 
     def open_later(self) -> Callable[[], None] | None:
-        """If the fragment is in the log of a local device: a function that reads it, for a thread."""
+        """If the fragment is on a local device: a function that opens it past the page cache, for a thread."""
         reader = self._replica.reader
         opening = None if reader is None else reader.open_later(self._hash, self._key)
         if opening is None:
@@ -166,7 +166,7 @@ class UnitReader:
                 self._copies.setdefault(index, []).append(reader)
 
     async def load(self, wanted: Sequence[int]) -> None:
-        """Before the first `read`: fetch its sources from local logs in a thread. It would block on them one by one."""
+        """For repair, before the first `read`: open local sources in a thread, and leave the page cache to clients."""
         loads = [load for index in self._choose(wanted, {}) if (load := self._copies[index][0].open_later())]
         if loads:
             await trio.to_thread.run_sync(lambda: [load() for load in loads])

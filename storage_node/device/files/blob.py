@@ -31,7 +31,7 @@ from typing import NamedTuple, NoReturn, Protocol
 from xxhash import xxh3_64_intdigest
 
 from storage_node.device.files.buffers import BufferPool
-from storage_node.device.files.disk import READ, WRITE_NEW, Disk, write_all
+from storage_node.device.files.disk import DIRECT_ALIGNMENT_BYTES, READ, WRITE_NEW, Disk, write_all
 from storage_node.device.files.log import PlaceGone
 from storage_node.errors import CorruptData, DeviceFull
 from storage_node.wire.operations import ObjectEntry
@@ -48,8 +48,6 @@ FALLOCATE_FIRST_BYTES = 1024 * 1024
 """Reserved at first; the file doubles, up to steps of the setting `fallocate_bytes`."""
 WRITEBACK_BYTES = 8 * 1024 * 1024
 """Without direct I/O, the kernel is asked to begin writing whenever this much more has come."""
-DIRECT_ALIGNMENT_BYTES = 4096
-"""Of the offset and length of a direct write. A disk that needs more is written through the page cache."""
 _NO_BUFFER = memoryview(b"")
 
 
@@ -118,15 +116,18 @@ class BlobReader:
         checksum: int,
         entry: ObjectEntry,
         on_rot: Callable[[OSError | None], None] = lambda _: None,
+        *,
+        direct: bool = False,
     ) -> None:
         """Open and verify the table; `on_rot` hears of bytes that turn out wrong later (and of the error, if they can't
-        be read), in the thread that reads.
+        be read), in the thread that reads. `direct` reads past the page cache.
 
         Raises PlaceGone (no such file), CorruptData, OSError.
         """
         self.entry = entry
         self._on_rot = on_rot
         self._disk = disk
+        self._direct = direct
         self._size = entry.size_bytes
         self._fd = -1
         try:
@@ -158,7 +159,7 @@ class BlobReader:
         low = start - start % CHUNK_BYTES
         return low, min(self._size, -(-stop // CHUNK_BYTES) * CHUNK_BYTES)
 
-    def _verify(self, data: bytes | bytearray, low: int, start: int, stop: int) -> bytes | memoryview:
+    def _verify(self, data: bytes | bytearray | memoryview, low: int, start: int, stop: int) -> bytes | memoryview:
         view = memoryview(data)
         first = low // CHUNK_BYTES
         for at in range(0, len(data), CHUNK_BYTES):
@@ -174,7 +175,7 @@ class BlobReader:
         """See ObjectReader."""
         low, high = self._window(start, stop)
         try:
-            data = self._disk.pread(self._fd, high - low, low)
+            data = (self._disk.pread_direct if self._direct else self._disk.pread)(self._fd, high - low, low)
         except OSError as error:
             self._on_rot(error)
             raise CorruptData(f"bytes {low}..{high} of a blob can't be read: {error}") from error
@@ -186,6 +187,8 @@ class BlobReader:
     def try_read(self, start: int, stop: int) -> bytes | memoryview | None:
         """See ObjectReader."""
         low, high = self._window(start, stop)
+        if self._direct:
+            return None
         buffer = bytearray(high - low)
         if self._disk.pread_cached(self._fd, buffer, low) != len(buffer):
             return None

@@ -31,6 +31,8 @@ WRITE_NEW = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
 WRITE = os.O_RDWR | os.O_CLOEXEC
 
 FALLOC_KEEP_SIZE = 1
+DIRECT_ALIGNMENT_BYTES: Final = 4096
+"""Of the offset, length and memory of direct I/O. A disk that needs more is used through the page cache."""
 
 
 class Disk(Protocol):
@@ -52,6 +54,10 @@ class Disk(Protocol):
 
     def pread_cached(self, fd: int, buffer: bytearray, offset: int) -> int:
         """Fill `buffer` from memory alone; the bytes that were there, -1 when that would take the disk."""
+        ...
+
+    def pread_direct(self, fd: int, length: int, offset: int, /) -> bytes | memoryview:
+        """Like `pread`, but past the page cache where that is possible. Afterwards `fd` serves only this call."""
         ...
 
     def pwritev(self, fd: int, buffers: Sequence[bytes | bytearray | memoryview], offset: int, /) -> int:
@@ -131,6 +137,19 @@ class RealDisk:
             # EAGAIN: not in memory. EOPNOTSUPP: this file system can't tell; the thread that then reads finds any fault.
             return -1
 
+    def pread_direct(self, fd: int, length: int, offset: int, /) -> bytes | memoryview:
+        before = offset % DIRECT_ALIGNMENT_BYTES
+        pages = _aligned(before + length)
+        try:
+            self.set_direct(fd, True)
+            count = os.preadv(fd, [pages], offset - before)
+        except OSError as error:
+            if error.errno != errno.EINVAL:
+                raise
+            self.set_direct(fd, False)
+            return self.pread(fd, length, offset)
+        return pages[before : min(count, before + length)]
+
     def fallocate(self, fd: int, offset: int, length: int) -> None:
         fallocate_keep_size(fd, offset, length)
 
@@ -167,6 +186,14 @@ class RealDisk:
         except OSError:
             # Unknown: as if the machine had just started, which is always safe.
             return os.urandom(16).hex()
+
+
+def _aligned(length: int) -> memoryview:
+    """Whole pages for at least `length` bytes. They come from the heap, because a new mapping faults on each page."""
+    length += -length % DIRECT_ALIGNMENT_BYTES
+    memory = bytearray(length + DIRECT_ALIGNMENT_BYTES)
+    start = -ctypes.addressof(ctypes.c_char.from_buffer(memory)) % DIRECT_ALIGNMENT_BYTES
+    return memoryview(memory)[start : start + length]
 
 
 _libc = ctypes.CDLL(None, use_errno=True)

@@ -163,15 +163,15 @@ class SegmentCache:
         self.latest = found
         return found
 
-    def read_later(self, number: int, offset: int, length: int) -> Callable[[], bytes | None]:
-        """A function for any thread that reads and verifies one record; it returns None if that fails. Raises as `get`."""
+    def read_later(self, number: int, offset: int, length: int) -> Callable[[], bytes | memoryview | None]:
+        """A function for any thread that reads one record past the page cache; None if it is unsound. Raises as `get`."""
         disk, path, seed = self._disk, f"{self._directory}/{segment_name(number)}", self.get(number).seed
 
-        def read() -> bytes | None:
+        def read() -> bytes | memoryview | None:
             try:
                 fd = disk.open(path, READ)  # the cache may close its own meanwhile
                 try:
-                    raw = disk.pread(fd, length, offset)
+                    raw = disk.pread_direct(fd, length, offset)
                 finally:
                     disk.close(fd)
             except OSError:

@@ -132,7 +132,7 @@ def stated_length(header: bytes) -> int:
     return length if HEADER_BYTES <= length <= RECORD_BYTES_MAX else 0
 
 
-def verified(raw: bytes, seed: int, offset: int) -> bool:
+def verified(raw: bytes | memoryview, seed: int, offset: int) -> bool:
     """Whether `raw` is exactly one whole record, that was written at `offset` of the segment with `seed`."""
     return (
         len(raw) >= HEADER_BYTES

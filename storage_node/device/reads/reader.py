@@ -202,7 +202,7 @@ class LocalReader:
         return found
 
     def open_later(self, hash_: bytes, key: bytes) -> Callable[[], ObjectReader | None] | None:
-        """`open_read` for an object in the log, as a function that another thread can call and wait for the disk in.
+        """`open_read` as a function that another thread can call and wait for the disk in. It bypasses the page cache.
 
         None, now or from the function: use `open_read`, which also says what is wrong.
         """

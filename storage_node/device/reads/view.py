@@ -250,11 +250,11 @@ class View:
             raise CorruptData(f"segment {segment}: the record at {offset} has a wrong checksum")
         return raw
 
-    def open_blob(self, hash_: bytes, item: IndexedEntry) -> BlobReader:
+    def open_blob(self, hash_: bytes, item: IndexedEntry, *, direct: bool = False) -> BlobReader:
         """Open a large object. Raises PlaceGone, CorruptData, OSError."""
         path, on_rot = blob_path(self._blobs, item.blob_id), partial(self.note_rot, hash_, item.key)
         try:
-            return BlobReader(self._disk, path, item.blob_id, item.blob_checksum, item.entry(), on_rot)
+            return BlobReader(self._disk, path, item.blob_id, item.blob_checksum, item.entry(), on_rot, direct=direct)
         except OSError as error:
             self.note_error(error)
             raise
@@ -273,14 +273,22 @@ class View:
     def open_later(self, name: tuple[bytes, bytes]) -> Callable[[], ObjectReader | None] | None:
         """See LocalReader.open_later. Raises PlaceGone."""
         value = self.value(entry_index_key(*name))
-        if value is None or (item := decode_entry(value)).kind != OBJECT or item.key != name[1]:
+        if value is None or (item := decode_entry(value)).kind == TOMBSTONE or item.key != name[1]:
             return None
+        if item.kind == BLOB:
+            return partial(self._open_direct, name[0], item)
         try:
             read = self._segments.read_later(item.segment, item.offset, item.length)
         except (CorruptData, OSError):
             return None
         entry, start = item.entry(), item.length - item.size
         return lambda: InlineReader(entry, memoryview(raw)[start:]) if (raw := read()) else None
+
+    def _open_direct(self, hash_: bytes, item: IndexedEntry) -> ObjectReader | None:
+        try:
+            return self.open_blob(hash_, item, direct=True)
+        except (PlaceGone, CorruptData, OSError):
+            return None
 
     def open_read(self, hash_: bytes, key: bytes, timestamp: int | None) -> ObjectReader | Status:
         """Open an object's data. Raises PlaceGone."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Sequence
+from itertools import product
 from pathlib import Path
 from random import Random
 from typing import NoReturn
@@ -269,6 +270,16 @@ def test_the_file_is_the_same_with_and_without_direct_io(tmp_path: Path, size: i
         reader.close()
         files.add(Path(blob_path(str(tmp_path / "blobs"), BLOB_ID)).read_bytes())
     assert len(files) == 1
+
+
+@pytest.mark.parametrize("disk", [RealDisk(), NoDirectIo()], ids=["direct", "refused"])
+def test_a_direct_read_gives_the_same_bytes(tmp_path: Path, disk: RealDisk) -> None:
+    """At any offset and length, also across the end of the file, and of bytes that were not synced yet."""
+    data, path = Random(1).randbytes(3 * 4096 + 77), tmp_path / "file"
+    path.write_bytes(data)
+    with path.open("rb") as file:
+        for offset, length in product((0, 1, 4095, 4096, len(data) - 1, len(data) + 1), (1, 4096, 4097, 20_000)):
+            assert disk.pread_direct(file.fileno(), length, offset) == data[offset : offset + length]
 
 
 def test_a_buffer_has_one_user_and_is_freed_when_idle(memory_path: Path) -> None:
