@@ -150,7 +150,7 @@ class PlacementGroups(Protocol):
     """The cluster's fragments. No method raises for what devices do."""
 
     def connections(self) -> Hashable:
-        """A value that changes when a device comes or goes, and when the rings change."""
+        """A value that changes when a device comes, goes or has been waited for long enough, and with the rings."""
 
     def epochs(self) -> tuple[int, ...]:
         """The epochs of the rings in force, newest first."""

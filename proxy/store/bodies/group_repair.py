@@ -104,8 +104,10 @@ class GroupRepair:
         """Those that answered the last comparison."""
 
     def connections(self) -> Hashable:
-        """A value that changes when a device comes or goes, and when the rings change."""
-        return self._cluster.changes, tuple(map(stores_fragments, self._cluster.replicas.values()))
+        """A value that changes when a device comes, goes or has been waited for long enough, and with the rings."""
+        now_s, delays_s = trio.current_time(), (self._critical_delay_s, self._delay_s)
+        passed = sum(now_s - since_s >= delay_s for since_s in self._away_since_s.values() for delay_s in delays_s)
+        return self._cluster.changes, tuple(map(stores_fragments, self._cluster.replicas.values())), passed
 
     def epochs(self) -> tuple[int, ...]:
         """The epochs of the rings in force, newest first."""
@@ -245,8 +247,10 @@ class GroupRepair:
         if suspicious and not await self._is_needed(fragments, plan, work, report):
             return
         if due:
-            await self._repair(fragments, plan, work, report)
-            return
+            async with nullcontext() if is_short(plan, fragments[0].body) else self._transfers:
+                if await work.step():  # the wait for a transfer can take minutes
+                    await self._repair(fragments, plan, work, report)
+                    return
         report.count(plan)
         report.left_bytes += (len(plan.rebuilds) + len(plan.moves)) * fragments[0].body.fragment_bytes
         if plan.has_work and (report.redundancy is None or plan.redundancy < report.redundancy):
@@ -263,8 +267,7 @@ class GroupRepair:
 
     async def _repair(self, fragments: Sequence[Fragment], plan: RepairPlan, work: Work, report: GroupReport) -> None:
         try:
-            async with nullcontext() if is_short(plan, fragments[0].body) else self._transfers:
-                await carry_out(self._cluster, plan, fragments, work)
+            await carry_out(self._cluster, plan, fragments, work)
         except Unavailable as error:
             if not report.failed:
                 key = fragments[0].record_key.decode("utf-8", "replace")

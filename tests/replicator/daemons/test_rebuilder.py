@@ -375,3 +375,35 @@ async def test_a_damaged_source_in_the_log_is_not_used():
         await node.rebuilder.run_round()
         assert all_at_home(small)
         await assert_readable(small, objects)
+
+
+async def test_a_body_that_waited_for_a_transfer_obeys_a_pause(monkeypatch):
+    """Only the body that was under way is finished, and the others are still counted."""
+    monkeypatch.setattr(group_repair, "TRANSFERS_AT_ONCE", 1)
+    monkeypatch.setattr(group_repair, "is_short", lambda *_: False)
+
+    async def pausing(*arguments):
+        await carry_out(*arguments)
+        node.rebuilder.daemon().pause()
+
+    monkeypatch.setattr(group_repair, "carry_out", pausing)
+    async with small_cluster() as small, daemon_node(small) as node:
+        await fill(small, 4, MIB)
+        await remove_fragments(one for one in all_fragments(small) if one.number == 2)
+        await node.rebuilder.run_round()
+        assert (node.rebuilder.statistics().rebuilt, node.rebuilder.statistics().backlog) == (1, 3)
+
+
+async def test_the_end_of_the_wait_for_a_device_ends_a_round(monkeypatch):
+    """Otherwise endangered bodies would wait for the visits under way, which can take hours."""
+    async with small_cluster(9) as small:
+        await small.stop(small.nodes[0])
+        async with daemon_node(small) as node:
+            repair = group_repair.GroupRepair(node.cluster, None, settle_s=0, delay_s=900, critical_delay_s=60)
+            await repair.compare(moves_paused=False)
+            now_s, values = trio.current_time(), []
+            for later_s in (0, 30, 61, 800, 901):
+                with monkeypatch.context() as patch:
+                    patch.setattr(trio, "current_time", lambda at_s=now_s + later_s: at_s)
+                    values.append(repair.connections())
+            assert values[0] == values[1] != values[2] == values[3] != values[4]
