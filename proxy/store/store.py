@@ -41,6 +41,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from proxy.store.default_cors import DefaultCors
 from proxy.store.encryption.key_service import KeyService, MasterKeys, no_master_keys
@@ -48,6 +49,7 @@ from proxy.store.events.publisher import Publisher
 from proxy.store.listings.accounts import Accounts
 from proxy.store.listings.catalogs import Catalogs
 from proxy.store.listings.containers import Containers
+from proxy.store.listings.current_rows import show_current
 from proxy.store.listings.expiry_queue import ExpiryQueue
 from proxy.store.listings.late_rows import LateRows
 from proxy.store.reads.object_reads import Reads
@@ -82,6 +84,7 @@ class ObjectStore:
         """The best guess of the time: for dates, and for refusing what has expired."""
         self.catalogs = catalogs = Catalogs(cluster)
         self.containers = containers = Containers(catalogs)
+        catalogs.pending.show_current = partial(show_current, containers)
         self.accounts = accounts = Accounts(catalogs, containers)
         self.late_rows = LateRows(containers)
         self.records = StoredRecords(containers, self.late_rows)

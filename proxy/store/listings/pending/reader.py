@@ -7,6 +7,7 @@ Invariants:
 - An entry is ignored only if a majority of the object's primaries lacks its write, so that it was not acknowledged, or
   if it has become a null version that was deleted, and another version is left.
 - A pending row is deleted only in the version that was read, and after a majority has the rows of its entries.
+- If the container has versions once those rows are written, each name's current version is listed before that deletion.
 - An entry without an object is dropped only if the object was still missing after its writer's lease had ended.
 - A row is written only for an object that a majority has.
 - A degraded read deletes nothing.
@@ -14,7 +15,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
@@ -33,7 +34,7 @@ from proxy.store.listings.pending.entries import (
     has_pending,
     removal_of,
 )
-from proxy.store.model import StoreError, Unavailable
+from proxy.store.model import InsufficientStorage, NoSuchContainer, StoreError, Unavailable
 from proxy.store.names import CONTAINER, ObjectName, split_object_key
 from proxy.store.replicas.cluster import Cluster, Placement
 from proxy.store.replicas.newest_version import find_newest
@@ -72,6 +73,9 @@ class Resolved:
 
 class PendingReader:
     """A reader for the containers of one cluster, by their keys. The async methods can raise Unavailable."""
+
+    show_current: Callable[[ObjectName], Awaitable[bool]]
+    """See current_rows.py, which imports this module. The store sets it."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -128,8 +132,33 @@ class PendingReader:
             if resolved.degraded or resolved.doubtful or (_unlisted(entries, resolved) and not lease_ended):
                 continue
             placement = self._cluster.place(key)
-            if await self._write_rows(placement, resolved.rows.values()):
+            written = await self._write_rows(placement, resolved.rows.values())
+            if written and await self._list_current_versions(key, entries, resolved):
                 await write(self._cluster, placement, removal_of(placement.hash, one), ROW_SUCCESS, use_handoffs=False)
+
+    async def _list_current_versions(self, key: bytes, entries: Iterable[PendingEntry], resolved: Resolved) -> bool:
+        """If versioning has begun, write rows that beat those of these entries. False: the entries must stay.
+
+        A deletion's row may hide a version with an earlier timestamp. Without it, a late row may list the deleted object.
+        """
+        placement = self._cluster.place(key)
+        pages, degraded = await self._ask(placement, GetRows(CONTAINER, placement.hash, key, ()))
+        if degraded or not _has_versions(pages):
+            return not degraded
+        for name, timestamp in dict(sorted(entries)).items():
+            target = ObjectName(*split_object_key(key + b"/" + name))
+            self._cluster.observe(target.key, timestamp)  # the entry's own row may still be under way
+            try:
+                done = await self.show_current(target)
+            except NoSuchContainer:
+                break
+            except InsufficientStorage:
+                done = name not in resolved.rows  # no row hides anything, and an empty container must stay deletable
+            except CorruptEntry:
+                done = False
+            if not done:
+                return False
+        return True
 
     async def _write_rows(self, placement: Placement, rows: Iterable[Row]) -> bool:
         """Whether a majority of the primaries has them all."""

@@ -2,18 +2,27 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from dataclasses import replace
 from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
 from proxy.store.bucket_settings.settings import ENABLED, VERSIONING
+from proxy.store.listings import current_rows
 from proxy.store.listings.late_rows import repair_row
 from proxy.store.listings.pending import reader, writer
 from proxy.store.listings.pending.entries import entries_of, pending_row, removal_of
-from proxy.store.model import ContainerNotEmpty, ListQuery, NoSuchContainer, PutObjectRequest, Unavailable
+from proxy.store.model import (
+    ContainerNotEmpty,
+    InsufficientStorage,
+    ListQuery,
+    NoSuchContainer,
+    PutObjectRequest,
+    Unavailable,
+)
 from proxy.store.names import CONTAINER, ObjectName, container_key
 from proxy.store.policies.policy import Storage, StoragePolicy
 from proxy.store.replicas.quorum import start_write
@@ -26,7 +35,9 @@ from storage_node.wire.operations import (
     PENDING_PREFIX,
     DeleteObject,
     ForgetRow,
+    GetNewest,
     GetObject,
+    GetRows,
     ListRows,
     PutObject,
     PutRow,
@@ -213,22 +224,28 @@ async def test_a_deletion_stays_unlisted_when_versioning_begins() -> None:
         assert (await burst.listed(), await burst.entries()) == ({b"b": 1}, set())
 
 
+async def _store_earlier_version(burst: Burst, monkeypatch) -> None:
+    """Versioning begins, and a proxy whose clock is a minute behind stores three bytes as `a`."""
+    cluster = burst.store.cluster
+    await burst.other.update_container(*PLACE, {VERSIONING: ENABLED})
+    burst.store.containers.drop(KEY)
+    behind_us = cluster.clock.now_us() - 60_000_000
+    monkeypatch.setattr(cluster, "clock", Clock(2, lambda: behind_us))
+    await burst.other.put_object(*PLACE, b"a", BytesBody(b"new"), PutObjectRequest())
+
+
 @pytest.mark.parametrize("under_way", [False, True])
 async def test_the_row_of_a_deletion_hides_no_later_version(under_way: bool, monkeypatch) -> None:
     """The version's clock is behind, and the row is still to be sent or is delayed in the network."""
     async with begun() as burst:
         await _stored_and_deleted(burst, (b"a",), (b"a",))
-        cluster, pending, late = burst.store.cluster, burst.store.writes.pending._writers[PLACE], []
+        pending, late = burst.store.writes.pending._writers[PLACE], []
         delayed, ended = [], trio.Event()
         monkeypatch.setattr(pending, "_list_later", late.append)
         monkeypatch.setattr(writer, "start_write", lambda *arguments: delayed.append(arguments))
         if under_way:
             pending._send()
-        await burst.other.update_container(*PLACE, {VERSIONING: ENABLED})
-        burst.store.containers.drop(KEY)
-        behind_us = cluster.clock.now_us() - 60_000_000
-        monkeypatch.setattr(cluster, "clock", Clock(2, lambda: behind_us))
-        await burst.other.put_object(*PLACE, b"a", BytesBody(b"new"), PutObjectRequest())
+        await _store_earlier_version(burst, monkeypatch)
         assert await burst.listed() == {b"a": 3}
         if not under_way:
             pending._send()
@@ -238,6 +255,68 @@ async def test_the_row_of_a_deletion_hides_no_later_version(under_way: bool, mon
         for key in late if under_way else ():
             await repair_row(burst.store.containers, key)
         assert await burst.listed() == {b"a": 3}
+
+
+async def test_clearing_a_deletion_hides_no_later_version(monkeypatch) -> None:
+    """Versioning begins after the reader has made the deletion's row, and before that row arrives."""
+    async with begun() as burst:
+        await _stored_and_deleted(burst, (b"a",), (b"a",))
+        write_rows = burst.pending._write_rows
+
+        async def write_late(*arguments) -> bool:
+            await _store_earlier_version(burst, monkeypatch)
+            return await write_rows(*arguments)
+
+        monkeypatch.setattr(burst.pending, "_write_rows", write_late)
+        await burst.pending.clear_abandoned(KEY)
+        assert (await burst.listed(), await burst.entries()) == ({b"a": 3}, set())
+
+
+@pytest.mark.parametrize("deleted", [False, True], ids=["put", "deletion"])
+async def test_a_row_that_arrives_after_clearing_changes_nothing(deleted: bool, monkeypatch) -> None:
+    """With versions, a PUT's late row does not undo the deletion, and the deletion's does not hide a version."""
+    async with begun() as burst:
+        await burst.put(b"a")
+        pending = burst.store.writes.pending._writers[PLACE]
+        put_row = pending.confirmed.pop()
+        await burst.store.delete_object(*PLACE, b"a")
+        late = pending.confirmed.pop() if deleted else put_row
+        if deleted:
+            await _store_earlier_version(burst, monkeypatch)
+        else:
+            await burst.other.update_container(*PLACE, {VERSIONING: ENABLED})
+        await burst.pending.clear_abandoned(KEY)
+        for replica in burst.replicas:
+            await replica.client.call(PutRows(CONTAINER, burst.hash, (late,)))
+        assert (await burst.listed(), await burst.entries()) == ({b"a": 3} if deleted else {}, set())
+
+
+@pytest.mark.parametrize("lost", [GetRows, GetNewest])
+async def test_an_entry_stays_until_the_current_version_is_listed(lost: type, monkeypatch) -> None:
+    """After the rows are written, too few replicas say whether there are versions, or which is the newest."""
+    async with begun() as burst:
+        await _stored_and_deleted(burst, (b"a",), (b"a",))
+        write_rows = burst.pending._write_rows
+
+        async def write_and_fail(*arguments) -> bool:
+            await _store_earlier_version(burst, monkeypatch)
+            written = await write_rows(*arguments)
+            faults.enter_context(losing(burst.replicas[1:], lost))
+            return written
+
+        monkeypatch.setattr(burst.pending, "_write_rows", write_and_fail)
+        with ExitStack() as faults:
+            await burst.pending.clear_abandoned(KEY)
+        assert await burst.entries() == {b"a"}
+
+
+async def test_a_full_device_does_not_keep_the_entry_of_a_failed_write(monkeypatch) -> None:
+    """It refuses a row for a new name, and the empty container must still be deletable."""
+    async with begun() as burst:
+        await burst.leave_entry(b"a")
+        await burst.other.update_container(*PLACE, {VERSIONING: ENABLED})
+        monkeypatch.setattr(current_rows, "write_newest", AsyncMock(side_effect=InsufficientStorage("full")))
+        await burst.other.delete_container(*PLACE)
 
 
 @pytest.mark.parametrize("reason", ["format 3", "full"])
