@@ -13,7 +13,7 @@ Invariants:
 - Such an entry is in every later version of the pending row, until a majority of the primaries has the object's row.
 - A row is sent only for an object that a majority has.
 - A deletion's row is sent only while the container is confirmed to have no versions. A version may have an earlier
-  timestamp, and the row would hide it.
+  timestamp, and the row would hide it. If that confirmation ends before the row is stored, the entry stays.
 - After a failure no further write relies on that pending row. It is cleared like that of a dead process (reader.py).
 """
 
@@ -236,12 +236,12 @@ class _Writer:
             rows += (pending_row(self._name, self._timestamp, self._version, self._entries),)
 
         def ended(result: WriteResult) -> None:
-            self.failed |= result.degraded
             too_late = self._may_hide_versions(confirmed)  # the rows may have been under way for long
+            self.failed |= result.degraded or too_late
             for row in confirmed:
                 if result.degraded or (too_late and row.deleted):
-                    self._list_later(self._key + b"/" + row.name)
-                if not result.degraded:
+                    self._list_later(self._key + b"/" + row.name)  # only in memory, so the entry stays
+                else:
                     self.drop(row[:2])
             if round_ is not None:
                 round_.stored = not result.degraded

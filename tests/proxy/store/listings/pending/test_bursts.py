@@ -257,6 +257,25 @@ async def test_the_row_of_a_deletion_hides_no_later_version(under_way: bool, mon
         assert await burst.listed() == {b"a": 3}
 
 
+async def test_a_hidden_version_is_listed_again_after_the_deleter_dies(monkeypatch) -> None:
+    """The deletion's row arrives after the version's, and its entry outlasts the repair that was only in memory."""
+    async with begun() as burst:
+        await _stored_and_deleted(burst, (b"a",), (b"a",))
+        pending, delayed, ended = burst.store.writes.pending._writers[PLACE], [], trio.Event()
+        monkeypatch.setattr(pending, "_list_later", lambda _: None)
+        monkeypatch.setattr(writer, "start_write", lambda *arguments: delayed.append(arguments))
+        pending._send()
+        await _store_earlier_version(burst, monkeypatch)
+        [(*arguments, on_decided)] = delayed
+        start_write(*arguments, lambda result: (on_decided(result), ended.set()))
+        await ended.wait()
+        monkeypatch.setattr(writer, "BURST_GAP_S", 0.0)
+        with trio.fail_after(10):
+            await pending._finish_burst(trio.Event())
+        await burst.pending.clear_abandoned(KEY)
+        assert (await burst.listed(), await burst.entries()) == ({b"a": 3}, set())
+
+
 async def test_clearing_a_deletion_hides_no_later_version(monkeypatch) -> None:
     """Versioning begins after the reader has made the deletion's row, and before that row arrives."""
     async with begun() as burst:
