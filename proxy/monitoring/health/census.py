@@ -36,7 +36,7 @@ from proxy.store.replicas.newest import find_version
 from proxy.store.store import ObjectStore
 from ring.layout_plan import home_ids
 from ring.layouts import DEVICE_CLASSES, GROUP_BITS, WIDTH_MAX, Layout, width_of
-from storage_node.fragments import BODY_ID_BYTES, body_id_of
+from storage_node.fragments import BODY_ID_BYTES, PROTOCOL_OF_FRAGMENTS, body_id_of
 from storage_node.wire.operations import FoundDigests, FoundEntries, GetDigests, ListEntries, Space
 
 USUAL_S_MAX: Final = 10.0
@@ -82,7 +82,10 @@ class CensusTaker:
         sizes: bool = False,
         within_s: float = USUAL_S_MAX,
     ) -> Census:
-        """A census of the devices with these ids, or of all that are connected. `sizes` fills in `Census.held`."""
+        """A census of the devices with these ids, or of all that are connected. `sizes` fills in `Census.held`.
+
+        It is unfinished if a device in `answering` is silent, or if all are: the caller takes them to be up.
+        """
         replicas = {
             number: replica
             for number, replica in self._cluster.replicas.items()
@@ -93,7 +96,8 @@ class CensusTaker:
             digests, answered = await _group_digests(replicas)
             await self._list_all(replicas, digests, thorough)
             spreads = self._with_absent(await self._named(replicas, thorough), policies, answered)
-            return Census(spreads, policies, await _held(replicas, digests) if sizes else {})
+            finished = self._expected(answering or ()) <= answered and bool(answered or not replicas)
+            return Census(spreads, policies, await _held(replicas, digests) if sizes else {}, finished)
         return Census(policies=policies, finished=False)
 
     async def take_for_loss(
@@ -102,6 +106,14 @@ class CensusTaker:
         """A thorough census, for those who decide to give devices up. If that takes too long, a plain one, unfinished."""
         census = await self.take(answering, thorough=True, sizes=sizes, within_s=within_s)
         return census if census.finished else replace(await self.take(answering, sizes=sizes), finished=False)
+
+    def _expected(self, answering: Collection[int]) -> set[int]:
+        """Those of these devices whose protocol has fragments, even if they have disconnected since."""
+        return {
+            number
+            for number, replica in self._cluster.replicas.items()
+            if number in answering and replica.client.version >= PROTOCOL_OF_FRAGMENTS
+        }
 
     async def _policies(self) -> tuple[StoragePolicy, ...]:
         with trio.move_on_after(ANSWER_S_MAX), suppress(StoreError):

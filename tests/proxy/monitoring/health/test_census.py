@@ -20,6 +20,8 @@ from proxy.store.streams import BytesBody
 from ring.builder.new_ring import build_ring
 from ring.layouts import Layout
 from ringstead.node.maintenance import Permission, may_stop
+from storage_node.fragments import PROTOCOL_OF_FRAGMENTS
+from storage_node.wire.operations import FoundDigests, GetDigests, Status
 from tests.support.bodies import ACCOUNT, BUCKET, CODED, MIB, all_fragments, get, make_bucket, put, some_bytes
 from tests.support.fragment_daemons import daemon_node, wipe
 from tests.support.small_cluster import SmallCluster, ring_devices, small_cluster
@@ -54,6 +56,20 @@ async def drop(small: SmallCluster, *devices: int, name: bytes = b"o0") -> None:
     """Take one object's fragments from these devices, and leave all else."""
     own = [one for one in all_fragments(small) if one.record_key.endswith(name)]
     await remove_fragments(one for one in own if one.replica.device.id in devices)
+
+
+def silence(small: SmallCluster, monkeypatch: pytest.MonkeyPatch, *devices: int) -> None:
+    """These devices stay connected, and requests for their digests time out."""
+    for number in devices:
+        client = small.cluster.replicas[number].client
+
+        def submit(operation, on_answer, *others, real=client.submit) -> None:
+            if isinstance(operation, GetDigests):
+                on_answer(FoundDigests(Status.UNREACHABLE))
+            else:
+                real(operation, on_answer, *others)
+
+        monkeypatch.setattr(client, "submit", submit)
 
 
 @pytest.mark.parametrize("left", [0, 3])
@@ -172,6 +188,33 @@ async def test_a_census_that_was_broken_off_gives_no_permission() -> None:
         census, now = await CensusTaker(small.store).take(within_s=0), await states(small)
         assert not may_stop("127.0.0.1", small.cluster.rings, now, {}, census).may_stop
         assert judge(small.cluster.rings, now, census=census).level == Level.ATTENTION
+
+
+async def test_devices_that_fall_silent_after_the_probe_give_no_permission(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The census is unfinished, and the watch keeps the one that it has."""
+    monkeypatch.setattr("proxy.monitoring.health.watch.CENSUS_S", 0.0)
+    async with small_cluster(local=False) as small:
+        await fill(small, count=1)
+        watch, now = HealthWatch(small.cluster, store=small.store), await states(small)
+        await watch.poll()
+        silence(small, monkeypatch, *small.nodes)
+        census = await CensusTaker(small.store).take(now.keys(), thorough=True)
+        assert not may_stop("127.0.0.1", small.cluster.rings, now, {}, census).may_stop
+        assert not (await CensusTaker(small.store).take()).finished
+        await watch.poll()
+        assert watch.verdict.layouts[0].fragments == 6
+
+
+async def test_a_census_needs_every_probed_device_that_can_hold_fragments(monkeypatch: pytest.MonkeyPatch) -> None:
+    """One that has disconnected since the probe is missed, and one with an earlier protocol is not."""
+    async with small_cluster(local=False) as small:
+        await fill(small, count=1)
+        taker = CensusTaker(small.store)
+        monkeypatch.setattr(small.cluster.replicas[0].client, "version", PROTOCOL_OF_FRAGMENTS - 1)
+        assert (await taker.take(range(6))).finished
+        await small.stop(small.nodes[5])
+        assert not (await taker.take(range(6))).finished
+        assert (await taker.take(range(5))).finished
 
 
 async def test_a_lost_object_is_named_until_it_is_deleted() -> None:
