@@ -338,6 +338,20 @@ async def test_a_full_device_does_not_keep_the_entry_of_a_failed_write(monkeypat
         await burst.other.delete_container(*PLACE)
 
 
+async def test_a_burst_of_deletions_outlasts_its_cached_settings(monkeypatch) -> None:
+    """Looking up the object renews them each HOME_CACHE_S, so a row that is sent after their first expiry counts."""
+    async with begun() as burst:
+        await burst.put(b"a")
+        cluster, pending = burst.store.cluster, burst.store.writes.pending._writers[PLACE]
+        expiry_s, _ = burst.store.containers.lease(*PLACE)
+        monkeypatch.setattr(cluster, "monotonic", lambda: expiry_s - 0.1)
+        await burst.store.delete_object(*PLACE, b"a")
+        monkeypatch.setattr(cluster, "monotonic", lambda: expiry_s + 0.1)
+        assert pending.confirmed[-1].deleted
+        pending._send()
+        assert not pending.failed
+
+
 @pytest.mark.parametrize("reason", ["format 3", "full"])
 async def test_a_deletion_that_cannot_rely_on_an_entry_writes_its_row(reason: str) -> None:
     """Release 0.3 would list an emptied prefix, and a full device has no room for entries."""
