@@ -183,7 +183,7 @@ class Survey:
     def policy_warnings(self, change: Change) -> list[str]:
         """Objects that would be lost, uncounted fragments, and each storage policy that would lack devices or zones."""
         lost = removal_warnings(self.census, change.before, change.end)
-        return lost + policy_warnings(self.policies, change.before, change.end, measured=self.census.finished)
+        return lost + policy_warnings(self.policies, change.before, change.end, measured=self.census.measured)
 
     def approved(self, record: Record, members: tuple[Member, ...], change: Change | None) -> Record:
         """The stored record with a plan that was made from this survey. Raises RingsteadError."""

@@ -104,6 +104,13 @@ class Census:
     """False: it was broken off, and bodies may be worse off than it says."""
     counts: BodyCounts = field(default_factory=BodyCounts)
     """Filled in by whoever has asked the daemons. They see every body, but later."""
+    lacks_sizes: bool = False
+    """It was broken off while it filled in `held`. The spreads are not affected."""
+
+    @property
+    def measured(self) -> bool:
+        """Whether plans can rely on the sizes that were asked for."""
+        return self.finished and not self.lacks_sizes
 
     @property
     def layouts(self) -> list[Layout]:
@@ -161,6 +168,10 @@ class LayoutHealth:
     """What can still be stored, if all new data had this layout."""
     doubted: bool = False
     """The auditor has found lost bodies. They may be of this layout, with no fragment left for the census to find."""
+    compared: bool = True
+    """False: the census is unfinished, so it proves no body to be complete or absent."""
+    counted_degraded: bool = False
+    """A rebuilder has counted bodies that lack a fragment. They may be of this layout, and missed by the census."""
 
     @property
     def degraded(self) -> bool:
@@ -188,6 +199,10 @@ class LayoutHealth:
             )
         elif self.degraded:
             said.append(f"some objects have {self.fragments} of {width} {unit}" + ", none to spare" * (self.spare == 0))
+        elif not self.compared:
+            said.append(f"its {unit} could not be compared in time")
+        elif self.counted_degraded and self.fragments is not None and not self.lost:
+            said.append(f"no missing {unit} were found in a sample")
         elif self.doubted and not self.lost:
             said.append(
                 "no bodies are left" if self.fragments is None else f"the bodies that are left have all their {unit}"
@@ -235,6 +250,8 @@ def layout_health(census: Census, ring: Ring, states: Mapping[int, DeviceState])
                 not all(is_safe(policy, taking.home(layout.groups[0])) for policy in policies),
                 layout_room(ring, states, layout),
                 census.counts.lost_bodies > 0,
+                census.finished,
+                census.counts.degraded > 0,
             )
         )
     return tuple(found)

@@ -44,7 +44,11 @@ def _fate(health: LayoutHealth, survivors: Groups, *, gone: bool) -> list[str]:
     layout, unit = health.layout, unit_of(health.layout)
     left = f"{health.fragments} of {layout.width} {unit}"
     if health.fragments is None:
-        said = ["holds no large objects that could be lost"]
+        said = [
+            "holds no large objects that could be lost"
+            if health.compared
+            else f"its {unit} could not be compared in time"
+        ]
     elif gone:
         said = [f"OBJECTS WOULD BE LOST, with {left} left and {layout.data_count} needed"]
     elif not health.readable:

@@ -92,13 +92,16 @@ class CensusTaker:
             if stores_fragments(replica) and (answering is None or number in answering)
         }
         policies = await self._policies() if replicas else ()
+        census = Census(policies=policies, finished=False)
         with trio.move_on_after(within_s), suppress(Unavailable):
             digests, answered = await _group_digests(replicas)
             await self._list_all(replicas, digests, thorough)
             spreads = self._with_absent(await self._named(replicas, thorough), policies, answered)
             finished = self._expected(answering or ()) <= answered and bool(answered or not replicas)
-            return Census(spreads, policies, await _held(replicas, digests) if sizes else {}, finished)
-        return Census(policies=policies, finished=False)
+            census = Census(spreads, policies, finished=finished, lacks_sizes=sizes)
+            if sizes:
+                census = replace(census, held=await _held(replicas, digests), lacks_sizes=False)
+        return census
 
     async def take_for_loss(
         self, answering: Collection[int] | None = None, *, sizes: bool = False, within_s: float = THOROUGH_S_MAX

@@ -93,7 +93,7 @@ def _fragment_bytes(operator: Operator, state: State, made: RebalancePlan, confi
         return None
     ring = state.memory.ring
     now = _now(operator, state, ring, config)
-    if now.census is None or not now.census.finished:
+    if now.census is None or not now.census.measured:
         return None
     devices = [device and state.design.topology.get(device.id) for device in made.devices]
     after = ring.changed(devices=devices, table=made.change.after)

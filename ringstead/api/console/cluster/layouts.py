@@ -50,4 +50,4 @@ def _state(health: LayoutHealth) -> Badge:
         return Badge("degraded" if health.degraded else "diverted", "warn")
     if health.doubted:
         return Badge("may have lost objects", "warn")
-    return Badge("healthy", "good")
+    return Badge("healthy", "good") if health.compared else Badge("unknown", "warn")

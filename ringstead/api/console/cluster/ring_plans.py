@@ -102,7 +102,7 @@ async def next_plan(visit: Visit) -> RingChangePlan | None:
             return None
         census, policies = (await survey(visit)).census, await known_policies(visit.backend.store)
         said = removal_warnings(census, plan.before, plan.after)
-        said += policy_warnings(policies, plan.before, plan.after, measured=census.finished)
+        said += policy_warnings(policies, plan.before, plan.after, measured=census.measured)
         return replace(plan, notes=[*plan.notes, *(f"Warning: {text}." for text in said)])
     return await plan_of_nodes(visit) if is_node(visit) else None
 

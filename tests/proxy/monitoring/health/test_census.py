@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 import trio
 
@@ -215,6 +217,48 @@ async def test_a_census_needs_every_probed_device_that_can_hold_fragments(monkey
         await small.stop(small.nodes[5])
         assert not (await taker.take(range(6))).finished
         assert (await taker.take(range(5))).finished
+
+
+async def test_an_unfinished_census_does_not_call_a_layout_empty() -> None:
+    """Both `status` and the forecast of a loss say that the fragments were not compared."""
+    async with small_cluster(local=False) as small:
+        await fill(small, count=1)
+        census, now = await CensusTaker(small.store).take(within_s=0), await states(small)
+        (layout,) = judge(small.cluster.rings, now, census=census).layouts
+        assert layout.text == "its fragments could not be compared in time"
+        assert loss_texts(census, small.cluster.ring, now, ()) == [f"coded (4+2): {layout.text}", UNKNOWN]
+
+
+async def test_a_layout_is_not_called_complete_against_the_rebuilders_count() -> None:
+    """A plain census can miss a body that a rebuilder has found."""
+    async with small_cluster(local=False) as small:
+        await fill(small, count=1)
+        census = replace(await CensusTaker(small.store).take(), counts=BodyCounts(degraded=1))
+        (layout,) = judge(small.cluster.rings, await states(small), census=census).layouts
+        assert layout.text == "no missing fragments were found in a sample"
+
+
+async def test_a_timeout_while_sizes_are_sampled_keeps_the_spreads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The census is finished, and plans can tell that it has no sizes."""
+
+    async def time_out(*_) -> None:
+        scopes[-1].cancel()
+        await trio.lowlevel.checkpoint()
+
+    def move_on_after(seconds: float, real=trio.move_on_after) -> trio.CancelScope:
+        scope = real(seconds)
+        scopes.extend([scope] * (seconds == 123))
+        return scope
+
+    scopes: list[trio.CancelScope] = []
+    async with small_cluster(local=False) as small:
+        await fill(small, count=1)
+        whole = await CensusTaker(small.store).take(sizes=True)
+        monkeypatch.setattr(census_module, "_held", time_out)
+        monkeypatch.setattr(trio, "move_on_after", move_on_after)
+        census = await CensusTaker(small.store).take(sizes=True, within_s=123)
+        assert (census.spreads, census.finished) == (whole.spreads, True)
+        assert (whole.measured, census.measured) == (True, False)
 
 
 async def test_a_lost_object_is_named_until_it_is_deleted() -> None:
