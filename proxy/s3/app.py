@@ -33,6 +33,7 @@ from proxy.http.message import (
     Response,
     parse_query,
 )
+from proxy.http.service import Meter, no_meter
 from proxy.identity.identity import Identity
 from proxy.networks import parse_networks
 from proxy.s3.access import BucketAccess, access_denied, action_of, check_initial_settings, prefix_of
@@ -104,6 +105,7 @@ class S3App:
     `pool` hashes large bodies (one of its own, if none is given), `now_us` is the wall clock in microseconds,
     `random_bytes` gives so many random bytes. `operations` are those of packages above this one (proxy.sites.s3_api).
     `watch` wraps the handler of a batch's entries, so that each has its own events and its line in the bucket's log.
+    `meter` counts those entries for usage reports.
     """
 
     def __init__(
@@ -118,9 +120,11 @@ class S3App:
         operations: Mapping[str, Operation] | None = None,
         audit: RequestAudit | None = None,
         watch: Callable[[Handler], Handler] = lambda handler: handler,
+        meter: Meter = no_meter,
     ) -> None:
         self._audit = audit
         self._handle_entry = watch(self.handle)
+        self._meter = meter
         self._settings = settings
         self._store = store
         registry = BucketNames(store, now_us)
@@ -237,7 +241,7 @@ class S3App:
         if operation == "PostObject":
             if REPLICA_HEADER in headers:
                 call = await self._authenticator.authenticate(request, operation, bucket, key, parameters, headers)
-                return await receive_batch(call, self._handle_entry)
+                return await receive_batch(call, self._handle_entry, self._meter)
             return await self._posting.post_object(request, bucket)
         run = self._operations.get(operation)
         if run is None:

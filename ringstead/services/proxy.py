@@ -145,6 +145,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
     )
     collector = AuditCollector(store, config.socket_dir, config.title)
     audit = RequestAudit(collector.add, now_s)
+    counters = Counters(config.socket_dir, now_s)
     s3 = S3App(
         store,
         identity,
@@ -153,6 +154,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         operations=replication_operations(store, identity),
         audit=audit,
         watch=activity.of_s3,
+        meter=counters.count,
     ).handle
     swift = SwiftApp(store, identity, _swift_settings(config), clock=now_s, audit=audit)
     websites = Websites(store, s3, config.website_domains)
@@ -178,7 +180,6 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
     )
     limits = http_limits(config, raise_file_limit())
     handle = tracing.handler(proxy_server.handle) if tracing else proxy_server.handle
-    counters = Counters(config.socket_dir, now_s)
     ledger = Ledger(store, counters)
     server = HttpServer(
         handle,

@@ -20,6 +20,7 @@ from proxy.concurrency import for_each
 from proxy.http.head import HEAD_END, HeadParser, HttpError
 from proxy.http.limits import HttpLimits
 from proxy.http.message import Handler, Response
+from proxy.http.service import Meter
 from proxy.s3.call import Call
 from proxy.s3.errors import S3Error
 from proxy.s3.facts import BatchedRequest
@@ -31,7 +32,7 @@ from proxy.s3.signature.sigv4_claim import Claim
 from proxy.store.streams import BytesBody
 
 
-async def receive_batch(call: Call, handle: Handler) -> Response:
+async def receive_batch(call: Call, handle: Handler, meter: Meter) -> Response:
     """Answer an authenticated batch. `handle` answers each entry. Raises S3Error if the batch is refused whole."""
     batch, claim = call.request, call.claim
     if not isinstance(claim, Claim) or claim.expires_s is not None or claim.payload in PAYLOAD_KINDS:
@@ -54,7 +55,10 @@ async def receive_batch(call: Call, handle: Handler) -> Response:
         request = BatchedRequest("PUT", target, headers, BytesBody(entry.data), *origin)
         request.signed = call.user, claim
         response = await handle(request)
-        batch.account = batch.account or request.account
+        if not batch.account:
+            batch.account = request.account  # the server counts this write, with the bytes of all
+        elif request.account:
+            meter(request.account, "PUT", 0, 0)
         said = dict(response.headers)
         results[index] = Result(response.status, said.get(VERSION_ID, b"").decode(), said.get(b"etag", b"").decode())
 

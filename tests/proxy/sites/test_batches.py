@@ -6,6 +6,7 @@ from unittest.mock import patch
 import msgpack
 import pytest
 
+from proxy.s3.app import S3App
 from proxy.s3.objects.replica_batches import receive_batch
 from proxy.s3.request.replica_batches import BATCH_BYTES_MAX, ENTRIES_MAX, Entry, pack, unpack_results
 from proxy.s3.request.replicas import REPLICA_HEADER, ReplicaWrite, Verb
@@ -247,6 +248,16 @@ async def test_a_batch_grants_nothing(peer):
     assert await statuses(peer, [*entries, tagged], stranger) == [200, 403, 403]
 
 
+async def test_each_entry_counts_as_a_write(peer):
+    """The server counts the batch as the first, and a malformed entry does not count."""
+    await peer.create()
+    world, counted = peer.world, []
+    world.main.app = S3App(world.store, world.identity, meter=lambda *request: counted.append(request))
+    entries = [entry(peer, b"malformed", host="other"), *(entry(peer, key) for key in (b"a", b"b", b"c"))]
+    assert await statuses(peer, entries) == [400, 200, 200, 200]
+    assert counted == [(peer.place[0], "PUT", 0, 0)] * 2
+
+
 async def test_a_batch_beyond_its_limits_is_refused_whole(peer):
     """So is one that is malformed, or that has a key twice."""
     await peer.create()
@@ -272,9 +283,9 @@ async def test_a_batch_beyond_its_limits_is_refused_whole(peer):
 async def test_a_batch_needs_no_host(peer):
     """HTTP/1.0 allows that, and a signature then covers an empty one."""
 
-    async def without_host(call, handle):
+    async def without_host(call, *rest):
         del call.request.headers[b"host"]
-        return await receive_batch(call, handle)
+        return await receive_batch(call, *rest)
 
     await peer.create()
     with patch("proxy.s3.app.receive_batch", without_host):
