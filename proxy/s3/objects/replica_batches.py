@@ -31,6 +31,8 @@ from proxy.s3.signature.sigv4 import PAYLOAD_KINDS
 from proxy.s3.signature.sigv4_claim import Claim
 from proxy.store.streams import BytesBody
 
+_EXPECTED_OWNER = b"x-amz-expected-bucket-owner"
+
 
 async def receive_batch(call: Call, handle: Handler, meter: Meter) -> Response:
     """Answer an authenticated batch. `handle` answers each entry. Raises S3Error if the batch is refused whole."""
@@ -46,11 +48,14 @@ async def receive_batch(call: Call, handle: Handler, meter: Meter) -> Response:
     parser, results = HeadParser(HttpLimits()), [Result(400)] * len(entries)
     path, host = batch.path.rstrip(b"/"), batch.headers.get(b"host", b"")
     origin = batch.client, batch.transaction_id, batch.scheme, batch.tls_version
+    owner = call.headers.get(_EXPECTED_OWNER)
 
     async def store(index: int) -> None:
         entry = entries[index]
         target = b"%b/%b" % (path, quote_from_bytes(entry.key).encode())
         if (headers := _headers_of(entry, target, host, parser)) is None:
+            return
+        if owner is not None and headers.setdefault(_EXPECTED_OWNER, owner) != owner:
             return
         request = BatchedRequest("PUT", target, headers, BytesBody(entry.data), *origin)
         request.signed = call.user, claim

@@ -40,8 +40,8 @@ def entry(site, key, data=b"x", verb=Verb.VERSION, written=0, **headers):
     return entry_of(key, sent | {name.replace("_", "-"): value for name, value in headers.items()}, data)
 
 
-async def statuses(site, entries, client=None):
-    answer = await (client or site.world.main)("POST", f"/{site.name}", pack(entries), AS_BATCH)
+async def statuses(site, entries, client=None, headers=AS_BATCH):
+    answer = await (client or site.world.main)("POST", f"/{site.name}", pack(entries), headers)
     return [result.status for result in unpack_results(answer.body)]
 
 
@@ -256,6 +256,15 @@ async def test_each_entry_counts_as_a_write(peer):
     entries = [entry(peer, b"malformed", host="other"), *(entry(peer, key) for key in (b"a", b"b", b"c"))]
     assert await statuses(peer, entries) == [400, 200, 200, 200]
     assert counted == [(peer.place[0], "PUT", 0, 0)] * 2
+
+
+async def test_the_expected_owner_of_a_batch_holds_for_each_entry(peer):
+    """An entry can't name another one."""
+    await peer.create()
+    owner, header = peer.place[0], "x-amz-expected-bucket-owner"
+    entries = [entry(peer, b"a"), entry(peer, b"b", x_amz_expected_bucket_owner=owner)]
+    assert await statuses(peer, entries, headers=AS_BATCH | {header: "other"}) == [403, 400]
+    assert await statuses(peer, entries, headers=AS_BATCH | {header: owner}) == [200, 200]
 
 
 async def test_a_batch_beyond_its_limits_is_refused_whole(peer):
