@@ -18,6 +18,7 @@ timestamps; nothing that was broken off becomes visible; memory is bounded by GR
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
@@ -48,6 +49,8 @@ PIECE_BYTES: Final = 512 * 1024
 GROUP_BYTES: Final = 4 * 1024 * 1024
 GROUP_COUNT: Final = 512
 """Small objects that are read and sent together: so many, or so many bytes."""
+IN_FLIGHT_BYTES_MAX: Final = 16 * 1024 * 1024
+"""Sent to one device and not yet answered. Its queue of 64 MiB is shared with clients and other nodes' replicators."""
 STREAMS_MAX: Final = 8
 """Large objects that stream at a time."""
 OPERATION_BYTES: Final = 256
@@ -104,6 +107,9 @@ class Transfer:
         self._throttle = throttle
         self._moved = moved
         self._streams = trio.CapacityLimiter(STREAMS_MAX)
+        self._in_flight_bytes: Counter[int] = Counter()
+        """By target device."""
+        self._answered = trio.lowlevel.ParkingLot()
 
     async def give(self, jobs: Sequence[CopyJob]) -> list[set[int]]:
         """Make the copies; for each copy job the devices that have confirmed theirs."""
@@ -131,19 +137,38 @@ class Transfer:
         """All small copies of a group of copy jobs, together."""
         found = await self._read_group([jobs[index] for index in group if not jobs[index].streams])
         sends: list[tuple[int, Copy, Operation]] = []
+        sizes_bytes: Counter[int] = Counter()
         for index in group:
             job = jobs[index]
             data = found.get(job.hash)
             for copy in job.copies:
                 operation = _operation(job, copy, data)
                 if operation is not None and copy.target in self._peers.by_id:
-                    await self._throttle.take(copy.target, _size_bytes(job, copy))
+                    size_bytes = _size_bytes(job, copy)
+                    await self._throttle.take(copy.target, size_bytes)
+                    sizes_bytes[copy.target] += size_bytes
                     sends.append((index, copy, operation))
-        answers = await submit_all([(self._peers.by_id[copy.target], operation) for _, copy, operation in sends])
+        answers = await self._send(
+            [(self._peers.by_id[copy.target], operation) for _, copy, operation in sends], sizes_bytes
+        )
         for (index, copy, _), answer in zip(sends, answers, strict=True):
             if answer.status == Status.APPLIED or (answer.status in _DONE and copy.lack is Lack.TOMBSTONE):
                 confirmed[index].add(copy.target)
                 self._note(jobs[index], copy)
+
+    async def _send(self, requests: Sequence[tuple[Peer, Operation]], sizes_bytes: Counter[int]) -> list[Answer]:
+        """Send once every target has room. Room is taken on all of them at once, so groups can't deadlock."""
+        in_flight = self._in_flight_bytes
+        while any(
+            in_flight[device] and in_flight[device] + size > IN_FLIGHT_BYTES_MAX for device, size in sizes_bytes.items()
+        ):
+            await self._answered.park()
+        in_flight.update(sizes_bytes)
+        try:
+            return await submit_all(requests)
+        finally:
+            in_flight.subtract(sizes_bytes)
+            self._answered.unpark_all()
 
     def _note(self, job: CopyJob, copy: Copy) -> None:
         moved = self._moved

@@ -61,7 +61,7 @@ LEAF_ENTRIES: Final = 64
 FAN_OUT_BITS: Final = 8
 RANGE_BITS_MAX: Final = 48
 CELLS_AT_ONCE: Final = 12
-"""Their copies share frames and syncs. Each may have GROUP_BYTES under way, and a device's client takes 64 MiB."""
+"""Their copies share frames and syncs. Each may have GROUP_BYTES under way, up to IN_FLIGHT_BYTES_MAX for one device."""
 SPACES: Final = (Space.OBJECT, Space.CONTAINER, Space.ACCOUNT)
 
 

@@ -7,8 +7,12 @@ from typing import Any
 
 import pytest
 import trio
+from trio.testing import wait_all_tasks_blocked
 
+from replicator.copying.newest import plan_object
+from replicator.copying.transfer import CopyJob
 from replicator.daemons.replicator import Replicator, ReplicatorSettings
+from replicator.daemons.rounds import CELLS_AT_ONCE
 from storage_node.device.device import Device
 from storage_node.device.writes.retention import HOLD, pack_lock
 from storage_node.timestamp import Clock, from_microseconds
@@ -566,6 +570,32 @@ async def test_a_long_round_counts_what_it_has_still_to_do(monkeypatch: pytest.M
                 await trio.sleep(0.005)
         assert fleet.replicator.statistics().oldest_s > 0
         fleet.replicator.throttle.resume()
+
+
+@pytest.mark.parametrize(("size_bytes", "at_once"), [(128 << 10, False), (4 << 10, True)])
+async def test_a_slow_device_is_sent_a_limited_number_of_bytes(
+    size_bytes: int, at_once: bool, monkeypatch: pytest.MonkeyPatch
+):
+    """Twelve cells of 128 KiB objects wait for its answers, and as many of 4 KiB objects do not."""
+    async with fleet_of(3) as fleet:
+        client, unanswered, jobs = fleet.peers.by_id[2].client, [], []
+        for number in range(CELLS_AT_ONCE * 24):
+            key = b"/a/c/%d" % number
+            fleet.apply(0, put(fleet, at(1), bytes(size_bytes), key))
+            plan = plan_object({0: fleet.entry(0, key), 2: None}, (0, 2))
+            jobs.append(CopyJob(fleet.hash(key), key, plan, plan.copies))
+        async with trio.open_nursery() as nursery:
+            with monkeypatch.context() as slow:
+                slow.setattr(client, "submit", lambda *request: unanswered.append(request))
+                for cell in range(CELLS_AT_ONCE):
+                    nursery.start_soon(fleet.replicator.transfer.give, jobs[cell::CELLS_AT_ONCE])
+                await wait_all_tasks_blocked()
+            sent_count = sum(isinstance(request[0], PutObject) for request in unanswered)
+            for request in unanswered:
+                client.submit(*request)
+        assert 0 < sent_count * size_bytes <= 16 << 20
+        assert (sent_count == len(jobs)) == at_once
+        assert fleet.replicator.moved.objects == len(jobs)
 
 
 async def test_a_full_or_fenced_target_costs_the_others_nothing():
