@@ -136,6 +136,8 @@ class ReplicatorStatistics(NamedTuple):
     """How long that round will still take at its pace so far; 0 if that is not known."""
     time_share: float = 1.0
     """The part of the time that clients left when it last worked."""
+    running_s: float = 0.0
+    """How long the round under way has lasted; 0 while no cells are pending."""
 
 
 @dataclass
@@ -233,6 +235,7 @@ class Replicator:
             repair_bytes_per_s=self._speed.rate_per_s(self.moved.bytes, now_s) if pending else 0.0,
             left_s=(now_s - self._began_s) * pending / done if done and not self.throttle.paused else 0.0,
             time_share=self.budget.share,
+            running_s=now_s - self._began_s if pending else 0.0,
         )
 
     def daemon(self) -> Daemon:

@@ -9,10 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
+
+STALLED_S: Final = 20.0
+"""A round that has lasted this long has work even if it copies nothing. Shorter ones may only see writes in flight."""
 
 
 @dataclass(frozen=True)
@@ -36,7 +39,7 @@ class RepairProgress:
     def of(cls, statistics: Iterable[Mapping[str, Any]]) -> RepairProgress | None:
         """From the statistics of all these daemons, with an empty one for each that is silent. None: no work is known."""
         every = list(statistics)
-        working = [one for one in every if one.get("left_bytes") or one.get("repair_bytes_per_s")]
+        working = [one for one in every if _has_work(one)]
         if not working:
             return None
         times_s = [one["left_s"] for one in working]
@@ -62,3 +65,11 @@ class RepairProgress:
         notes += [f"clients leave it {self.time_share:.0%} of the time"] * (self.time_share < 1 and not self.paused)
         notes += ["not all nodes have reported"] * (not self.complete)
         return "; ".join([", ".join(parts), *notes])
+
+
+def _has_work(daemon: Mapping[str, Any]) -> bool:
+    """Whether it copies, or should. A replicator of a release that reports no rate is counted as silent."""
+    if daemon.get("left_bytes") or daemon.get("repair_bytes_per_s"):
+        return True
+    waits = daemon.get("paused") or daemon.get("running_s", 0.0) >= STALLED_S
+    return bool(waits and daemon.get("pending") and "left_s" in daemon)

@@ -569,6 +569,7 @@ async def test_a_long_round_counts_what_it_has_still_to_do(monkeypatch: pytest.M
             while not fleet.replicator.statistics().backlog:
                 await trio.sleep(0.005)
         assert fleet.replicator.statistics().oldest_s > 0
+        assert fleet.replicator.statistics().running_s > 0
         fleet.replicator.throttle.resume()
 
 

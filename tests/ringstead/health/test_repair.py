@@ -29,6 +29,18 @@ def rebuilding(left_mib: int, mib_per_s: int, **others) -> dict:
             [{**IDLE, "pending": 12, "repair_bytes_per_s": MIB, "left_s": 90.0, "time_share": 0.3}],
             "1.0 MiB/s, 12 partitions left, about 1 min 30 s; clients leave it 30% of the time",
         ),
+        (
+            [rebuilding(10, 10), {**IDLE, "pending": 12, "paused": True}],
+            "10.0 MiB/s, 10.0 MiB of fragments and 12 partitions left; a daemon is paused (`ringstead daemon list`)",
+        ),
+        (
+            [rebuilding(10, 10), {**IDLE, "pending": 12, "running_s": 25.0, "left_s": 90.0}],
+            "10.0 MiB/s, 10.0 MiB of fragments and 12 partitions left, about 1 min 30 s",
+        ),
+        (
+            [rebuilding(10, 10), {**IDLE, "pending": 12, "running_s": 25.0}],
+            "10.0 MiB/s, 10.0 MiB of fragments and 12 partitions left",
+        ),
     ],
 )
 def test_rates_add_up_and_the_slowest_node_decides_the_time(daemons, text):
@@ -38,4 +50,4 @@ def test_rates_add_up_and_the_slowest_node_decides_the_time(daemons, text):
 
 def test_a_round_that_copies_nothing_is_no_repair():
     """Replicas of a busy cluster always differ by the writes in flight."""
-    assert RepairProgress.of([{**IDLE, "pending": 12, "left_s": 1.0}, IDLE, {}]) is None
+    assert RepairProgress.of([{**IDLE, "pending": 12, "running_s": 1.0, "left_s": 1.0}, IDLE, {}]) is None
