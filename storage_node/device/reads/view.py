@@ -42,7 +42,7 @@ from storage_node.device.files.index import (
     unpack_entry,
     unpack_row,
 )
-from storage_node.device.files.log import SegmentCache
+from storage_node.device.files.log import PlaceGone, SegmentCache
 from storage_node.device.files.record import BLOB, FLAG_MANIFEST, HEADER_BYTES, MAGIC, OBJECT, PREFIX, TOMBSTONE
 from storage_node.device.files.suspects import Suspects
 from storage_node.device.reads.stored_rows import Pair, StoredRows, live_pairs

@@ -227,6 +227,25 @@ def test_an_open_object_stays_readable_when_it_is_replaced(memory_path: Path, re
     device.close()
 
 
+@pytest.mark.parametrize("size", [1_000, 300_000])
+def test_an_object_that_is_opened_later_may_be_gone_by_then(memory_path: Path, reader: LocalReader, size: int) -> None:
+    """A record is still in its segment, but a file is not. The caller then uses `open_read`."""
+    device, data = make_device(memory_path / "d"), b"x" * size
+    writer = device.open_write()
+    writer.write(data)
+    writer.finish()
+    device.apply([put(5, data) if size < KIB else PutBlob(hash_of(1), KEY, 5, b"", writer)])
+    early, late = reader.open_later(hash_of(1), KEY), reader.open_later(hash_of(1), KEY)
+    opened = early()
+    assert read_all(opened) == data
+    opened.close()
+    device.apply([put(6)])
+    drive_all(device)
+    assert (late() is None) == (size > KIB)
+    reader.close()
+    device.close()
+
+
 def read_all(opened: ObjectReader) -> bytes:
     """All of it."""
     return bytes(opened.read(0, opened.entry.size_bytes))
