@@ -36,9 +36,10 @@ AIMS: Final[dict[str, dict[str, float]]] = {
     "GET 1 MiB (8)": {"swift": 4},
     "S3 GET 4 KiB (32)": {"minio": 4, "swift": 40},
     "S3 PUT 4 KiB (1)": {"minio": 1.5},
-    "S3 PUT 4 KiB (32)": {"minio": 6, "swift": 50},
-    "S3 PUT 1 MiB (8)": {"minio": 1.2},
-    "S3 PUT 64 MiB (2)": {"minio": 1.2},
+    "S3 DELETE 4 KiB (32)": {"minio": 4},
+    "S3 PUT 4 KiB (32)": {"minio": 7, "swift": 50},
+    "S3 PUT 1 MiB (8)": {"minio": 1.3},
+    "S3 PUT 64 MiB (2)": {"minio": 1.4},
 }
 """How many times a peer's rate is aimed at."""
 INTERRUPTED: Final = (

@@ -138,7 +138,7 @@ class Ringstead(System):
     def wipe(self, device: str) -> None:
         """Replace a device's disk by an empty one."""
         self._ask("hold", name=self._process_of(device), signal="SIGKILL")
-        shutil.rmtree(self.devices_dir / device)
+        shutil.rmtree((self.devices_dir / device).rename(self.folder / "wiped"))  # readers note missing files in it
         Device.create(self.devices_dir / device, device, replacement=True)
         self._ask("release", name=self._process_of(device))
         self._ask("wait", within_s=55.0)
