@@ -58,7 +58,7 @@ async def test_a_moment_is_offered_once_its_log_has_arrived():
         assert b.record.is_replica
 
         async def without_log(send, method, target):
-            if "archive/2" in target:
+            if "archive/2" in target or method == "POST":  # a batch could hold it too
                 raise RemoteError("refused", 403)
             return await send()
 
