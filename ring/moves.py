@@ -55,11 +55,13 @@ class MoveOrders:
     """Of the ring that the last move goes to."""
     planned_bytes: float = 0.0
     """What that move was expected to copy when it began."""
+    planned_fragment_bytes: float = 0.0
+    """The part of that which is fragments. Release 0.3 drops it."""
 
     def __post_init__(self) -> None:
         if not 0 <= self.version <= EPOCH_MAX or not 0 <= self.planned_epoch <= EPOCH_MAX:
             raise MoveStateError(f"version {self.version} or epoch {self.planned_epoch} is out of range")
-        for rate in (self.bytes_per_s, self.device_bytes_per_s, self.planned_bytes):
+        for rate in (self.bytes_per_s, self.device_bytes_per_s, self.planned_bytes, self.planned_fragment_bytes):
             if not 0 <= rate < _RATE_MAX:
                 raise MoveStateError(f"{rate} is not a number of bytes")
 
@@ -102,6 +104,7 @@ def loads(data: bytes) -> MoveState:
             bool(values["paused"]),
             int(values["planned_epoch"]),
             float(values["planned_bytes"]),
+            float(values.get("planned_fragment_bytes", 0.0)),
         )
         return MoveState(sealed.epoch, orders)
     except SealError as error:

@@ -133,7 +133,7 @@ class ReplicatorStatistics(NamedTuple):
     repair_bytes_per_s: float = 0.0
     """What the round under way has copied lately."""
     left_s: float = 0.0
-    """How long that round will still take at its pace so far; 0 if that is not known."""
+    """How long that round will still take at that rate, or else at its pace so far; 0 if that is not known."""
     time_share: float = 1.0
     """The part of the time that clients left when it last worked."""
     running_s: float = 0.0
@@ -177,7 +177,7 @@ class Replicator:
         self.settings = settings
         self.budget = budget or RepairBudget(peers, move_orders, now_us)
         self.throttle = Throttle(settings.bytes_per_s, settings.device_bytes_per_s, shared=self._before_copy)
-        self._speed = Speedometer()
+        self._speed, self._began_bytes = Speedometer(), 0
         self.moved = Moved()
         self.transfer = Transfer(peers, self.throttle, self.moved)
         old_copies = OldCopies(peers, peers.memory, settings.reclaim_age_s)
@@ -210,6 +210,8 @@ class Replicator:
         last = self._last
         since_s = [open_.since_s for open_ in self._open.values() if open_.since_s < math.inf]
         pending, done = self._rounds.pending, self._rounds.done
+        speed = self._speed.rate_per_s(self.moved.bytes, now_s) if pending else 0.0
+        done_s = (self.moved.bytes - self._began_bytes) / speed if speed else now_s - self._began_s
         if pending and now_s - self._began_s >= LONG_ROUND_S:
             since_s += [self._began_s] * pending
         return ReplicatorStatistics(
@@ -232,8 +234,8 @@ class Replicator:
             bytes_per_s=self.throttle.bytes_per_s,
             device_bytes_per_s=self.throttle.device_bytes_per_s,
             paused=self.throttle.paused,
-            repair_bytes_per_s=self._speed.rate_per_s(self.moved.bytes, now_s) if pending else 0.0,
-            left_s=(now_s - self._began_s) * pending / done if done and not self.throttle.paused else 0.0,
+            repair_bytes_per_s=speed,
+            left_s=done_s * pending / done if done and not self.throttle.paused else 0.0,
             time_share=self.budget.share,
             running_s=now_s - self._began_s if pending else 0.0,
         )
@@ -284,7 +286,7 @@ class Replicator:
     async def run_round(self) -> Round:
         """Compare everything once and settle what can be settled."""
         self._began_s, began_us = trio.current_time(), self._reached_us()
-        self._speed = Speedometer()
+        self._speed, self._began_bytes = Speedometer(), self.moved.bytes
         self._note_rings()
         await self._see_who_follows()
         await self._see_who_is_full()

@@ -92,10 +92,9 @@ class Machines:
     @property
     def repair(self) -> RepairProgress | None:
         """The repair and the moves on all nodes; None while there are none."""
-        figures = [self.daemons.get(name, {}).get("statistics", {}) for name in ("replicator", "rebuilder")]
-        for _, report in self.others:
-            figures += [report.replicator, report.rebuilder] if report else [{}]
-        return RepairProgress.of(figures)
+        nodes = [[self.daemons.get(name, {}).get("statistics", {}) for name in ("replicator", "rebuilder")]]
+        nodes += [[report.replicator, report.rebuilder] if report else [{}] for _, report in self.others]
+        return RepairProgress.of(nodes)
 
     def ask_process(self, name: str, operation: str) -> dict[str, Any]:
         """What a process of this machine says; nothing if it does not answer. Blocks."""

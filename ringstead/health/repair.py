@@ -1,13 +1,14 @@
 """How fast the cluster repairs and moves data, and how long that will take. Pure.
 
-Each node's replicator and rebuilder have work of their own. So their rates add up, and the slowest decides the time.
+Each node has work of its own. So their rates add up, and the slowest decides the time. A node's replicator and rebuilder
+share its limits, so one takes over the other's rate when that is done.
 
 Invariant: a time is given only if every daemon with work has an estimate.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -36,13 +37,13 @@ class RepairProgress:
     """All nodes have reported."""
 
     @classmethod
-    def of(cls, statistics: Iterable[Mapping[str, Any]]) -> RepairProgress | None:
-        """From the statistics of all these daemons, with an empty one for each that is silent. None: no work is known."""
-        every = list(statistics)
+    def of(cls, nodes: Sequence[Sequence[Mapping[str, Any]]]) -> RepairProgress | None:
+        """From the statistics of each node's daemons, with an empty one for each that is silent. None: no work is known."""
+        every = [one for node in nodes for one in node]
         working = [one for one in every if _has_work(one)]
         if not working:
             return None
-        times_s = [one["left_s"] for one in working]
+        times_s = [_left_s(busy) for node in nodes if (busy := list(filter(_has_work, node)))]
         return cls(
             sum(one["repair_bytes_per_s"] for one in working),
             max(times_s) if all(times_s) else None,
@@ -65,6 +66,15 @@ class RepairProgress:
         notes += [f"clients leave it {self.time_share:.0%} of the time"] * (self.time_share < 1 and not self.paused)
         notes += ["not all nodes have reported"] * (not self.complete)
         return "; ".join([", ".join(parts), *notes])
+
+
+def _left_s(daemons: Sequence[Mapping[str, Any]]) -> float:
+    """How long the working daemons of one node take together; 0 if that is not known."""
+    times_s: list[float] = [one["left_s"] for one in daemons]
+    rates: list[float] = [one["repair_bytes_per_s"] for one in daemons]
+    if not all(times_s):
+        return 0.0
+    return sum(s * rate for s, rate in zip(times_s, rates, strict=True)) / sum(rates) if all(rates) else max(times_s)
 
 
 def _has_work(daemon: Mapping[str, Any]) -> bool:

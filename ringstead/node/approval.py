@@ -198,7 +198,9 @@ class Survey:
         if bytes_per_s is not None:
             orders["bytes_per_s"] = bytes_per_s
         if change.now is not change.before:
-            orders |= {"planned_epoch": change.now.epoch, "planned_bytes": self.moves(change.now).size_bytes}
+            moves = self.moves(change.now)
+            orders |= {"planned_epoch": change.now.epoch, "planned_bytes": moves.size_bytes}
+            orders["planned_fragment_bytes"] = moves.fragment_bytes
         give_orders(ring_file, now_us(), lambda before: replace(before, **orders))
         put_in_force(record, ring_file)
 

@@ -154,6 +154,7 @@ def begin(
             False,
             step.ring.epoch,
             planned.size_bytes,
+            planned.fragment_bytes,
         )
 
     before_install()
@@ -196,10 +197,12 @@ class Progress:
     groups_left: int = 0
     """Placement groups whose fragments do not all lie where the newest ring says, as this node's rebuilder knows it."""
     groups: int = 0
-    """The total of groups. In `share` a group counts like a cell."""
+    """The total of groups."""
     rebuilder_paused: bool = False
     waits: tuple[str, ...] = ()
     """What holds it up, each with its remedy. Filled in by whoever has asked the devices."""
+    fragment_bytes: float = 0.0
+    """The part of `planned_bytes` that is fragments; 0 if unknown."""
 
     @property
     def under_way(self) -> bool:
@@ -208,8 +211,8 @@ class Progress:
     @property
     def share(self) -> float:
         """How much has moved, 0 to 1."""
-        total = self.moving + self.groups
-        return (self.moved + self.groups - self.groups_left) / total if total else 0.0
+        done, left = self._weigh(self.moved, self.groups - self.groups_left), self._left
+        return done / (done + left) if done else 0.0
 
     @property
     def left_bytes(self) -> float:
@@ -218,10 +221,21 @@ class Progress:
 
     def left_s(self) -> float | None:
         """How long it still takes, at the speed so far; None if that says nothing yet."""
-        done = self.moved - self.moved_before + self.groups - self.groups_left
+        done = self._weigh(self.moved - self.moved_before, self.groups - self.groups_left)
         if self.paused or self.waits or done <= 0 or not self.elapsed_s:
             return None
-        return self.elapsed_s * (self.moving - self.moved + self.groups_left) / done
+        return self.elapsed_s * self._left / done
+
+    @property
+    def _left(self) -> float:
+        return self._weigh(self.moving - self.moved, self.groups_left)
+
+    def _weigh(self, cells: int, groups: int) -> float:
+        """The work in so many cells and groups. Without a plan of the bytes of both, a group counts like a cell."""
+        if not (self.moving and self.groups and 0 < self.fragment_bytes < self.planned_bytes):
+            return cells + groups
+        replica_bytes = self.planned_bytes - self.fragment_bytes
+        return cells / self.moving * replica_bytes + groups / self.groups * self.fragment_bytes
 
     def as_json(self) -> dict[str, Any]:
         return {
@@ -275,6 +289,7 @@ def progress(settings: ProxyConfig, generations: Generations, *, ask_replicator:
         min(groups, rebuilder.get("open_groups", 0)),
         groups,
         rebuilder.get("paused", False),
+        fragment_bytes=orders.planned_fragment_bytes if planned else 0.0,
     )
 
 

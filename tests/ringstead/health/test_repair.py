@@ -45,9 +45,15 @@ def rebuilding(left_mib: int, mib_per_s: int, **others) -> dict:
 )
 def test_rates_add_up_and_the_slowest_node_decides_the_time(daemons, text):
     """No time is promised while a daemon with work stands still or does not report."""
-    assert RepairProgress.of(daemons).text == text
+    assert RepairProgress.of([[one] for one in daemons]).text == text
+
+
+def test_the_daemons_of_one_node_share_its_rate():
+    """The replicator has 20 MiB left, and gets all 10 MiB/s when the rebuilder is done."""
+    replicator = {**IDLE, "pending": 12, "repair_bytes_per_s": MIB / 5, "left_s": 100.0}
+    assert RepairProgress.of([[replicator, rebuilding(80, 9.8)]]).left_s == pytest.approx(10)
 
 
 def test_a_round_that_copies_nothing_is_no_repair():
     """Replicas of a busy cluster always differ by the writes in flight."""
-    assert RepairProgress.of([{**IDLE, "pending": 12, "running_s": 1.0, "left_s": 1.0}, IDLE, {}]) is None
+    assert RepairProgress.of([[{**IDLE, "pending": 12, "running_s": 1.0, "left_s": 1.0}, IDLE], [{}]]) is None

@@ -220,3 +220,9 @@ def test_progress_can_always_be_said(found: Progress) -> None:
         assert left_s >= 0
         done = found.moved - found.moved_before
         assert left_s * done == pytest.approx(found.elapsed_s * (found.moving - found.moved))
+
+
+def test_progress_weighs_fragments_by_their_bytes() -> None:
+    """Half of 100 groups are done, with 80 of the 100 planned bytes, and none of 1,000 cells."""
+    found = Progress([2, 1], 0, 1000, 0, 100, 20, False, 0, 0, True, groups_left=50, groups=100, fragment_bytes=80)
+    assert (found.left_bytes, found.left_s()) == pytest.approx((60, 30))
