@@ -29,7 +29,7 @@ from ringstead.node.record import Member, Record
 from ringstead.node.registry import Registry
 from ringstead.rings.change import NothingToMove, begin
 from ringstead.rings.move_conditions import ask_conditions
-from ringstead.rings.move_rules import Wait, waits
+from ringstead.rings.move_rules import _RINGS_FOR_ANY, Wait, waits
 from tests.sim.areas.operator.console import Console
 from tests.sim.cluster import Machine
 
@@ -168,7 +168,13 @@ class BuilderChanges(RingChanges):
         await self._edit(f"ring set_weight {100 * undo}: {machine}", _with_disks(drained))
 
     async def add(self, new: Member) -> None:
-        """See RingChanges."""
+        """See RingChanges. With many rings in force it has to wait, unless their move is held up."""
+
+        async def pending() -> str:
+            must_wait = len(Generations(self._ring_file).rings) >= _RINGS_FOR_ANY and not await self.waits()
+            return "too many rings are in force" * must_wait
+
+        await self._console.until("the moves before a new disk", pending)
         await self._edit(f"ring add: {new.devices()}", _with_disks(lambda disks: disks + new.devices()))
 
     async def remove(self, machine: Machine, *, dead: bool) -> None:
