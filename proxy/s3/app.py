@@ -33,7 +33,6 @@ from proxy.http.message import (
     Response,
     parse_query,
 )
-from proxy.http.service import Meter, no_meter
 from proxy.identity.identity import Identity
 from proxy.networks import parse_networks
 from proxy.s3.access import BucketAccess, access_denied, action_of, check_initial_settings, prefix_of
@@ -66,7 +65,6 @@ from proxy.s3.objects.importing import admit_import
 from proxy.s3.objects.multipart import Multipart
 from proxy.s3.objects.objects import Objects, check_version
 from proxy.s3.objects.post import Posting
-from proxy.s3.objects.replica_batches import receive_batch
 from proxy.s3.objects.replicas import Replicas
 from proxy.s3.objects.upload_admission import UploadAdmission
 from proxy.s3.objects.upload_store import UploadStore
@@ -120,7 +118,7 @@ class S3App:
         operations: Mapping[str, Operation] | None = None,
         audit: RequestAudit | None = None,
         watch: Callable[[Handler], Handler] = lambda handler: handler,
-        meter: Meter = no_meter,
+        meter: Callable[[str, str, int, int], None] = lambda *_: None,
     ) -> None:
         self._audit = audit
         self._handle_entry = watch(self.handle)
@@ -240,6 +238,8 @@ class S3App:
             check_encryption(request, operation, headers, self._customer_key_networks)
         if operation == "PostObject":
             if REPLICA_HEADER in headers:
+                from proxy.s3.objects.replica_batches import receive_batch  # only proxies load the HTTP parser
+
                 call = await self._authenticator.authenticate(request, operation, bucket, key, parameters, headers)
                 return await receive_batch(call, self._handle_entry, self._meter)
             return await self._posting.post_object(request, bucket)

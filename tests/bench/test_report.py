@@ -55,7 +55,7 @@ def test_large_uploads_are_judged_under_4_2() -> None:
     rows = {"ringstead": row(50, 20), "ringstead-4+2": row(130, 10), "minio": row(100, 10)}
     report["systems"] = dict.fromkeys(rows, report["systems"]["swift"])
     report["workloads"] = {"S3 PUT 1 MiB (8)": rows, "S3 PUT 4 KiB (1)": rows}
-    assert "| S3 PUT 1 MiB (8), under 4+2 | 1.30 | 1.00 | 1.2 x minio: reached |" in markdown(report)
+    assert "| S3 PUT 1 MiB (8), under 4+2 | 1.30 | 1.00 | 1.3 x minio: reached |" in markdown(report)
     assert "| S3 PUT 4 KiB (1) | 0.50 | 0.50 |" in markdown(report)
 
 
