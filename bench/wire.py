@@ -36,6 +36,7 @@ class NullWriter:
     """Takes data and forgets it."""
 
     in_memory = True
+    finished = False
     size_bytes = 0
 
     def space(self, length: int) -> None:
