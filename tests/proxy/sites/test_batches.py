@@ -297,7 +297,7 @@ async def test_a_batch_needs_no_host(peer):
         return await receive_batch(call, *rest)
 
     await peer.create()
-    with patch("proxy.s3.app.receive_batch", without_host):
+    with patch("proxy.s3.objects.replica_batches.receive_batch", without_host):
         assert await statuses(peer, [entry(peer, b"k")]) == [200]
 
 
