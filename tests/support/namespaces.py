@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import TypeVar
 
 import trio
+from trio._core import _thread_cache
 
 from ringstead.processes.life import READY_LINE, READY_VARIABLE
 
@@ -98,6 +99,9 @@ class Machine:
                 outcome.append(trio.run(function))
             except BaseException as error:
                 failure.append(error)
+            finally:
+                # Trio's idle threads stay in this namespace, and later tests would connect from there.
+                _thread_cache.THREAD_CACHE = _thread_cache.ThreadCache()
 
         thread = threading.Thread(target=inside)
         thread.start()
