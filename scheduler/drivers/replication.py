@@ -17,6 +17,14 @@ FAILOVER_AFTER_S_MIN: Final = 15.0
 """A crashed service is back sooner, and a host that is cut off has paused its guests by then."""
 
 
+def reserve_bytes(total_bytes: int) -> int:
+    """Return what guests' disks leave free of a file system, for the controller, the logs and the object store.
+
+    That is 5 %, and at least 2 GiB. A file system below 16 GiB keeps an eighth.
+    """
+    return max(total_bytes // 20, min(2 << 30, total_bytes // 8))
+
+
 class CopyState(Enum):
     CURRENT = "current"
     """It has every flushed write, and its host answers."""
@@ -38,6 +46,22 @@ class CopyFacts:
     """How much of its repair is done, 0..1. None while no repair runs."""
     problem: str = ""
     used_bytes: int = 0
+    is_full: bool = False
+    """Its file system has only the reserve left. A current copy then serves reads and deletions, but takes no new data."""
+    is_slow: bool = False
+    """It is behind because it was much slower than both others, and was left out."""
+    bad_block_count: int = 0
+    """How many of its blocks were found damaged since it was made."""
+    bad_block_s: float = 0.0
+    """When the last one was found, in seconds since 1970."""
+
+
+@dataclass(frozen=True, slots=True)
+class LostRange:
+    """Whole sectors of a disk that no copy has intact. Reads of them fail until they are written again."""
+
+    offset: int
+    length: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +78,12 @@ class Replication:
     """What the last scrub found and could not repair."""
     scrubbed_s: float = 0.0
     """When the last scrub ended, in seconds since 1970."""
+    lost: tuple[LostRange, ...] = ()
+    """What this disk or snapshot has lost, by offset. Only the first 64 ranges of a replica set are listed at a time."""
+    has_checksums: bool = False
+    """Whether every block of the current copies has a checksum."""
+    unverified_block_count: int = 0
+    """How many blocks got a checksum although no second copy confirmed them. A power cut during writes leaves a few."""
 
     @property
     def current(self) -> tuple[CopyFacts, ...]:
@@ -113,6 +143,10 @@ class RingVerbs(Protocol):
 
     async def scrub(self, disk_id: str) -> None:
         """Begin to compare a disk's copies."""
+        ...
+
+    async def rewrite_lost(self, disk_id: str, offset: int, length: int, data: bytes | None) -> None:
+        """Write the sectors of a range that are still lost, and no others. `data` covers the range; None means zeros."""
         ...
 
     async def recover(self, disk_id: str, stores: Sequence[str]) -> None:

@@ -50,6 +50,8 @@ class RingConfig:
     """0: never."""
     watched: tuple[Store, ...] = ()
     """Hosts without a store that hold disks. The others follow them only to tell whether they live."""
+    checksums: bool = False
+    """Whether disks are to get checksums. Only in data format 5: earlier releases cannot keep them."""
 
     @property
     def digest(self) -> str:
@@ -258,6 +260,23 @@ class ReplaceCopy(Call[None]):
 @dataclass(frozen=True)
 class ScrubRingDisk(Call[None]):
     disk_id: str
+
+
+REWRITE_BYTES_MAX: Final = 2 << 20
+
+
+@dataclass(frozen=True)
+class RewriteLostSectors(Call[None]):
+    """Write the sectors of a range that no copy has intact. Sectors that can be read stay as they are.
+
+    The range is whole sectors, and at most REWRITE_BYTES_MAX. `data` covers all of it; None stands for zeros. A guest may
+    be running or paused. Afterwards the disk no longer lists the range as lost. Raises Refused for a snapshot.
+    """
+
+    disk_id: str
+    offset: int
+    length: int
+    data: bytes | None = None
 
 
 @dataclass(frozen=True)

@@ -30,12 +30,26 @@ class Files(Protocol):
         """Make a range read as zeros, and free its space."""
         ...
 
+    def grow(self, name: str, size_bytes: int) -> None:
+        """Create a file or extend it with a hole, unless it has that size already. This takes no space."""
+        ...
+
     def extents(self, name: str, start: int, end: int, count_max: int) -> list[Span]:
         """The first parts of a range that are not holes."""
         ...
 
     def sync(self, name: str) -> None:
-        """Make a file and its name durable. Does nothing for a missing one."""
+        """Make a file and its name durable. Does nothing for a missing one.
+
+        Raises ESTALE if the name no longer leads to the file that was written, as after the directory was replaced.
+        """
+        ...
+
+    def write_back(self, name: str, *, waits: bool) -> None:
+        """Have the device write a file's changes, so that its next sync is short. Promises nothing, and raises nothing.
+
+        Any thread may call it, also beside the other methods.
+        """
         ...
 
     def drop_cache(self) -> None:
@@ -47,7 +61,11 @@ class Files(Protocol):
         ...
 
     def identity(self) -> str:
-        """Differs once the files have been copied or restored."""
+        """Tell which files the copy's path leads to now.
+
+        The first word changes when they are restored in place, and also with `chown`. The rest changes when they are
+        replaced by other files.
+        """
         ...
 
     def used_bytes(self) -> int:
@@ -55,7 +73,7 @@ class Files(Protocol):
         ...
 
     def close(self) -> None:
-        """Give up descriptors. Later calls open them again."""
+        """Give up descriptors. Later calls open them again, and raise ESTALE if the path leads to another folder."""
         ...
 
 
@@ -76,4 +94,16 @@ class Folder(Protocol):
 
     def remove(self, group: str) -> None:
         """After a crash the copy is whole, or gone."""
+        ...
+
+    def space(self) -> tuple[int, int]:
+        """The free and the total bytes of the file system."""
+        ...
+
+    def keep_ballast(self, size_bytes: int) -> None:
+        """Occupy that much space with a file that holds nothing, unless it does so already."""
+        ...
+
+    def drop_ballast(self) -> bool:
+        """Free that space. False if there was none to free."""
         ...
