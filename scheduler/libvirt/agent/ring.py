@@ -29,6 +29,7 @@ from scheduler.libvirt.calls.ring import (
     ReadRingConfig,
     RecoverRingDisk,
     ReplaceCopy,
+    RewriteLostSectors,
     RingConfig,
     ScrubRingDisk,
 )
@@ -166,5 +167,6 @@ HANDLERS: Final[Handlers] = {
     ListSilentHosts: pass_on,
     ReplaceCopy: pass_on,
     ScrubRingDisk: pass_on,
+    RewriteLostSectors: pass_on,
     RecoverRingDisk: pass_on,
 }

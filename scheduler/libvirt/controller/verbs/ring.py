@@ -1,4 +1,4 @@
-"""The controller's calls about the ring: its configuration, and moving, scrubbing and recovering the copies of a disk."""
+"""The controller's calls about the ring: its configuration, and the upkeep and recovery of a disk's copies."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ import trio
 from scheduler.drivers.hypervisor import HypervisorError, Unreachable
 from scheduler.drivers.replication import RingSettings
 from scheduler.libvirt.calls.ring import (
+    REWRITE_BYTES_MAX,
     RING_SR,
     ConfigureRing,
     ReadRingConfig,
     RecoverRingDisk,
     ReplaceCopy,
+    RewriteLostSectors,
     RingConfig,
     ScrubRingDisk,
 )
@@ -80,6 +82,12 @@ class Ring:
 
     async def scrub(self, disk_id: str) -> None:
         await self._call(self._host_of(disk_id), ScrubRingDisk(disk_id))
+
+    async def rewrite_lost(self, disk_id: str, offset: int, length: int, data: bytes | None) -> None:
+        for start in range(0, length, REWRITE_BYTES_MAX):
+            end = min(length, start + REWRITE_BYTES_MAX)
+            part = None if data is None else data[start:end]
+            await self._call(self._host_of(disk_id), RewriteLostSectors(disk_id, offset + start, end - start, part))
 
     async def recover(self, disk_id: str, stores: Sequence[str]) -> None:
         await self._call(self._hosts.host_of_sr(stores[0]), RecoverRingDisk(disk_id, tuple(stores)))
