@@ -42,7 +42,7 @@ class Faults:
             while (due_s := trio.current_time() + self._random.expovariate(1 / gap_s)) < until_s:
                 await trio.sleep_until(due_s)
                 host = self._random.choice(hosts)
-                self._backups.setdefault(host.name, host.directory.backup())
+                self._backups.setdefault(host.name, host.drive.backup())
                 nursery.start_soon(self._strike, self._random.choice(kinds), self._random.choice(hosts))
 
     async def _strike(self, kind: str, host: Host) -> None:
@@ -140,28 +140,35 @@ class Faults:
         await self._last()
         host.clock_error_s = 0.0
 
-    async def spoil(self, host: Host, flag: str) -> None:
-        """Set a flag of its `Directory`."""
+    async def fill(self, host: Host) -> None:
+        """Other services take all the room that is left on its drive. What the disk service frees is room again."""
         with _counted(self._ring.ailing, [host.name]):
-            setattr(host.directory, flag, True)
+            taken_bytes = host.drive.free_bytes
+            host.drive.others_bytes += taken_bytes
             await self._last()
-            setattr(host.directory, flag, False)
+            host.drive.others_bytes -= taken_bytes
+
+    async def fail_syncs(self, host: Host) -> None:
+        with _counted(self._ring.ailing, [host.name]):
+            host.drive.fails_syncs = True
+            await self._last()
+            host.drive.fails_syncs = False
 
     async def unmount(self, host: Host) -> None:
         """It starts without its directory."""
         with _counted(self._ring.ailing, [host.name]):
             host.kill()
-            host.directory.is_mounted = False
+            host.drive.is_mounted = False
             await self._stay_down(host)
             await self._last()
-            host.directory.is_mounted = True
+            host.drive.is_mounted = True
 
     def _may_destroy(self, host: Host) -> bool:
         others = [each for each in self._ring.hosts.values() if each is not host]
-        files = (file for each in others for copy in each.directory.copies.values() for file in copy.files.values())
+        files = (file for each in others for copy in each.drive.copies.values() for file in copy.files.values())
         if any(file.bad for file in files):
             return False
-        for group in host.directory.copies:
+        for group in host.drive.copies:
             statuses = self._ring.statuses(group)
             voters = {host.name, *(each.store for each in statuses if each.votes)}
             best = newest(statuses)
@@ -171,7 +178,7 @@ class Faults:
 
     async def bad_sectors(self, host: Host) -> None:
         if self._may_destroy(host):
-            for copy in host.directory.copies.values():
+            for copy in host.drive.copies.values():
                 for file in copy.layers.values():
                     file.bad.update(
                         each for each in file.cached if each not in file.dirty and self._random.random() < 0.1
@@ -185,10 +192,8 @@ class Faults:
         backup = self._backups.pop(host.name, {}) if restores else {}
         records = {group: self._ring.current(group)[0] for group in backup}
         host.kill()
-        host.directory.copies = {
-            group: backup[group] for group, each in records.items() if each and not each.is_deleted
-        }
-        host.directory.lost_cache()
+        host.drive.copies = {group: backup[group] for group, each in records.items() if each and not each.is_deleted}
+        host.drive.lost_cache()
         await self._stay_down(host)
 
 
@@ -204,8 +209,8 @@ KINDS: dict[str, Callable[[Faults, Host], Awaitable[None]]] = {
     "a disk is slow": Faults.slow_disk,
     "a machine is frozen": Faults.freeze,
     "a clock jumps": Faults.wrong_clock,
-    "a disk is full": partial(Faults.spoil, flag="is_full"),
-    "syncs fail": partial(Faults.spoil, flag="fails_syncs"),
+    "a disk is full": Faults.fill,
+    "syncs fail": Faults.fail_syncs,
     "sectors become unreadable": Faults.bad_sectors,
     "a directory is not mounted": Faults.unmount,
     "a directory is emptied": partial(Faults.swap, restores=False),

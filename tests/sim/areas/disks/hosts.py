@@ -6,6 +6,7 @@ import errno
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -23,8 +24,9 @@ from scheduler.libvirt.ring_disks.quorum import newest
 from scheduler.libvirt.ring_disks.record import Record, Status
 from scheduler.libvirt.ring_disks.upkeep import Upkeep
 from tests.sim.areas.disks.audit import Audit, check_stamps
+from tests.sim.areas.disks.folder import SimFolder
 from tests.sim.areas.disks.network import OUTSIDE, End, Wires
-from tests.sim.areas.disks.storage import Directory, SimFolder, failure
+from tests.sim.areas.disks.storage import Drive, failure
 from tests.sim.timeline import GRID_S
 from tests.sim.world import BASE_US, Killed, Process, World
 
@@ -36,13 +38,11 @@ HEARTBEAT_S = 1.0
 class Ring:
     """All hosts. A host's name is also its uuid, its address and the uuid of its store."""
 
-    def __init__(
-        self, world: World, nursery: trio.Nursery, names: str, repair_bytes_per_s: int, scrub_every_s: float
-    ) -> None:
-        """`nursery` is for guests and controllers."""
+    def __init__(self, world: World, nursery: trio.Nursery, names: str, settings: ring.RingConfig) -> None:
+        """`nursery` is for guests and controllers. `settings` lacks the stores."""
         self.world, self.nursery, self.wires = world, nursery, Wires(world)
         stores = tuple(ring.Store(name, name, name, (1, ZONES[name]), name) for name in names)
-        self.config = ring.RingConfig(stores, repair_bytes_per_s, scrub_every_s)
+        self.config = replace(settings, stores=stores)
         self.cache_losses: list[str] = []
         """The host, for each time that one may have lost writes that were not synced."""
         self.troubled: Counter[str] = Counter()
@@ -55,6 +55,16 @@ class Ring:
         """By replica set: how often a copy was asked for checksums."""
         self.audit = Audit()
         self.hosts = {name: Host(self, name) for name in names}
+
+    async def begin_checksums(self, at_s: float) -> None:
+        """Finish the upgrade at that time. The hosts learn of it one after the other."""
+        await trio.sleep_until(at_s)
+        self.world.note("checksums are switched on")
+        self.config = replace(self.config, checksums=True)
+        random = self.world.stream("upgrade")
+        for host in random.sample(list(self.hosts.values()), len(self.hosts)):
+            await trio.sleep(random.choice((0.0, 0.1, 1.0)))
+            host.service.reconfigure()
 
     def statuses(self, group: str) -> list[Status]:
         """Of the copies that running services have read."""
@@ -76,7 +86,7 @@ class Ring:
             for host in (each for each in self.hosts.values() if each.service.alive):
                 for store in host.service.node.stores.values():
                     for group, copy in store._copies.items():
-                        by_group[group].append((copy, host.directory.copies[group]))
+                        by_group[group].append((copy, host.drive.copies[group]))
             for group, copies in by_group.items():
                 check_stamps(copies, self.audit.newest.get(group))
 
@@ -120,7 +130,7 @@ class Host:
 
     def __init__(self, ring_: Ring, name: str) -> None:
         self.ring, self.name, self.world = ring_, name, ring_.world
-        self.directory = Directory(self.world.stream(f"storage {name}"), partial(ring_.cache_losses.append, name))
+        self.drive = Drive(self.world.stream(f"storage {name}"), partial(ring_.cache_losses.append, name))
         self.boot = 0
         self.has_power = True
         self.clock_error_s = self.disk_delay_s = self.frozen_until_s = 0.0
@@ -148,7 +158,7 @@ class Host:
             self.has_power = False
             self.boot += 1
             wires.stopped.append(self.name)
-            self.directory.lose_power()
+            self.drive.lose_power()
 
 
 class Service(Process):
@@ -161,7 +171,7 @@ class Service(Process):
         self.clients: dict[nbd.Connection, trio.CancelScope] = {}
         machine = Machine(
             self,
-            lambda sr, path: SimFolder(host.directory, self._step),
+            lambda sr, path: SimFolder(host.drive, self._step),
             self._blocking,
             lambda function: self.world.timeline.soon(partial(self._unless_dead, function)),
             f"boot {host.boot}",
@@ -180,8 +190,16 @@ class Service(Process):
     async def _run(self) -> None:
         async with trio.open_nursery() as self._nursery:
             self.node.nursery = self._nursery
-            await handlers.configure(self.node, ring.Configure(self.name, self._ring.config, ((self.name, ""),)))
+            await self._configure()
             await Upkeep(self.node).run()
+
+    async def _configure(self) -> None:
+        await handlers.configure(self.node, ring.Configure(self.name, self._ring.config, ((self.name, ""),)))
+
+    def reconfigure(self) -> None:
+        """Give it the ring's present settings. A service that starts later reads them by itself."""
+        if self.is_listening:
+            self.node.nursery.start_soon(self._configure)
 
     def _step(self) -> None:
         self.check_alive()
@@ -269,7 +287,7 @@ class Service(Process):
         end.on_arrival = arrived
 
     def _audit(self, group: str) -> None:
-        store, folder = self.node.stores.get(self.name), self.host.directory.copies.get(group)
+        store, folder = self.node.stores.get(self.name), self.host.drive.copies.get(group)
         if store is not None and folder is not None and (status := store.status(group)).promised:
             self._ring.audit.see(folder.identity, status)
 

@@ -31,16 +31,24 @@ async def run(world: World, busy_s: float, kinds: tuple[str, ...] | None, heal_s
         "steps", {step: STEPS[step] for step in random.sample(list(STEPS), random.randint(3, len(STEPS)))}
     )
     gap_s = world.choice("fault gap", random.choice((1.0, 2.5, 6.0)))
-    world.note(f"seed {world.seed}: hosts {names}, {list(steps)}, {drawn} every {gap_s} s")
+    checksums = world.choice("checksums", random.choices(("always", "upgrade", "never"), (7, 2, 1))[0])
+    world.note(f"seed {world.seed}: hosts {names}, checksums {checksums}, {list(steps)}, {drawn} every {gap_s} s")
     with _replaced(world, random.choice((8 << 10, 64 << 10, stream.FLUSH_BYTES)), random.choice((1.0, 3.0))):
         async with trio.open_nursery() as nursery:
-            hosts = Ring(world, nursery, names, random.choice((0, 0, 16 << 10)), random.choice((0.0, 0.0, 20.0)))
+            settings = ring.RingConfig(
+                repair_bytes_per_s=random.choice((0, 0, 16 << 10)),
+                scrub_every_s=random.choice((0.0, 0.0, 20.0)),
+                checksums=checksums == "always",
+            )
+            hosts = Ring(world, nursery, names, settings)
             nursery.start_soon(hosts.watch_stamps)
             controller = Controller(hosts, random.choice((0.0, 0.2, 0.6)))
             with _within(busy_s + heal_s, "the controller's steps have not ended"):
                 async with trio.open_nursery() as busy:
                     for _ in range(random.choice((1, 1, 2))):
                         busy.start_soon(controller.work, steps, random.choice((1.0, 3.0)), busy_s)
+                    if checksums == "upgrade":
+                        busy.start_soon(hosts.begin_checksums, random.uniform(0.1, 0.8) * busy_s)
                     if kinds is not None:
                         await Faults(hosts).run(drawn, gap_s, busy_s)
                     world.note("all heals")
@@ -99,7 +107,7 @@ async def _until(limit_s: float, problem: Callable[[], str]) -> None:
 def _unsettled(hosts: Ring, disk: Managed) -> str:
     """What the ring still has to do for a disk, if anything."""
     record, current_ = hosts.current(disk.group)
-    stores = [name for name, host in hosts.hosts.items() if disk.group in host.directory.copies]
+    stores = [name for name, host in hosts.hosts.items() if disk.group in host.drive.copies]
     if record is None or not sorted(record.members) == sorted(record.stores) == current_ == stores:
         return f"{disk.disk.disk_id} has copies on {stores} and is current on {current_}, but its record is {record}"
     if record.layout.merges() or record.layout.spare:
@@ -114,7 +122,7 @@ def _difference(hosts: Ring, disk: Managed) -> str:
     assert record is not None
     needed, found = set(map(file_name, record.layout.files)), {}
     for name in record.members:
-        layers = hosts.hosts[name].directory.copies[disk.group].layers
+        layers = hosts.hosts[name].drive.copies[disk.group].layers
         if layers.keys() - needed:
             return f"{name} keeps {sorted(layers.keys() - needed)} of {disk.disk.disk_id}"
         found[name] = {(f, at, data) for f in layers for at, data in layers[f].cached.items() if data != ZEROS}
@@ -140,7 +148,7 @@ async def _check_calm(controller: Controller, disks: list[Managed], heal_s: floa
     await _until(heal_s, lambda: "a host counts as silent" * any(peer.is_silent for peer in others))
     await settle()
     disk = random.choice(disks)
-    copies = [hosts.hosts[name].directory.copies[disk.group] for name in hosts.current(disk.group)[1]]
+    copies = [hosts.hosts[name].drive.copies[disk.group] for name in hosts.current(disk.group)[1]]
     damaged = [copy for copy in copies if any(file.bad for file in copy.layers.values())]
     for file in random.choice(damaged or copies).layers.values():
         for sector in random.sample(sorted(file.cached), min(2, len(file.cached) - 1) if file.cached else 0):
@@ -184,7 +192,7 @@ async def _check_deletion(controller: Controller, disks: list[Managed], heal_s: 
     hosts = controller.ring.hosts
 
     def left() -> str:
-        found = {name: list(host.directory.copies) for name, host in hosts.items() if host.directory.copies}
+        found = {name: list(host.drive.copies) for name, host in hosts.items() if host.drive.copies}
         return f"copies are left: {found}" * bool(found)
 
     async def delete_leftovers() -> None:

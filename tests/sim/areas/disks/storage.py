@@ -1,9 +1,9 @@
-"""A host's storage directory in memory, with a page cache.
+"""A host's drive in memory, with a page cache.
 
 - After a power cut each sector has its synced value, or any that it has had since. A file that was never synced may be gone,
   and one that has grown may have its old size.
 - A failed sync writes some sectors, and leaves the others in the cache as if they were written.
-- A full disk refuses new sectors and files, also in the middle of a write.
+- A drive shares its room with others. Without room it refuses new sectors and files, also in the middle of a write.
 - A bad sector cannot be read, or written in part, until all of it is written again.
 """
 
@@ -15,11 +15,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
 
-from scheduler.libvirt.ring_disks import header, stamps
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
-from scheduler.libvirt.ring_disks.spans import Buffer, Span, Spans
 
 ZEROS = bytes(SECTOR_BYTES)
+DRIVE_BYTES = 8 << 20
+"""Far more than the disks of a run need, so only a fault fills a drive."""
 
 
 def failure(number: int) -> OSError:
@@ -27,7 +27,7 @@ def failure(number: int) -> OSError:
     return OSError(number, os.strerror(number))
 
 
-@dataclass
+@dataclass(eq=False)
 class File:
     """Sectors are kept by their numbers. A missing one, or None, is a hole."""
 
@@ -45,11 +45,25 @@ class File:
         self.dirty.setdefault(sector, []).append(value)
         _set(self.cached, sector, value)
 
+    def patch(self, sector: int, start: int, part: bytes) -> None:
+        """Write part of a sector into the cache. Raises EIO if the rest cannot be read."""
+        if sector in self.bad:
+            raise failure(errno.EIO)
+        old = self.cached.get(sector, ZEROS)
+        self.put(sector, old[:start] + part + old[start + len(part) :])
+
     def write_back(self, choose: Callable[[list[bytes | None]], bytes | None]) -> None:
         """Each dirty sector gets one of its values on the disk; the first is the one that it has there."""
         for sector, values in self.dirty.items():
             _set(self.durable, sector, choose([self.durable.get(sector), *values]))
         self.dirty = {}
+
+    def sync(self) -> None:
+        """Make its sectors, its size and its name durable."""
+        for sector, values in self.dirty.items():
+            _set(self.durable, sector, values[-1])
+        self.dirty = {}
+        self.durable_size = self.size
 
     def lose_power(self, random: Random) -> bool:
         """Whether the file is still there."""
@@ -74,28 +88,55 @@ def _set(sectors: dict[int, bytes], sector: int, value: bytes | None) -> None:
         sectors[sector] = value
 
 
-@dataclass
+@dataclass(eq=False)
 class CopyFolder:
     """The files of one copy."""
 
-    identity: str
+    inodes: str
+    """Stands for the numbers of its files."""
     files: dict[str, File]
+    changed: int = 0
+    """Stands for its marker's time of change."""
+
+    @property
+    def identity(self) -> str:
+        """See `Files.identity`."""
+        return f"{self.changed} {self.inodes}"
 
     @property
     def layers(self) -> dict[str, File]:
-        """The data and map files."""
-        return {name: file for name, file in self.files.items() if name[0].isdecimal()}
+        """The data and map files, without their checksums."""
+        return {name: file for name, file in self.files.items() if name.endswith((".data", ".map"))}
+
+    @property
+    def used_bytes(self) -> int:
+        """The space that its files take."""
+        return SECTOR_BYTES * sum([len(file.cached) for file in self.files.values()])
 
 
-class Directory:
-    """It outlasts processes and boots. `lost_cache` is called when writes that were not synced may be gone."""
+class Drive:
+    """A file system with a storage directory. `lost_cache` is called when writes that were not synced may be gone."""
 
     def __init__(self, random: Random, lost_cache: Callable[[], None]) -> None:
-        self.random, self.lost_cache = random, lost_cache
+        self.random = random
+        self.lost_cache = lost_cache
         self.copies: dict[str, CopyFolder] = {}
+        self.others_bytes = 0
+        """What the host's other services take."""
+        self.ballast_bytes = 0
         self.is_mounted = True
-        self.is_full = False
         self.fails_syncs = False
+
+    @property
+    def free_bytes(self) -> int:
+        """What is left of DRIVE_BYTES."""
+        used_bytes = sum([copy.used_bytes for copy in self.copies.values()])
+        return max(0, DRIVE_BYTES - self.others_bytes - self.ballast_bytes - used_bytes)
+
+    def require_room(self, size_bytes: int = SECTOR_BYTES) -> None:
+        """Raise ENOSPC unless that much is free."""
+        if self.free_bytes < size_bytes:
+            raise failure(errno.ENOSPC)
 
     def lose_power(self) -> None:
         """See the module."""
@@ -114,132 +155,4 @@ class Directory:
 
     def folder_of(self, files: dict[str, File]) -> CopyFolder:
         """With a new identity."""
-        return CopyFolder(f"{self.random.getrandbits(64):x}", files)
-
-
-class SimFolder:
-    """A `Folder`, for one process. `step` is called around each change, and raises if the process is dead."""
-
-    def __init__(self, directory: Directory, step: Callable[[], None]) -> None:
-        self._directory, self._step = directory, step
-
-    def check(self) -> None:
-        if not self._directory.is_mounted:
-            raise failure(errno.ENOENT)
-
-    def groups(self) -> list[str]:
-        return list(self._directory.copies)
-
-    def open(self, group: str) -> SimFiles:
-        directory = self._directory
-        self._step()
-        if group not in directory.copies:
-            if directory.is_full:
-                raise failure(errno.ENOSPC)
-            names = (*header.NAMES, stamps.NAME)
-            directory.copies[group] = directory.folder_of({name: File(durable_size=0) for name in names})
-        return SimFiles(directory, directory.copies[group], self._step)
-
-    def remove(self, group: str) -> None:
-        self._step()
-        del self._directory.copies[group]
-
-
-class SimFiles:
-    """`Files`."""
-
-    def __init__(self, directory: Directory, copy: CopyFolder, step: Callable[[], None]) -> None:
-        self._directory, self._copy, self._step = directory, copy, step
-
-    def sizes(self) -> dict[str, int]:
-        return {name: file.size for name, file in self._copy.files.items()}
-
-    def read(self, name: str, offset: int, length: int) -> bytes:
-        if (file := self._copy.files.get(name)) is None:
-            return bytes(length)
-        sectors = range(offset // SECTOR_BYTES, -(-(offset + length) // SECTOR_BYTES))
-        if any(sector in sectors for sector in file.bad):
-            raise failure(errno.EIO)
-        start = offset % SECTOR_BYTES
-        return b"".join([file.cached.get(sector, ZEROS) for sector in sectors])[start : start + length]
-
-    def prefetch(self, name: str, offset: int, length: int) -> None:
-        pass
-
-    def write(self, name: str, offset: int, data: Buffer) -> None:
-        self._step()
-        is_full, data = self._directory.is_full, bytes(data)
-        if (file := self._copy.files.get(name)) is None:
-            if is_full:
-                raise failure(errno.ENOSPC)
-            file = self._copy.files[name] = File()
-        at = 0
-        while at < len(data):
-            sector, start = divmod(offset + at, SECTOR_BYTES)
-            if is_full and sector not in file.cached:
-                raise failure(errno.ENOSPC)
-            part = data[at : at + SECTOR_BYTES - start]
-            _patch(file, sector, start, part)
-            at += len(part)
-            file.size = max(file.size, offset + at)
-            if at == SECTOR_BYTES:
-                self._step()
-
-    def zero(self, name: str, offset: int, length: int) -> None:
-        self._step()
-        if (file := self._copy.files.get(name)) is None:
-            return
-        for sector in sorted(file.cached):
-            start, end = (min(max(at - sector * SECTOR_BYTES, 0), SECTOR_BYTES) for at in (offset, offset + length))
-            if end - start == SECTOR_BYTES:
-                file.put(sector, None)
-            elif start < end:
-                _patch(file, sector, start, bytes(end - start))
-
-    def extents(self, name: str, start: int, end: int, count_max: int) -> list[Span]:
-        found = Spans()
-        if (file := self._copy.files.get(name)) is not None:
-            for sector in file.cached:
-                found.add(max(start, sector * SECTOR_BYTES), min(end, file.size, (sector + 1) * SECTOR_BYTES))
-        return list(found)[:count_max]
-
-    def sync(self, name: str) -> None:
-        self._step()
-        directory = self._directory
-        if (file := self._copy.files.get(name)) is None:
-            return
-        if directory.fails_syncs and file.dirty and directory.random.random() < 0.5:
-            file.write_back(directory.random.choice)
-            directory.lost_cache()
-            raise failure(errno.EIO)
-        file.write_back(lambda values: values[-1])
-        file.durable_size = file.size
-        self._step()
-
-    def drop_cache(self) -> None:
-        for file in self._copy.files.values():
-            clean = {sector: value for sector, value in file.durable.items() if sector not in file.dirty}
-            file.cached = clean | {sector: value for sector, value in file.cached.items() if sector in file.dirty}
-
-    def remove(self, name: str) -> None:
-        self._step()
-        self._copy.files.pop(name, None)
-        self._step()
-
-    def identity(self) -> str:
-        return self._copy.identity
-
-    def used_bytes(self) -> int:
-        return SECTOR_BYTES * sum(len(file.cached) for file in self._copy.files.values())
-
-    def close(self) -> None:
-        pass
-
-
-def _patch(file: File, sector: int, start: int, part: bytes) -> None:
-    if len(part) < SECTOR_BYTES:
-        if sector in file.bad:
-            raise failure(errno.EIO)
-        old = file.cached.get(sector, ZEROS)
-        part = old[:start] + part + old[start + len(part) :]
-    file.put(sector, part)
+        return CopyFolder(f"{self.random.getrandbits(64):x}", files, self.random.getrandbits(32))
