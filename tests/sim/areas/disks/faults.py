@@ -150,9 +150,9 @@ class Faults:
 
     async def fail_syncs(self, host: Host) -> None:
         with _counted(self._ring.ailing, [host.name]):
-            host.drive.fails_syncs = True
+            host.drive.failing_share = 0.5
             await self._last()
-            host.drive.fails_syncs = False
+            host.drive.failing_share = 0.0
 
     async def unmount(self, host: Host) -> None:
         """It starts without its directory."""

@@ -162,7 +162,7 @@ class SimFiles:
         self._step()
         drive = self._drive
         if (file := self._files().get(name)) is not None:
-            if drive.fails_syncs and file.dirty and drive.random.random() < 0.5:
+            if drive.failing_share and file.dirty and drive.random.random() < drive.failing_share:
                 file.write_back(drive.random.choice)
                 drive.lost_cache()
                 raise failure(errno.EIO)

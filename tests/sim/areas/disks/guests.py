@@ -114,6 +114,13 @@ class Client:
             self._make(nbd._FLUSH, range(0))
         return await self._drain()
 
+    async def write(self, sectors: range) -> bool:
+        """Pause, write these sectors, and flush. False if it has stopped instead."""
+        self.is_paused = True
+        if await self._drain():
+            self._make(nbd._WRITE, sectors)
+        return await self.flush()
+
     async def read_all(self) -> bool:
         """False if it has stopped instead."""
         if await self._until(lambda: self.sector_count):

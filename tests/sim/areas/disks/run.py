@@ -33,7 +33,7 @@ async def run(world: World, busy_s: float, kinds: tuple[str, ...] | None, heal_s
     gap_s = world.choice("fault gap", random.choice((1.0, 2.5, 6.0)))
     checksums = world.choice("checksums", random.choices(("always", "upgrade", "never"), (7, 2, 1))[0])
     world.note(f"seed {world.seed}: hosts {names}, checksums {checksums}, {list(steps)}, {drawn} every {gap_s} s")
-    with _replaced(world, random.choice((8 << 10, 64 << 10, stream.FLUSH_BYTES)), random.choice((1.0, 3.0))):
+    with small_limits(world, random.choice((8 << 10, 64 << 10, stream.FLUSH_BYTES)), random.choice((1.0, 3.0))):
         async with trio.open_nursery() as nursery:
             settings = ring.RingConfig(
                 repair_bytes_per_s=random.choice((0, 0, 16 << 10)),
@@ -61,7 +61,7 @@ async def run(world: World, busy_s: float, kinds: tuple[str, ...] | None, heal_s
 
 
 @contextmanager
-def _replaced(world: World, flush_bytes: int, check_every_s: float) -> Iterator[None]:
+def small_limits(world: World, flush_bytes: int, check_every_s: float) -> Iterator[None]:
     """Small limits, sleeps that a frozen host prolongs, and an end of the run where the product only logs a defect."""
 
     async def sleep(seconds: float) -> None:

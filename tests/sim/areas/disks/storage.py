@@ -125,7 +125,8 @@ class Drive:
         """What the host's other services take."""
         self.ballast_bytes = 0
         self.is_mounted = True
-        self.fails_syncs = False
+        self.failing_share = 0.0
+        """The share of syncs that fail."""
 
     @property
     def free_bytes(self) -> int:
