@@ -6,7 +6,7 @@ Time decides only who is dropped, never what is safe. Silence is counted in tick
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
@@ -62,6 +62,11 @@ class Failures:
         is_repeated = last is not None and now_s < last.until_s + _REST_S[1]
         rest_s = min(2 * last.rest_s, _REST_S[1]) if last is not None and is_repeated else _REST_S[0]
         self._by_store[store] = _Failure(reason, rest_s, now_s + rest_s)
+
+    def pardon(self, stores: Iterable[str]) -> None:
+        """End the rest of these copies, because an election cannot do without them."""
+        for store in stores:
+            self._by_store[store].until_s = trio.current_time()
 
     def rests(self, store: str) -> bool:
         """Whether it is to be used only if no majority is left without it."""

@@ -289,6 +289,9 @@ class Writer:
         self.is_equalizing = True
         try:
             current = await election.join(start, record, repair)
+        except Unreadable:
+            self._failures.pardon(links.spare)  # a current copy that was left out may have the block
+            raise
         finally:
             self.is_equalizing = False
             self.copied_bytes += repair.copied_bytes

@@ -1,0 +1,64 @@
+"""Faults that seeds of the area `disks` have found, each as a script that needs no luck."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import wraps
+
+import trio
+
+from scheduler.libvirt.calls import ring
+from scheduler.libvirt.ring_disks import stream
+from tests.sim.areas.disks.controller import Controller, Managed
+from tests.sim.areas.disks.hosts import Ring
+from tests.sim.areas.disks.run import small_limits
+from tests.sim.world import World
+
+SECTORS = range(16)
+SCRIPT_S_MAX = 300.0
+
+
+def scripted(script: Callable[[Ring, Managed], Awaitable[None]]) -> Callable[[], None]:
+    """Make a test of a script. It gets the hosts a, b and c, and a disk whose guest waits on host a."""
+
+    async def main(world: World) -> None:
+        async with trio.open_nursery() as world.nursery:
+            hosts = Ring(world, world.nursery, "abc", ring.RingConfig(checksums=True))
+            with trio.fail_after(SCRIPT_S_MAX):
+                disk = await Controller(hosts, 0.0).create()
+                while disk.guest.host.name != "a":
+                    await disk.restart()
+                await disk.guest.write(SECTORS)
+                await script(hosts, disk)
+            world.nursery.cancel_scope.cancel()
+
+    @wraps(script, assigned=("__name__", "__doc__"))
+    def test() -> None:
+        world = World(1)
+        with world.deterministic(), small_limits(world, stream.FLUSH_BYTES, 1.0):
+            world.run(main, world)
+        if world.failure is not None:
+            raise world.failure
+
+    del test.__wrapped__  # or pytest would take the script's arguments for fixtures
+    return test
+
+
+@scripted
+async def test_a_copy_that_has_failed_lately_stands_in_for_an_unreadable_source(hosts: Ring, disk: Managed) -> None:
+    """An election leaves such a copy out if it can. It can't if only that copy has a block intact."""
+    a, b, c = hosts.hosts.values()
+    c.kill()
+    await disk.guest.write(SECTORS)
+    for _ in range(6):  # each failure doubles the time for which it is left out
+        b.drive.failing_share = 1.0
+        hosts.world.timeline.at(hosts.world.now_s + 0.2, setattr, b.drive, "failing_share", 0.0)
+        await disk.guest.write(range(16, 20))
+    a.drive.copies[disk.group].files["1.data"].bad.add(3)
+
+    c.start()
+    for _ in range(20):
+        with trio.fail_after(5.0):
+            await disk.guest.write(range(16, 20))
+        await trio.sleep(0.5)
+    await disk.guest.read_all()
