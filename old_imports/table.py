@@ -484,7 +484,17 @@ RENAMED = {
         **_now_in("ringstead.commands.cloud.compute.flavors", "flavor flavor_create flavor_delete flavor_list"),
         **_now_in("ringstead.commands.cloud.image.images", "image image_create image_delete image_list image_show"),
     },
-    "ringstead.commands.cloud.compute.first_boot": {"with_first_boot": "old_imports.members.commands.with_first_boot"},
+    "ringstead.commands.cloud.compute.first_boot": {
+        "with_first_boot": "old_imports.members.commands.with_first_boot",
+        **_now_in("ringstead.commands.cloud.compute.key_pairs", "keypair create list_ show delete"),
+    },
+    "ringstead.commands.cloud.network.networks": _now_in(
+        "ringstead.commands.cloud.network.subnets", "subnet subnet_create subnet_list subnet_delete"
+    ),
+    "ringstead.commands.cloud.network.routers": _now_in(
+        "ringstead.commands.cloud.network.floating_ips",
+        "floating_ip floating_create floating_list attach detach floating_delete",
+    ),
     "ringstead.commands.cloud.infrastructure.pools": {
         "PASSWORD_BYTES_MAX": "ringstead.commands.cloud.logins.PASSWORD_BYTES_MAX",
         **_now_in(

@@ -1,13 +1,47 @@
 """Import paths of earlier versions."""
 
+import ast
 import importlib
+import io
 import subprocess
 import sys
+import tarfile
+from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from old_imports.respelled import RESPELLED
 from old_imports.table import MOVED, RENAMED
+
+ROOT = Path(__file__).parents[1]
+PACKAGES = ("proxy", "replicator", "ring", "ringstead", "scheduler", "storage_node")
+RELEASES = {"0.1.0": "e4adeb6", "0.2.0": "3757f56"}
+
+
+def definitions_in(commit: str) -> Iterator[tuple[str, str]]:
+    """Yield the module and name of each public function and class in a commit's source. Migrations are scripts."""
+    archive = subprocess.run(["git", "archive", commit, *PACKAGES], cwd=ROOT, stdout=subprocess.PIPE, check=True)
+    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
+        for file in files:
+            module = file.name.removesuffix(".py").replace("/", ".").removesuffix(".__init__")
+            if not file.name.endswith(".py") or "._" in module or ".migrations." in module:
+                continue
+            source = files.extractfile(file)
+            assert source
+            for node in ast.parse(source.read()).body:
+                is_definition = isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)
+                if is_definition and not node.name.startswith("_"):
+                    yield module, node.name
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", RELEASES)
+def test_each_definition_of_a_release_stays_importable(release: str) -> None:
+    """That includes what a decorator turns into another object, such as a click command, which `importable.json` lacks."""
+    defined = list(definitions_in(RELEASES[release]))
+    assert defined
+    assert [f"{module}.{name}" for module, name in defined if not hasattr(importlib.import_module(module), name)] == []
 
 
 def test_each_old_path_gives_the_module_where_it_is_now() -> None:
