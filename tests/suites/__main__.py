@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 
 from tests.suites.definitions import SUITES_FILE, Definitions, Size, SuitesError, read_definitions, with_seconds
-from tests.suites.digests import digests, tree_of, working_tree
+from tests.suites.digests import commits_since, digests, tree_of, working_tree
 from tests.suites.plan import (
     NEVER,
     SuitePlan,
@@ -106,11 +106,32 @@ def _print_plan(definitions: Definitions, plan: SuitePlan) -> int:
             last = "never" if (date := last_pass(suite, record)) == NEVER else f"{date:%Y-%m-%d}"
             rows.append((suite.name, text, last, str(suite.seconds or "-"), str(suite.full_seconds)))
     _print_table(rows, numbers=range(3, 5))
+    _print_full_passes(definitions)
     used, room = stated_seconds(plan.changed), room_seconds(definitions)
     print(f"\nThe changed suites that run take {used} of {room:.0f} seconds on the slower machines.", flush=True)
     if plan.overdue:
         print(_overdue(plan), file=sys.stderr)
     return 1 if plan.overdue else 0
+
+
+def _print_full_passes(definitions: Definitions) -> None:
+    """Print the age of each pass at full size, the oldest first, and the suites that have none."""
+    record = read_record()
+    now = digests(definitions, working_tree())
+    passes = {name: record[name, Size.FULL] for name in definitions.suites if (name, Size.FULL) in record}
+    rows = [("passed at full size", "date", "commit", "commits since", "its files")]
+    for name, last in sorted(passes.items(), key=lambda each: each[1].date):
+        count = commits_since(last.commit) if last.commit else None
+        age = "unknown" if count is None else str(count)
+        is_current = has_passed(definitions.suites[name], Size.FULL, now[name], record)
+        state = "unchanged" if is_current else "changed"
+        rows.append((name, f"{last.date:%Y-%m-%d}", last.commit or "unknown", age, state))
+    print()
+    if passes:
+        _print_table(rows, numbers=range(3, 4))
+    missing = [name for name in definitions.suites if name not in passes]
+    print(f"Without a pass at full size: {' '.join(missing) or 'none'}")
+    print("CI demands no pass at full size. `make long` runs the suites that are changed or have none.")
 
 
 def _overdue(plan: SuitePlan) -> str:
@@ -149,8 +170,10 @@ def _run_ci(definitions: Definitions, runner: Runner, began: float) -> None:
         waiting = [suite for suite in waiting if suite not in chosen]
     print()
     reason = "after a failure" if runner.counts["failed"] else "for lack of time"
-    for text, suites in ((reason, waiting), ("because they have only a full size", plan.long_only)):
-        print(f"Unchanged suites left out {text}: {' '.join(suite.name for suite in suites) or 'none'}")
+    print(f"Unchanged suites left out {reason}: {' '.join(suite.name for suite in waiting) or 'none'}")
+    long_only = " ".join(suite.name for suite in plan.long_only)
+    print(f"Suites left out because they have only a full size: {long_only or 'none'}")
+    _print_full_passes(definitions)
 
 
 def _print_results(runner: Runner, began: float) -> None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 import tomllib
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import cache
 from pathlib import Path
@@ -30,6 +30,8 @@ class Suite:
     tests: Sequence[str] = ()
     commands: Sequence[str] = ()
     covers: Sequence[str] = ()
+    exercises: Sequence[str] = ()
+    """Paths only: `read_definitions` replaces each part by its paths."""
     setup: Sequence[str] = ()
     full_setup: Sequence[str] = ()
     full: str = ""
@@ -78,12 +80,14 @@ class Definitions:
 
 def contains(path: str, file: str) -> bool:
     """Whether a path of the suites' file is the file or a folder above it. `*` stands for a part of one name."""
-    return _pattern(path).match(file) is not None
+    return pattern_of(path).match(file) is not None
 
 
 @cache
-def _pattern(path: str) -> re.Pattern[str]:
-    return re.compile(re.escape(path).replace(r"\*", "[^/]*") + "(/|$)")
+def pattern_of(*paths: str) -> re.Pattern[str]:
+    """Compile a pattern that matches the files which any of these paths contains."""
+    choices = [re.escape(path).replace(r"\*", "[^/]*") for path in paths]
+    return re.compile(f"({'|'.join(choices)})(/|$)")
 
 
 def is_test_file(file: str) -> bool:
@@ -93,10 +97,29 @@ def is_test_file(file: str) -> bool:
 def read_definitions(path: Path = SUITES_FILE) -> Definitions:
     try:
         table = tomllib.loads(path.read_text())
-        suites = {name: Suite(name, **keys) for name, keys in table["suites"].items()}
+        parts: dict[str, Sequence[str]] = {}
+        for name, entries in table.get("parts", {}).items():
+            parts[name] = _paths_of(entries, parts)
+        suites = {}
+        for name, keys in table["suites"].items():
+            suite = Suite(name, **keys)
+            suites[name] = replace(suite, exercises=_paths_of(suite.exercises, parts))
         return Definitions(table["release"], Budget(**table["ci"]), suites)
-    except (OSError, tomllib.TOMLDecodeError, KeyError, TypeError) as error:
+    except (OSError, ValueError, KeyError, TypeError) as error:
         raise SuitesError(f"{path} is not valid: {error}") from None
+
+
+def _paths_of(entries: Iterable[str], parts: Mapping[str, Sequence[str]]) -> list[str]:
+    """Replace each `@name` by the paths of that part."""
+    paths: list[str] = []
+    for entry in entries:
+        if not entry.startswith("@"):
+            paths.append(entry)
+        elif entry[1:] in parts:
+            paths += parts[entry[1:]]
+        else:
+            raise ValueError(f"define the part {entry} under [parts], above its first use")
+    return paths
 
 
 def with_seconds(text: str, name: str, size: Size, seconds: int) -> str:

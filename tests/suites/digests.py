@@ -1,20 +1,34 @@
 """Digests of what each suite depends on, in the working tree or in a commit.
 
 A file counts by its git blob id, so a commit's digests need no checkout. Manual pages count only where a suite names them.
-The test files of a suite that has only a full size don't count: renaming a helper in them would demand a run of hours.
 """
 
 from __future__ import annotations
 
 import hashlib
 import subprocess
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 
-from tests.suites.definitions import Definitions, Size, Suite, SuitesError, contains
+from tests.suites.definitions import Definitions, Size, Suite, SuitesError, pattern_of
 
 Tree = Mapping[str, str]
 """The blob id of each file."""
+
+
+@dataclass(frozen=True)
+class Digests:
+    """The state of one suite's files."""
+
+    usual: str
+    """Covers the suite's tests and its `covers`."""
+    full: str
+    """Covers those and its `exercises`."""
+
+    def at(self, size: Size) -> str:
+        return self.full if size is Size.FULL else self.usual
 
 
 def working_files() -> list[str]:
@@ -24,7 +38,11 @@ def working_files() -> list[str]:
 
 
 def working_tree() -> Tree:
-    return {name: _blob_id(Path(name).read_bytes()) for name in working_files()}
+    tree = {}
+    for name in working_files():
+        with suppress(FileNotFoundError):  # Another run in this checkout may have removed a temporary file.
+            tree[name] = _blob_id(Path(name).read_bytes())
+    return tree
 
 
 def tree_of(commit: str) -> Tree:
@@ -32,21 +50,37 @@ def tree_of(commit: str) -> Tree:
     return {name: blob for mode, _, blob, name in entries if mode.startswith("100")}
 
 
-def digest(definitions: Definitions, suite: Suite, tree: Tree) -> str:
-    def counts(file: str) -> bool:
-        if file.endswith(".md"):
-            return file in suite.covers
-        if any(contains(path, file) for path in suite.covers):
-            return True
-        is_claimed = suite.smallest_size is Size.USUAL and any(contains(path, file) for path in suite.tests)
-        return is_claimed and definitions.owner_of(file) is suite
+def head_commit() -> str:
+    """Return the abbreviated id of the last commit."""
+    return _git("log", "-z", "--max-count=1", "--no-show-signature", "--abbrev=12", "--format=%h")[0]
 
-    listing = "".join(f"{blob} {file}\0" for file, blob in sorted(tree.items()) if counts(file))
+
+def commits_since(commit: str) -> int | None:
+    """Count the commits of HEAD that this commit lacks. Return None if the clone does not have it, as after a rebase."""
+    command = ["git", "rev-list", "--count", "--end-of-options", f"{commit}..HEAD", "--"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    return None if done.returncode else int(done.stdout)
+
+
+def digests_of(definitions: Definitions, suite: Suite, tree: Tree) -> Digests:
+    tests = {file for file in _files_in(suite.tests, tree) if definitions.owner_of(file) is suite}
+    usual = tests | _files_in(suite.covers, tree)
+    full = usual | _files_in(suite.exercises, tree)
+    return Digests(usual=_digest(usual, tree), full=_digest(full, tree))
+
+
+def digests(definitions: Definitions, tree: Tree) -> dict[str, Digests]:
+    return {name: digests_of(definitions, suite, tree) for name, suite in definitions.suites.items()}
+
+
+def _files_in(paths: Sequence[str], tree: Tree) -> set[str]:
+    found = filter(pattern_of(*paths).match, tree)
+    return {file for file in found if file in paths or not file.endswith(".md")}
+
+
+def _digest(files: set[str], tree: Tree) -> str:
+    listing = "".join(f"{tree[file]} {file}\0" for file in sorted(files))
     return hashlib.sha256(listing.encode()).hexdigest()[:16]
-
-
-def digests(definitions: Definitions, tree: Tree) -> dict[str, str]:
-    return {name: digest(definitions, suite, tree) for name, suite in definitions.suites.items()}
 
 
 def _blob_id(content: bytes) -> str:

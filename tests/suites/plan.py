@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from tests.suites.definitions import Definitions, Size, Suite
+from tests.suites.digests import Digests
 from tests.suites.record import Record, counting_for
 
 NEVER = datetime.min.replace(tzinfo=UTC)
@@ -28,38 +29,41 @@ class SuitePlan:
     optional: list[Suite]
     """Unchanged suites, the one that passed longest ago first."""
     long_only: list[Suite]
-    """Unchanged suites that have only a full size."""
+    """Suites that have only a full size. CI neither runs nor demands them, changed or not."""
 
 
 def last_pass(suite: Suite, record: Record) -> datetime:
     return max((record[key].date for size in Size if (key := (suite.name, size)) in record), default=NEVER)
 
 
-def has_passed(suite: Suite, size: Size, digest: str, record: Record, since: datetime = NEVER) -> bool:
+def has_passed(suite: Suite, size: Size, now: Digests, record: Record, since: datetime = NEVER) -> bool:
+    """Tell whether a recorded pass counts for this size and these files."""
     passes = (record.get((suite.name, each)) for each in counting_for(size))
-    return any(last and last.digest == digest and last.date >= since for last in passes)
+    return any(last and last.digest_at(size) == now.at(size) and last.date >= since for last in passes)
 
 
-def plan_ci(definitions: Definitions, record: Record, now: Mapping[str, str], released: Mapping[str, str]) -> SuitePlan:
+def plan_ci(
+    definitions: Definitions, record: Record, now: Mapping[str, Digests], released: Mapping[str, Digests]
+) -> SuitePlan:
     """`now` and `released` are the suites' digests in the working tree and in the last release."""
 
     def is_changed(suite: Suite) -> bool:
         if last_pass(suite, record) == NEVER:
-            return now[suite.name] != released[suite.name]
-        return not has_passed(suite, suite.smallest_size, now[suite.name], record)
+            return now[suite.name].usual != released[suite.name].usual
+        return not has_passed(suite, Size.USUAL, now[suite.name], record)
 
     core = [suite for suite in definitions.suites.values() if suite.core]
     others = [suite for suite in definitions.suites.values() if not suite.core]
-    changed = sorted(filter(is_changed, others), key=lambda suite: suite.seconds_at(Size.USUAL))
-    fitting = _fitting(_with_usual_size(changed), room_seconds(definitions))
-    unchanged = sorted((suite for suite in others if suite not in changed), key=lambda suite: last_pass(suite, record))
-    optional = _with_usual_size(unchanged)
+    usual = [suite for suite in others if suite.smallest_size is Size.USUAL]
+    changed = sorted(filter(is_changed, usual), key=lambda suite: suite.seconds_at(Size.USUAL))
+    fitting = _fitting(changed, room_seconds(definitions))
+    unchanged = [suite for suite in usual if suite not in changed]
     return SuitePlan(
         core=core,
         changed=fitting,
         overdue=[suite for suite in changed if suite not in fitting],
-        optional=optional,
-        long_only=[suite for suite in unchanged if suite not in optional],
+        optional=sorted(unchanged, key=lambda suite: last_pass(suite, record)),
+        long_only=[suite for suite in others if suite not in usual],
     )
 
 
@@ -77,10 +81,6 @@ def next_optional(waiting: Sequence[Suite], left_seconds: float, pace: float) ->
 
 def stated_seconds(suites: Iterable[Suite]) -> int:
     return sum(suite.seconds_at(Size.USUAL) for suite in suites)
-
-
-def _with_usual_size(suites: Iterable[Suite]) -> list[Suite]:
-    return [suite for suite in suites if suite.smallest_size is Size.USUAL]
 
 
 def _fitting(suites: Iterable[Suite], room: float) -> list[Suite]:

@@ -21,9 +21,20 @@ _HEADER = "# The last pass of each suite at each size. Only a run of the suite w
 class Pass:
     date: datetime
     digest: str
+    """The suite's digest for the usual size, whatever size has passed."""
     seconds: int
     passed: int
     skipped: int
+    commit: str = ""
+    """The last commit when the run began. Only the digests decide whether a pass counts. Old lines have none."""
+    full_digest: str = ""
+    """The suite's digest for the full size, if that size has passed. Old lines have none."""
+
+    def digest_at(self, size: Size) -> str:
+        """Return the digest with which this pass counts for a size."""
+        if size is Size.FULL and self.full_digest:
+            return self.full_digest
+        return self.digest
 
 
 Record = dict[tuple[str, Size], Pass]
@@ -50,13 +61,18 @@ def changing_record() -> Iterator[Record]:
         fcntl.flock(folder, fcntl.LOCK_EX)
         record = read_record()
         yield record
-        lines = (
-            f'{name}.{size} = {{ date = {last.date:%Y-%m-%dT%H:%M:%SZ}, digest = "{last.digest}", '
-            f"seconds = {last.seconds}, passed = {last.passed}, skipped = {last.skipped} }}\n"
-            for (name, size), last in sorted(record.items())
-        )
+        lines = (_line(name, size, last) for (name, size), last in sorted(record.items()))
         new = RECORD_FILE.with_suffix(".new")
         new.write_text(_HEADER + "".join(lines))
         new.replace(RECORD_FILE)
     finally:
         os.close(folder)
+
+
+def _line(name: str, size: Size, last: Pass) -> str:
+    texts = {"commit": last.commit, "digest": last.digest, "full_digest": last.full_digest}
+    numbers = {"seconds": last.seconds, "passed": last.passed, "skipped": last.skipped}
+    pairs = [f"date = {last.date:%Y-%m-%dT%H:%M:%SZ}"]
+    pairs += [f'{key} = "{text}"' for key, text in texts.items() if text]
+    pairs += [f"{key} = {number}" for key, number in numbers.items()]
+    return f"{name}.{size} = {{ {', '.join(pairs)} }}\n"

@@ -20,7 +20,7 @@ from datetime import UTC, datetime
 from functools import cache
 
 from tests.suites.definitions import Definitions, Size, Suite, contains, is_test_file
-from tests.suites.digests import digest, digests, tree_of, working_tree
+from tests.suites.digests import Tree, digests, digests_of, head_commit, tree_of, working_tree
 from tests.suites.pytest_run import PytestRun, pytest_run
 from tests.suites.record import Pass, changing_record, counting_for
 
@@ -48,6 +48,7 @@ class Runner:
         self._definitions, self._arguments, self._workers = definitions, arguments, workers
         tree = working_tree()
         self.digests = digests(definitions, tree)
+        self._commit = head_commit()
         self.results: list[Result] = []
         self.counts: Counter[str] = Counter()
         """Of all tests, and of failures outside tests."""
@@ -189,23 +190,41 @@ class Runner:
             result.problem = "see above"
         elif not result.counts["passed"]:
             result.problem = "no test passed"
-        before = self.digests[suite.name]
         if self._not_whole:
             result.remark = self._not_whole
-        elif digest(self._definitions, suite, working_tree()) != before:
+        elif self._differs(suite, size, working_tree()):
             result.remark = "its files changed during the run"
-        elif (suite.uses_commit or suite.as_user) and digest(self._definitions, suite, tree_of("HEAD")) != before:
+        elif (suite.uses_commit or suite.as_user) and self._differs(suite, size, tree_of("HEAD")):
             result.remark = "it tests the last commit, and its files have changed since"
+        elif result.problem:
+            self._withdraw_passes(suite, size)
         else:
-            with changing_record() as record:
-                if result.problem:
-                    for key in [(suite.name, each) for each in counting_for(size)]:
-                        if key in record and record[key].digest == before:
-                            del record[key]
-                else:
-                    counts = result.counts["passed"], result.counts["skipped"]
-                    record[suite.name, size] = Pass(datetime.now(UTC), before, round(result.seconds), *counts)
+            self._record_pass(suite, size, result)
         self._end(suite, size, result)
+
+    def _differs(self, suite: Suite, size: Size, tree: Tree) -> bool:
+        """Tell whether the suite's files in a tree differ from those with which this run began."""
+        return digests_of(self._definitions, suite, tree).at(size) != self.digests[suite.name].at(size)
+
+    def _withdraw_passes(self, suite: Suite, size: Size) -> None:
+        failed_digest = self.digests[suite.name].at(size)
+        with changing_record() as record:
+            for key in [(suite.name, each) for each in counting_for(size)]:
+                if key in record and record[key].digest_at(size) == failed_digest:
+                    del record[key]
+
+    def _record_pass(self, suite: Suite, size: Size, result: Result) -> None:
+        tested = self.digests[suite.name]
+        with changing_record() as record:
+            record[suite.name, size] = Pass(
+                date=datetime.now(UTC),
+                commit=self._commit,
+                digest=tested.usual,
+                full_digest=tested.full if size is Size.FULL else "",
+                seconds=round(result.seconds),
+                passed=result.counts["passed"],
+                skipped=result.counts["skipped"],
+            )
 
     def _end(self, suite: Suite, size: Size, result: Result) -> None:
         result.name, result.size, result.stated_seconds = suite.name, size, suite.seconds_at(size)

@@ -9,24 +9,24 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.definitions import SUITES_FILE, Size, contains, is_test_file, read_definitions, with_seconds
-from tests.suites.digests import working_files
+from tests.suites.definitions import (
+    SUITES_FILE,
+    Size,
+    SuitesError,
+    contains,
+    is_test_file,
+    read_definitions,
+    with_seconds,
+)
+from tests.suites.digests import digests, digests_of, working_files
 from tests.suites.plan import room_seconds
+from tests.suites.record import RECORD_FILE
 
 ROOT = Path(__file__).parents[2]
 DEFINITIONS = read_definitions(ROOT / SUITES_FILE)
 SUITES = list(DEFINITIONS.suites.values())
-PACKAGES = (
-    "bench",
-    "old_imports",
-    "packaging",
-    "proxy",
-    "replicator",
-    "ring",
-    "ringstead",
-    "scheduler",
-    "storage_node",
-)
+PRODUCT = ("proxy", "replicator", "ring", "ringstead", "scheduler", "storage_node")
+PACKAGES = (*PRODUCT, "bench", "old_imports", "packaging")
 
 
 @pytest.fixture(scope="module")
@@ -49,7 +49,7 @@ def test_each_suite_has_test_files_or_commands(files: list[str]) -> None:
 
 def test_each_named_path_exists() -> None:
     """A file that moves does not silently leave its suite."""
-    paths = {path for suite in SUITES for path in (*suite.tests, *suite.covers)}
+    paths = {path for suite in SUITES for path in (*suite.tests, *suite.covers, *suite.exercises)}
     assert [path for path in paths if not any(ROOT.glob(path))] == []
 
 
@@ -65,6 +65,50 @@ def test_all_source_code_is_covered_at_the_usual_size(files: list[str]) -> None:
     covered = {path for suite in SUITES if suite.smallest_size is Size.USUAL for path in suite.covers}
     sources = [file for file in files if file.partition("/")[0] in PACKAGES and not file.endswith((".md", "py.typed"))]
     assert [file for file in sources if not any(contains(path, file) for path in covered)] == []
+
+
+def test_each_suite_covers_source_of_the_product(files: list[str]) -> None:
+    """No pass at full size outlives a change of every source file."""
+    before = dict.fromkeys(files, "old")
+    sources = [file for file in files if file.partition("/")[0] in PRODUCT and file.endswith(".py")]
+    after = before | dict.fromkeys(sources, "new")
+    old = digests(DEFINITIONS, before)
+    new = digests(DEFINITIONS, after)
+    assert [name for name in old if old[name].full == new[name].full] == []
+
+
+@pytest.mark.parametrize(
+    ("name", "folder"),
+    [
+        ("failover", "scheduler/libvirt/ring_disks"),
+        ("failover", "ringstead/node/controllers"),
+        ("three-nodes", "storage_node/wire"),
+        ("faults", "storage_node/device"),
+        ("ring-disks", "scheduler/libvirt/agent"),
+        ("node-changes", "ringstead/node"),
+        ("seeds", "replicator"),
+    ],
+)
+def test_a_full_pass_expires_with_the_code_behind_its_promise(name: str, folder: str) -> None:
+    """A change there demands no more of CI, which compares only the digests for the usual size."""
+    suite = DEFINITIONS.suites[name]
+    before = digests_of(DEFINITIONS, suite, {})
+    after = digests_of(DEFINITIONS, suite, {f"{folder}/__init__.py": "new"})
+    assert after.full != before.full
+    assert after.usual == before.usual
+
+
+def test_the_record_of_passes_changes_no_suite() -> None:
+    """Otherwise a run that records its pass would void those of the runs beside it."""
+    assert digests(DEFINITIONS, {str(RECORD_FILE): "new"}) == digests(DEFINITIONS, {})
+
+
+def test_a_misspelt_part_is_refused(tmp_path: Path) -> None:
+    """As a path it would match no file, and the pass would never expire."""
+    file = tmp_path / "suites.toml"
+    file.write_text((ROOT / SUITES_FILE).read_text().replace('"@cloud"', '"@clout"'))
+    with pytest.raises(SuitesError, match="define the part @clout"):
+        read_definitions(file)
 
 
 def test_suites_without_a_usual_size_hide_no_usual_test(files: list[str]) -> None:

@@ -19,6 +19,7 @@ CHECKOUT = Path(__file__).parents[2]
 SUITES = """
 release = "release"
 ci = { limit_seconds = 1200, install_seconds = 0, test_seconds = 100, other_seconds = 0 }
+parts = { product = ["product.txt"] }
 [suites.a]
 core = true
 tests = ["checks/a"]
@@ -27,12 +28,14 @@ full_seconds = 1
 [suites.b]
 tests = ["checks"]
 covers = ["b.txt"]
+exercises = ["@product"]
 setup = ["tool"]
 seconds = 500
 full_seconds = 1
 [suites.c]
 commands = ["sh c.sh"]
 covers = ["c.sh"]
+exercises = ["@product"]
 full_seconds = 1
 """
 MAKEFILE = f"""
@@ -72,6 +75,17 @@ def ran() -> list[str]:
     words = sorted(Path("ran").read_text().split())
     Path("ran").write_text("")
     return words
+
+
+def git(*words: str) -> str:
+    command = ["git", "-c", "user.name=A", "-c", "user.email=a@example.com", *words]
+    return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
+
+
+def age_of(name: str, output: str) -> list[str]:
+    """Return the commit, the commits since and the state from a suite's row of the passes at full size."""
+    rows = [line.split() for line in output.partition("passed at full size")[2].splitlines()]
+    return next(row[2:] for row in rows if row[:1] == [name])
 
 
 def recorded() -> list[str]:
@@ -207,11 +221,58 @@ def test_ci_runs_a_changed_suite_even_after_a_failed_check(run: Run) -> None:
 
 def test_the_plan_fails_until_a_changed_suite_without_room_has_passed(run: Run) -> None:
     """It names the command, and CI runs nothing until then."""
-    Path("c.sh").write_text("true")
+    edit_suites("seconds = 500", "seconds = 5000")
+    Path("b.txt").write_text("new")
     code, output = run("plan")
-    assert (code, 'make suite NAME="c"' in output) == (1, True)
+    assert (code, 'make suite NAME="b"' in output) == (1, True)
     assert (run("ci")[0], ran()) == (2, [])
-    assert (run("run c")[0], run("plan")[0]) == (0, 0)
+    assert (run("run b")[0], run("plan")[0]) == (0, 0)
+
+
+def test_the_full_size_repeats_the_suites_whose_exercised_code_has_changed(run: Run) -> None:
+    """Their passes still count for the usual size."""
+    run("all --size full")
+    ran()
+    assert (run("all --size full")[0], ran()) == (0, [])
+    Path("product.txt").write_text("new")
+    assert (run("all")[0], ran()) == (0, [])
+    assert (run("all --size full")[0], ran()) == (0, ["b-fast1", "b-slow1", "c", "tool"])
+
+
+def test_a_change_of_exercised_code_during_a_run_voids_only_the_full_size(run: Run) -> None:
+    """A pass at the usual size says nothing about that code."""
+    write_tests("b", "pathlib.Path('product.txt').write_text('size' + os.environ['RINGSTEAD_FULL_SIZE'])")
+    assert (run("run b --size full")[0], recorded()) == (0, [])
+    assert (run("run b")[0], recorded()) == (0, ["b.usual"])
+
+
+def test_ci_prints_the_age_of_a_full_pass_and_demands_no_new_one(run: Run) -> None:
+    """It gives the commit of the pass, the number of later commits, and whether the suite's files have changed."""
+    commit = git("rev-parse", "--short=12", "HEAD")
+    run("run c")
+    assert age_of("c", run("plan")[1]) == [commit, "0", "unchanged"]
+    Path("product.txt").write_text("new")
+    git("add", "product.txt")
+    git("commit", "--message=B")
+    for command in ("plan", "ci"):
+        code, output = run(command)
+        assert (code, age_of("c", output)) == (0, [commit, "1", "changed"])
+        assert "Without a pass at full size: a b\n" in output
+
+
+@pytest.mark.parametrize(("key", "shown"), [("", "unknown"), ('commit = "0123456789ab", ', "0123456789ab")])
+def test_a_pass_without_a_known_commit_has_no_age(run: Run, key: str, shown: str) -> None:
+    """An old line names no commit, and a rebase can leave one that no clone has."""
+    line = f'c.full = {{ date = 2027-01-01T00:00:00Z, {key}digest = "x", seconds = 1, passed = 1, skipped = 0 }}\n'
+    Path(".ci/passes.toml").write_text(line)
+    code, output = run("plan")
+    assert (code, age_of("c", output)) == (0, [shown, "unknown", "changed"])
+
+
+def test_a_run_keeps_the_pass_of_another_that_ended_meanwhile(run: Run) -> None:
+    """Several runs can share a checkout."""
+    Path("c.sh").write_text(f"{sys.executable} -m tests.suites --jobs=0 run a")
+    assert (run("run c")[0], recorded()) == (0, ["a.usual", "c.full"])
 
 
 def test_recorded_times_become_stated_times(run: Run) -> None:
