@@ -2,10 +2,8 @@
 
 import ast
 import importlib
-import io
 import subprocess
 import sys
-import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,33 +11,28 @@ import pytest
 
 from old_imports.respelled import RESPELLED
 from old_imports.table import MOVED, RENAMED
+from tests.support.releases import FIRST_RELEASE, SECOND_RELEASE, source_of
 
-ROOT = Path(__file__).parents[1]
 PACKAGES = ("proxy", "replicator", "ring", "ringstead", "scheduler", "storage_node")
-RELEASES = {"0.1.0": "e4adeb6", "0.2.0": "3757f56"}
 
 
-def definitions_in(commit: str) -> Iterator[tuple[str, str]]:
-    """Yield the module and name of each public function and class in a commit's source. Migrations are scripts."""
-    archive = subprocess.run(["git", "archive", commit, *PACKAGES], cwd=ROOT, stdout=subprocess.PIPE, check=True)
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        for file in files:
-            module = file.name.removesuffix(".py").replace("/", ".").removesuffix(".__init__")
-            if not file.name.endswith(".py") or "._" in module or ".migrations." in module:
-                continue
-            source = files.extractfile(file)
-            assert source
-            for node in ast.parse(source.read()).body:
-                is_definition = isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)
-                if is_definition and not node.name.startswith("_"):
-                    yield module, node.name
+def definitions_in(source: Path) -> Iterator[tuple[str, str]]:
+    """Yield the module and name of each public function and class in a release's source. Migrations are scripts."""
+    for file in sorted(file for package in PACKAGES for file in (source / package).rglob("*.py")):
+        module = ".".join(file.relative_to(source).with_suffix("").parts).removesuffix(".__init__")
+        if "._" in module or ".migrations." in module:
+            continue
+        for node in ast.parse(file.read_text()).body:
+            is_definition = isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)
+            if is_definition and not node.name.startswith("_"):
+                yield module, node.name
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", RELEASES)
-def test_each_definition_of_a_release_stays_importable(release: str) -> None:
+@pytest.mark.parametrize("release", [FIRST_RELEASE, SECOND_RELEASE])
+def test_each_definition_of_a_release_stays_importable(release: str, tmp_path: Path) -> None:
     """That includes what a decorator turns into another object, such as a click command, which `importable.json` lacks."""
-    defined = list(definitions_in(RELEASES[release]))
+    defined = list(definitions_in(source_of(release, tmp_path / "source")))
     assert defined
     assert [f"{module}.{name}" for module, name in defined if not hasattr(importlib.import_module(module), name)] == []
 
