@@ -29,6 +29,7 @@ import trio
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.node.hosts import HostReport
 from ringstead.node.location import SYSTEM_FILE, service_user
+from ringstead.node.ownership import give_tree
 from ringstead.node.settings import NodeSettings
 from ringstead.one_machine.hosts.requirements import find_program, packages_to_compile
 from ringstead.settings.cluster_key import load_wire_key
@@ -68,13 +69,11 @@ class HostCheck:
         return f"It runs servers with {_WORDS[self.hypervisor]} ({self.version}).\n{network}. Disks: {self.folder}"
 
     def make_folder(self) -> None:
-        """What an earlier system has left in it gets this system's user and group. Raises OSError."""
+        """Make the host's folder, and give what an earlier system has left there to this one's user. Raises OSError."""
         self.folder.mkdir(mode=0o700, exist_ok=True)
-        for _, folders, files, descriptor in os.fwalk(self.folder):
-            for name in (*folders, *files):
-                os.chown(name, self.user, self.group, dir_fd=descriptor, follow_symlinks=False)
-        os.chown(self.folder, self.user, self.group)
-        self.folder.chmod(FOLDER_MODE)
+        give_tree(self.folder, self.user, self.group)
+        if stat.S_IMODE(self.folder.stat().st_mode) != FOLDER_MODE:
+            self.folder.chmod(FOLDER_MODE)
 
 
 def check_host(settings: NodeSettings) -> HostCheck:

@@ -19,6 +19,7 @@ from typing import Final
 from ringstead.errors import ClusterDown, ServiceFailed
 from ringstead.node import network
 from ringstead.node.location import NODE_VARIABLE, SYSTEM_FILE, service_user
+from ringstead.node.ownership import give_tree
 from ringstead.node.state import AGENT, Node
 from ringstead.one_machine.up import SUPERVISOR
 from ringstead.processes.control import Answer, ask, control_path
@@ -37,10 +38,7 @@ def hand_over(node: Node, paths: Iterable[Path]) -> None:
     if user is None or os.geteuid() != 0 or node.settings.file != SYSTEM_FILE:
         return
     for path in paths:
-        os.chown(path, user.pw_uid, user.pw_gid)
-        for _, folders, files, descriptor in os.fwalk(path) if path.is_dir() else ():
-            for name in (*folders, *files):
-                os.chown(name, user.pw_uid, user.pw_gid, dir_fd=descriptor, follow_symlinks=False)
+        give_tree(path, user.pw_uid, user.pw_gid)
 
 
 def become_owner(node: Node) -> None:

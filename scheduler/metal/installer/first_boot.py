@@ -93,7 +93,10 @@ class Joiner:
         self._has_tried = True
         # `node join` hands these over after it has written node.toml.
         names = (NODE_FILE, STATE_FOLDERS[0], *self._settings.kept, *self._settings.formatted)
-        run("chown", "-R", "ringstead:", *(self._root / name.lstrip("/") for name in names), accept=(1,))
+        paths = [self._root / name.lstrip("/") for name in names]
+        # `chown -R` would renew every ctime, and copies of disks on the ring would then look restored.
+        is_wrong = ("(", "!", "-user", "ringstead", "-o", "!", "-group", "ringstead", ")")
+        run("find", *paths, *is_wrong, "-exec", "chown", "-h", "ringstead:", "{}", "+", accept=(1,))
         try:
             run("ringstead", "node", "start")
         except InstallError as error:
