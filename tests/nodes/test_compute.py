@@ -23,7 +23,7 @@ from tests.nodes.site import QUICK, tokens_in, until
 from tests.support import bmcs
 from tests.support.guest import IDLE_READY, demo_image, idle_disk
 from tests.support.hosts import BRIDGE, TestHost, TestHosts, needs_hosts
-from tests.support.releases import LAST_RELEASE, SECOND_RELEASE, source_of
+from tests.support.releases import SECOND_RELEASE, THIRD_RELEASE, source_of
 from tests.support.service_user import STRANGER, add_service_user
 from tests.support.sizes import full_size_only
 
@@ -225,7 +225,7 @@ def test_upgraded_hosts_keep_disks_on_the_ring() -> None:
     """They start the disk service by themselves, and can go back before `finish`. One then moves to a separate address."""
     with TestHosts(3, agents=False) as hosts:
         one, two, three = hosts.hosts
-        old = source_of(LAST_RELEASE, hosts.folder / "old")
+        old = source_of(THIRD_RELEASE, hosts.folder / "old")
         for uid, host in enumerate(hosts.hosts, 64901):
             add_service_user(host, uid)
         (disk := hosts.folder / "disk").mkdir()

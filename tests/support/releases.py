@@ -9,7 +9,8 @@ import pytest
 
 FIRST_RELEASE = "e4adeb6"
 SECOND_RELEASE = "3757f56"
-LAST_RELEASE = "99711067"
+THIRD_RELEASE = "99711067"
+LAST_RELEASE = "f8eec5d4"
 
 
 def source_of(commit: str, folder: Path) -> Path:
