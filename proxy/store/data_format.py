@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from proxy.store.replicas.cluster import Cluster
 from storage_node.fragments import PROTOCOL_OF_FRAGMENTS
-from storage_node.wire.codec import PROTOCOL_OF_BALLOTS
+from storage_node.wire.codec import PROTOCOL_OF_BALLOTS, PROTOCOL_OF_FORMAT_5
 
 
 def has_format_3(cluster: Cluster) -> bool:
@@ -19,6 +19,11 @@ def has_format_3(cluster: Cluster) -> bool:
 def has_format_4(cluster: Cluster) -> bool:
     """Like `has_format_3`, for data format 4, which release 0.3 does not know."""
     return _oldest_protocol(cluster) >= PROTOCOL_OF_BALLOTS
+
+
+def has_format_5(cluster: Cluster) -> bool:
+    """Like `has_format_3`, for data format 5, which release 0.4 does not know."""
+    return _oldest_protocol(cluster) >= PROTOCOL_OF_FORMAT_5
 
 
 def _oldest_protocol(cluster: Cluster) -> int:

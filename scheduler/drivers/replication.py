@@ -130,10 +130,13 @@ class RingVerbs(Protocol):
         """`configure` tells the hosts."""
         ...
 
-    async def configure(self, settings: RingSettings, closed: Collection[str] = ()) -> list[str]:
+    async def configure(
+        self, settings: RingSettings, closed: Collection[str] = (), *, checksums: bool = False
+    ) -> list[str]:
         """Bring all hosts that answer up to date, once three zones have one. Returns a sentence for each that failed.
 
-        The hosts in `closed` get no new copies. Call this only in data format 4: earlier releases must not see the ring.
+        The hosts in `closed` get no new copies. Call this only from data format 4 on: release 0.3 must not see the ring.
+        `checksums` turns them on for good, as soon as all hosts can keep them. Set it only from data format 5 on.
         """
         ...
 

@@ -266,6 +266,8 @@ class Report:
     """`RingConfig.digest` of the last `ConfigureRing`. Empty before that."""
     disk_bytes_max: int = VHD_BYTES_MAX
     """The largest disk that its agent takes. The default is that of earlier versions."""
+    knows_checksums: bool = False
+    """Whether its release knows `RingConfig.checksums`."""
 
 
 def local_sr(host: str) -> str:

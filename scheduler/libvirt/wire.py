@@ -31,6 +31,7 @@ from cattrs.preconf.msgpack import make_converter
 
 from scheduler.drivers import hypervisor
 from scheduler.drivers.hypervisor import HypervisorError, Progress, Refused, Unreachable
+from scheduler.libvirt.omitted_fields import omitting_defaults
 from storage_node.wire.sockets import unix_name
 
 A = TypeVar("A")
@@ -45,7 +46,7 @@ PIECE_BYTES: Final = 1 << 20
 BROKEN: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError)
 NO_ANSWER: Final = "NO_ANSWER"
 """The code of an Unreachable that means: the agent itself is silent."""
-CONVERTER: Final = make_converter()
+CONVERTER: Final = omitting_defaults(make_converter())
 _MAGIC: Final = b"RSC1"
 _NONCE_BYTES: Final = 32
 _HEAD: Final = struct.Struct(">BI")

@@ -150,6 +150,8 @@ class Tools:
     replica_buckets: OpenBucket | None = None
     has_format_4: Callable[[], bool] = field(default=lambda: True)
     """Whether no node can go back to release 0.3, which must not see the ring."""
+    has_format_5: Callable[[], bool] = field(default=lambda: True)
+    """Whether no node can go back to release 0.4. It is also false while no device answers."""
     jobs: PeriodicJobs = field(default_factory=PeriodicJobs)
     buckets: Callable[[Any, str, bool, Callable[[], Awaitable[None]]], Awaitable[Any]] | None = None
     """Carries out a request about a bucket, given its user, whether that is an administrator, and a check of the lease."""

@@ -101,12 +101,14 @@ if TYPE_CHECKING:
 else:
     _compiled = extensions.load("storage_node.wire._codec")
 
-VERSION: Final = 6
+VERSION: Final = 7
 """The newest version of the protocol that this release speaks; handshake.py agrees on one with each peer."""
 PROTOCOL_OF_BALLOTS: Final = 6
-"""The first version whose devices let a ballot overrule an object lock. Only devices of data format 4 speak it."""
+"""The first version whose devices let a ballot overrule an object lock. Devices speak it from data format 4 on."""
 PROTOCOL_OF_RECALLS: Final = 6
 """The first version in which clients confirm recalls of cached settings."""
+PROTOCOL_OF_FORMAT_5: Final = 7
+"""It has the messages of version 6. A device speaks it to say that it has data format 5."""
 UNASKED: Final = 0
 """In the place of a request id: a device's RecallSettings, or a client's ConfirmRecall."""
 

@@ -28,7 +28,7 @@ from tests.compat.changes import TAGS, check_changes
 from tests.compat.make_sample import CHANGED, Sample
 from tests.support.cluster import TestCluster
 from tests.support.command_line import call
-from tests.support.releases import LAST_RELEASE, SECOND_RELEASE, source_of
+from tests.support.releases import LAST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, source_of
 from tests.support.sizes import full_size_only
 
 
@@ -77,6 +77,7 @@ def test_rollback_is_refused_under_a_balanced_ring(tmp_path: Path) -> None:
     assert call(cli, rollback).code == 0
     install(data / "cluster.ring", ring.changed(epoch=ring.epoch + 1, balanced_groups=True))
     assert "version 2 of the ring file, which release 0.3 can't read" in call(cli, rollback).error
+    assert call(cli, [*rollback, "--to", "0.4"]).code == 0
 
 
 def test_a_device_of_format_2_keeps_it_without_its_list_of_openings(tmp_path: Path) -> None:
@@ -88,7 +89,8 @@ def test_a_device_of_format_2_keeps_it_without_its_list_of_openings(tmp_path: Pa
 
 
 @pytest.mark.parametrize(
-    ("number", "finished", "expected"), [(1, 0, 2), (2, 0, 2), (2, 1, 4), (2, 2, 4), (3, 0, 3), (3, 2, 3), (3, 3, 4)]
+    ("number", "finished", "expected"),
+    [(1, 0, 2), (2, 0, 2), (2, 1, 5), (2, 2, 5), (3, 0, 3), (3, 2, 3), (3, 3, 5), (4, 2, 4), (4, 3, 5)],
 )
 def test_an_emptied_disk_follows_the_other_devices(number: int, finished: int, expected: int, tmp_path: Path) -> None:
     """It serves the earlier release as long as most others do."""
@@ -101,15 +103,15 @@ def test_an_emptied_disk_follows_the_other_devices(number: int, finished: int, e
     assert format_of(emptied) == expected
 
 
-def test_a_new_cluster_has_format_4(tmp_path: Path) -> None:
+def test_a_new_cluster_has_format_5(tmp_path: Path) -> None:
     """Its first device has nobody to ask."""
     for name in ("first", "second"):
         with closing(open_device(StorageConfig(devices_dir=tmp_path), name)) as device:
-            assert device.format == 4
+            assert device.format == 5
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("release", "number"), [(SECOND_RELEASE, 2), (LAST_RELEASE, 3)])
+@pytest.mark.parametrize(("release", "number"), [(SECOND_RELEASE, 2), (THIRD_RELEASE, 3), (LAST_RELEASE, 4)])
 def test_a_release_opens_a_device_until_it_has_a_newer_format(release: str, number: int, tmp_path: Path) -> None:
     """Its check finds nothing wrong with a new device or an old one that this release has written to. Then it refuses."""
     old, config = source_of(release, tmp_path / "old"), StorageConfig(devices_dir=sample(number, tmp_path) / "devices")
@@ -126,15 +128,15 @@ def test_a_release_opens_a_device_until_it_has_a_newer_format(release: str, numb
 
     assert check().stdout == "[[], []]\n"
     enable_format(paths[0])
-    assert "is of format ringstead-device 4" in check().stderr
+    assert "is of format ringstead-device 5" in check().stderr
 
 
 def test_a_format_is_never_lowered(tmp_path: Path) -> None:
     """The `upgrade finish` of an earlier release asks for that release's format."""
     open_device(StorageConfig(devices_dir=tmp_path), "new").close()
-    for number in (2, 3):
+    for number in (2, 3, 4):
         enable_format(tmp_path / "new", number)
-        assert format_of(tmp_path / "new") == 4
+        assert format_of(tmp_path / "new") == 5
 
 
 def test_the_database_is_copied_before_its_schema_changes(tmp_path: Path) -> None:
@@ -166,7 +168,7 @@ def test_finish_enables_the_new_format_in_a_running_cluster(tmp_path: Path) -> N
             s3.put_bucket_versioning(Bucket="later", VersioningConfiguration={"Status": "Enabled"})
         create = ["storage-policy", "create", "pair", "--ec", "2+1", "--data", str(cluster.data)]
         assert "ringstead upgrade finish" in call(cli, create).error
-        assert call(cli, ["upgrade", "finish", "--data", str(cluster.data)]).out.count("has format 4") >= 3
+        assert call(cli, ["upgrade", "finish", "--data", str(cluster.data)]).out.count("has format 5") >= 3
         s3.put_bucket_versioning(Bucket="later", VersioningConfiguration={"Status": "Enabled"})
         assert call(cli, create).code == 0
     finally:
@@ -217,12 +219,12 @@ def test_the_last_release_has_the_cluster_back_until_finish(tmp_path: Path) -> N
 
         cluster.source = None
         cluster.start().ringstead("storage-policy", "create", "narrow", "--ec", "2+1")
-        Sample(cluster, 3).fill_changes()
+        Sample(cluster, 4).fill_changes()
         cluster.stop()
-        assert call(cli, rollback).out.count("is ready for release 0.3") == 3
+        assert call(cli, rollback).out.count("is ready for release 0.4") == 3
 
         cluster.source = old
-        check_changes(Sample(cluster.start(), 3).ask, CHANGED)
+        check_changes(Sample(cluster.start(), 4).ask, CHANGED)
         assert list((old / "proxy" / "__pycache__").glob("server.*")), "the proxy does not run the release"
         cluster.stop()
 
@@ -231,11 +233,11 @@ def test_the_last_release_has_the_cluster_back_until_finish(tmp_path: Path) -> N
         with subprocess.Popen(old_service, cwd=old, stdin=PIPE, stdout=PIPE) as service:
             assert service.stdout.readline() == b"3\n"
             assert "earlier release" in call(cli, finish).error
-            assert {format_of(path) for path in (data / "devices").iterdir()} == {3}
-        assert "all devices have format 4" in call(cli, finish).out
-        check_changes(Sample(cluster, 4).ask, CHANGED)
+            assert {format_of(path) for path in (data / "devices").iterdir()} == {4}
+        assert "all devices have format 5" in call(cli, finish).out
+        check_changes(Sample(cluster, 5).ask, CHANGED)
         refused = subprocess.run(old_service, cwd=old, input="", capture_output=True, text=True, check=False)
-        assert "the server speaks versions 6 to" in refused.stdout + refused.stderr
+        assert "the server speaks versions 7 to" in refused.stdout + refused.stderr
     finally:
         cluster.stop()
-    assert "has format 4, which release 0.3 can't read" in call(cli, rollback).error
+    assert "has format 5, which release 0.4 can't read" in call(cli, rollback).error

@@ -21,7 +21,7 @@ from storage_node.wire.operations import ListEntries, Space
 from tests.nodes.checker import BUCKET, Checker
 from tests.nodes.features import Features
 from tests.nodes.site import QUICK, Host, open_site
-from tests.support.releases import FIRST_RELEASE, LAST_RELEASE, SECOND_RELEASE, source_of
+from tests.support.releases import FIRST_RELEASE, LAST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, source_of
 from tests.support.sizes import full_size_only
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(3600)]
@@ -42,12 +42,18 @@ def holds_fragments(disk: Path) -> bool:
 
 def test_joined_nodes_are_upgraded_from_the_last_release(tmp_path: Path) -> None:
     """While nodes go forward and back, each reads what the others wrote and changed, and loses nothing."""
-    upgrade_joined_nodes(tmp_path, LAST_RELEASE, 3)
+    upgrade_joined_nodes(tmp_path, LAST_RELEASE, 4)
+
+
+@full_size_only
+def test_joined_nodes_are_upgraded_from_release_0_3(tmp_path: Path) -> None:
+    """They skip a release."""
+    upgrade_joined_nodes(tmp_path, THIRD_RELEASE, 3)
 
 
 @full_size_only
 def test_joined_nodes_are_upgraded_from_release_0_2(tmp_path: Path) -> None:
-    """They skip a release, and policies wait for `finish`."""
+    """They skip two releases, and policies wait for `finish`."""
     upgrade_joined_nodes(tmp_path, SECOND_RELEASE, 2)
 
 
@@ -103,7 +109,7 @@ def upgrade_joined_nodes(tmp_path: Path, release: str, old_format: int) -> None:
                     assert "ringstead upgrade finish" in host.run(*CREATE_POLICY, code=1)
                 host.run("upgrade", "finish")
                 checker.until_written(3)
-        assert formats(one) == [("upgraded", 4)] * 3
+        assert formats(one) == [("upgraded", 5)] * 3
         one.until_well()
         one.run(*CREATE_POLICY)
         features.write_coded(two)
@@ -203,5 +209,5 @@ def test_rolling_upgrade_and_downgrade_under_load(tmp_path: Path) -> None:
             enable_versioning()
             checker.until_written()
         running[first].close()
-        assert "has format 4" in first.run("upgrade", "rollback", *CONFIG, code=1)
+        assert "has format 5" in first.run("upgrade", "rollback", *CONFIG, code=1)
         checker.verify(endpoints[hosts[1]])

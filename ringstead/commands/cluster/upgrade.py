@@ -25,12 +25,15 @@ from storage_node.wire.handshake import VERSION_MAX, Agreed
 
 _RECONNECT_S: Final = 1.0
 """Clients are back at one device by then, before the next one closes its connections."""
-_FORMAT_OF_RELEASE: Final = {"0.1": 1, "0.2": 2, "0.3": 3}
+_FORMAT_OF_RELEASE: Final = {"0.1": 1, "0.2": 2, "0.3": 3, "0.4": 4}
 """The earlier releases, and the newest format that each reads."""
+_FORMAT_OF_BALANCED_RINGS: Final = 4
+"""It brought version 2 of the ring file."""
 _WAITING_FEATURES: Final = {
     1: "Versioning, locks, encryption and storage policies work",
     2: "Storage policies work",
     3: "Failed COMPLIANCE requests lose to later changes",
+    4: "Disks on the ring get checksums",
 }
 """What a cluster lacks while a device has this format."""
 
@@ -98,7 +101,8 @@ def rollback(data: Path, config: Path | None, release: str | None) -> None:
                 raise RingsteadError(
                     f"{path} has format {number}, which release {release} can't read; nothing was changed"
                 )
-        if (version := max(ring.file_version for ring in rings)) > 1:
+        version = max(ring.file_version for ring in rings)
+        if version > 1 and _FORMAT_OF_RELEASE[release] < _FORMAT_OF_BALANCED_RINGS:
             raise RingsteadError(
                 f"the cluster has version {version} of the ring file, which release {release} can't read; "
                 "nothing was changed"

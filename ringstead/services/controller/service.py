@@ -27,7 +27,7 @@ from old_imports import renamed_in
 from proxy.identity.identity import Identity
 from proxy.sites.registry import SEALING_PURPOSE
 from proxy.sites.service import Sites
-from proxy.store.data_format import has_format_4
+from proxy.store.data_format import has_format_4, has_format_5
 from proxy.store.encryption.sealing import Sealer
 from proxy.store.model import KeysUnavailable
 from proxy.store.replicas.cluster import Cluster
@@ -367,6 +367,7 @@ def _assemble(
         secrets=secrets,
         replica_buckets=partial(open_for_recovery, Sites(objects, Sealer(key, SEALING_PURPOSE))),
         has_format_4=partial(has_format_4, cluster),
+        has_format_5=partial(has_format_5, cluster),
         site=ClusterSite(config, objects, key),
     )
     settings = controller_settings(config)

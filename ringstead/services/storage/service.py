@@ -54,7 +54,6 @@ from storage_node.errors import DeviceError
 from storage_node.fragments import PROTOCOL_OF_FRAGMENTS
 from storage_node.polling import next_poll
 from storage_node.server.server import StorageServer
-from storage_node.wire.codec import PROTOCOL_OF_BALLOTS
 
 if TYPE_CHECKING:
     from ring.ring import Ring
@@ -111,7 +110,7 @@ async def run_storage(config: StorageConfig, stop: Stop, ready: Callable[[], Non
 def _protocol_min(device: Device) -> int | None:
     """The oldest protocol version whose clients can't harm what the device holds."""
     if device.format >= 4:
-        return PROTOCOL_OF_BALLOTS
+        return PROTOCOLS[device.format]
     return PROTOCOL_OF_FRAGMENTS if device.has_fragments else None
 
 

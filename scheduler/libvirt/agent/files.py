@@ -16,11 +16,12 @@ from cattrs.errors import BaseValidationError
 from cattrs.preconf.json import make_converter
 
 from scheduler.drivers.hypervisor import Refused
+from scheduler.libvirt.omitted_fields import omitting_defaults
 
 T = TypeVar("T")
 
 FORMAT: Final = 1
-_CONVERTER: Final = make_converter()
+_CONVERTER: Final = omitting_defaults(make_converter())
 
 
 class Unreadable(Refused):

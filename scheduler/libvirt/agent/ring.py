@@ -7,6 +7,7 @@ service again whenever they change, and after any sign that the service has rest
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -106,8 +107,11 @@ async def configure_ring(host: Host, call: ConfigureRing, channel: Channel) -> N
     if not await service_address(host):
         raise Refused(f"host {host.name} has no disk service")
     async with host.locks[_LOCK]:
-        await trio.to_thread.run_sync(write_record, _file(host), call.config)
-        ring = _open(host, call.config)
+        config = call.config
+        if (ring := ring_of(host)) is not None and ring.config.checksums:
+            config = replace(config, checksums=True)  # another controller may have just turned them on
+        await trio.to_thread.run_sync(write_record, _file(host), config)
+        ring = _open(host, config)
     with suppress(HypervisorError):
         await _tell(host, ring)
 

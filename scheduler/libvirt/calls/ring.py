@@ -8,11 +8,12 @@ disk has changed. After Unreachable it may still take effect. `seen` is the reco
 from __future__ import annotations
 
 import hashlib
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from scheduler.drivers.replication import RING_SR as RING_SR
 from scheduler.libvirt.model import Disk
+from scheduler.libvirt.omitted_fields import OMITTED_IF_DEFAULT
 from scheduler.libvirt.pausing import DiskAccess
 from scheduler.libvirt.wire import Call, pack
 
@@ -50,8 +51,11 @@ class RingConfig:
     """0: never."""
     watched: tuple[Store, ...] = ()
     """Hosts without a store that hold disks. The others follow them only to tell whether they live."""
-    checksums: bool = False
-    """Whether disks are to get checksums. Only in data format 5: earlier releases cannot keep them."""
+    checksums: bool = field(default=False, metadata=OMITTED_IF_DEFAULT)
+    """Whether disks are to get checksums. Only in data format 5: earlier releases cannot keep them. It is never turned off.
+
+    While it is off, it is neither sent nor stored. So release 0.4 computes the same `digest`.
+    """
 
     @property
     def digest(self) -> str:

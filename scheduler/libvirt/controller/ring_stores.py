@@ -82,6 +82,21 @@ def wanted_stores(
     return tuple(replace(store, accepts=accepts(store)) for _, store in sorted(known.items()) if is_needed(store))
 
 
+def earlier_hosts(view: View, listed: Iterable[Store]) -> dict[str, str]:
+    """Find the hosts of the ring that may run a release without checksums. Returns their names by uuid.
+
+    `upgrade finish` sees only hosts with devices, and services that are connected to those. A silent host counts only while
+    the configuration lists it, and is judged by its last report.
+    """
+    reports = {host: seen.report for host, seen in view.hosts.items()}
+    names = {store.host: store.host_name for store in listed}
+    for host, report in reports.items():
+        if report.ring_address and view.is_live(host):
+            names[host] = report.host.name
+    upgraded = {host for host, report in reports.items() if report.knows_checksums}
+    return {host: name for host, name in names.items() if host not in upgraded}
+
+
 def watched_hosts(view: View, stores: Iterable[Store], members: Collection[str]) -> tuple[Store, ...]:
     """See `RingConfig.watched`."""
     holders = {disk.holder for disk in view.copies if disk.sr == RING_SR} - {store.host for store in stores}

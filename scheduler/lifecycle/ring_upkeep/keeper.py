@@ -91,7 +91,8 @@ class _Keeper:
             return []
         settings = await self._verbs.settings()
         hosts = await tools.database.transact(lambda c: store.all_of(c, HostRecord, pool_id=link.record.id))
-        problems = await self._verbs.configure(settings, {h.id for h in hosts if h.maintenance or not h.enabled})
+        closed = {host.id for host in hosts if host.maintenance or not host.enabled}
+        problems = await self._verbs.configure(settings, closed, checksums=tools.has_format_5())
         await self._replace(link.inventory, hosts, settings.replace_after_s)
         return [*problems, *(reason for _, reason in self._refused.values())]
 

@@ -29,11 +29,11 @@ from storage_node.errors import DeviceDamaged, DeviceInUse, NotADevice
 from storage_node.wire.remembered import FIRST, REPLACEMENT
 
 MAGIC = "ringstead-device"
-VERSION = 4
+VERSION = 5
 """The version of device.json in a new device. From format 3 on, it is the number of the data format."""
 OLD_VERSION = 1
 """The version of device.json in formats 1 and 2."""
-_VERSIONS = (OLD_VERSION, 3, VERSION)
+_VERSIONS = (OLD_VERSION, 3, 4, VERSION)
 NAME_BYTES_MAX = 255
 FILLING_BYTES = 8
 """Random bytes that tell one filling of a device from the next."""

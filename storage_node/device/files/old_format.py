@@ -1,8 +1,8 @@
 """A device of an earlier release keeps its format until the operator says otherwise, so that release can have it back.
 
 Problem: release 0.1 would misread versions, locks and encrypted objects (format 2), release 0.2 fragments and their
-records (format 3), and release 0.3 entries that were decided by ballot (format 4). Once a client has stored one, there is
-no way back, and that must be the operator's decision.
+records (format 3), and release 0.3 entries that were decided by ballot (format 4). Release 0.4 can't keep the checksums of
+disks on the ring (format 5). Once one of these is stored, there is no way back, and that must be the operator's decision.
 
 Idea: a device offers only the protocol version of its format, and proxies refuse a feature while a device offers too little.
 
@@ -11,15 +11,17 @@ Idea: a device offers only the protocol version of its format, and proxies refus
     2       neither                     1 to 3
     3       version 3 in device.json    1 to 5; 4 to 5 while it holds fragments
     4       version 4 in device.json    6
+    5       version 5 in device.json    7
 
 Earlier releases can't open or read the directory of a device of format 3, but they can connect to it until it holds
 fragments. From then on they could end a ring move without moving those. They never get the empty data of a record that
 names a body, which they would take for the bytes from before a transition.
 
-A device of format 4 refuses every earlier release. Their proxies change objects without a ballot.
+A device of format 4 refuses release 0.3 and older, whose proxies change objects without a ballot. One of format 5 also
+refuses release 0.4, whose controller knows nothing of checksums.
 
 The index of format 1 is converted at once all the same. It is derived, so going back removes it and 0.1 builds its own from
-the log. Later formats only add to the log and the index, so going back to 0.2 or 0.3 changes no file.
+the log. Later formats only add to the log and the index, so going back to 0.2 or later changes no file.
 
 Rejected: keeping both index layouts (a second path through every listing); a flag in the store (a device could not tell by
 itself whether going back is safe); a marker file for format 3 (release 0.2 would not look at it).
@@ -48,12 +50,12 @@ from storage_node.device.files.identity import (
 )
 from storage_node.device.files.index import STATE_KEY
 from storage_node.device.files.progress import OPENINGS_NAME
-from storage_node.wire.codec import PROTOCOL_OF_BALLOTS
+from storage_node.wire.codec import PROTOCOL_OF_BALLOTS, PROTOCOL_OF_FORMAT_5
 
 FORMAT: Final = VERSION
 """The newest."""
 PROTOCOL_OF_FORMAT_1: Final = 2
-PROTOCOLS: Final = {1: PROTOCOL_OF_FORMAT_1, 2: 3, 3: 5, 4: PROTOCOL_OF_BALLOTS}
+PROTOCOLS: Final = {1: PROTOCOL_OF_FORMAT_1, 2: 3, 3: 5, 4: PROTOCOL_OF_BALLOTS, 5: PROTOCOL_OF_FORMAT_5}
 """Format -> the newest protocol version that its devices offer."""
 
 

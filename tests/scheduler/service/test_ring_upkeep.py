@@ -46,8 +46,9 @@ class RingPool(MemoryHypervisor):
     async def store_settings(self, settings):
         self.stored = settings
 
-    async def configure(self, settings, closed=()):
+    async def configure(self, settings, closed=(), *, checksums=False):
         self.closed = set(closed)
+        self.checksums = checksums
         return []
 
     def _change(self, disk_id, **changes):
@@ -100,6 +101,15 @@ async def hosts_of(cloud: SpanningCloud, volume: str) -> set[str]:
 def running_on(cloud: SpanningCloud) -> dict[str, str]:
     """By server."""
     return {vm.name: vm.host for vm in cloud.pool.vms.values()}
+
+
+async def test_checksums_are_asked_for_only_in_format_5(autojump_clock) -> None:
+    """The controller notices the new format without a restart."""
+    async with ring_cloud(3) as (cloud, driver):
+        for has_format_5 in (False, True):
+            vars(cloud.controller.tools)["has_format_5"] = lambda answer=has_format_5: answer
+            await trio.sleep(5)
+            assert driver.checksums is has_format_5
 
 
 async def test_the_ring_is_configured_only_in_format_4(autojump_clock) -> None:

@@ -123,6 +123,7 @@ async def describe(host: Host, call: Describe, channel: Channel) -> Report:
         await service_address(host),
         ring_config,
         disk_bytes_max=DISK_BYTES_MAX,
+        knows_checksums=True,
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from dataclasses import replace
 from typing import Final
 
 import trio
@@ -21,7 +22,7 @@ from scheduler.libvirt.calls.ring import (
     ScrubRingDisk,
 )
 from scheduler.libvirt.controller.hosts import Hosts
-from scheduler.libvirt.controller.ring_stores import can_begin, wanted_stores, watched_hosts
+from scheduler.libvirt.controller.ring_stores import can_begin, earlier_hosts, wanted_stores, watched_hosts
 from scheduler.libvirt.wire import Call, pack, unpack
 
 CALL_S_MAX: Final = 60.0
@@ -43,7 +44,9 @@ class Ring:
     async def store_settings(self, settings: RingSettings) -> None:
         await self._hosts.notes.write(_NOTE, pack(settings))
 
-    async def configure(self, settings: RingSettings, closed: Collection[str] = ()) -> list[str]:
+    async def configure(
+        self, settings: RingSettings, closed: Collection[str] = (), *, checksums: bool = False
+    ) -> list[str]:
         hosts, problems = self._hosts, list[str]()
         if not any(seen.report.ring_config for seen in hosts.view.hosts.values()) and not can_begin(hosts.view):
             return []
@@ -56,19 +59,31 @@ class Ring:
             return []  # another controller has just changed one, and it may list a store that no other does
         told = {store for config in self._configs.values() for store in config.stores}
         members = {member.name for member in hosts.members()}
+        has_checksums = any(config.checksums for config in self._configs.values())
+        if has_checksums:
+            closed = {*closed, *earlier_hosts(hosts.view, told)}
         stores = wanted_stores(hosts.view, told, members, closed)
         watched = watched_hosts(hosts.view, stores, members)
-        wanted = RingConfig(stores, settings.repair_bytes_per_s, settings.scrub_every_s, watched)
+        earlier = earlier_hosts(hosts.view, (*stores, *watched))
+        if has_checksums:
+            problems += [f"host {name} cannot keep the checksums of disks; upgrade it" for name in earlier.values()]
+        elif checksums:
+            problems += [f"disks get no checksums until host {name} is upgraded" for name in earlier.values()]
+            has_checksums = not earlier
+        wanted = RingConfig(stores, settings.repair_bytes_per_s, settings.scrub_every_s, watched, has_checksums)
 
-        async def tell(host: str) -> None:
+        async def tell(host: str, config: RingConfig) -> None:
             try:
-                await self._call(host, ConfigureRing(wanted))
+                await self._call(host, ConfigureRing(config))
             except HypervisorError as error:
                 problems.append(f"host {hosts.agent(host).name} lacks the ring's configuration: {error}")
 
         async with trio.open_nursery() as nursery:
-            for host in (host for host, digest in digests.items() if digest != wanted.digest):
-                nursery.start_soon(tell, host)
+            for host, digest in digests.items():
+                # An earlier release drops the switch, so its digest would never be the wanted one.
+                config = replace(wanted, checksums=False) if host in earlier else wanted
+                if digest != config.digest:
+                    nursery.start_soon(tell, host, config)
         return sorted(problems)
 
     def _digests(self) -> dict[str, str]:

@@ -266,6 +266,7 @@ class Host:
             vms,
             ring_address=self.name,
             ring_config=self.digest,
+            knows_checksums=True,
         )
 
     # ----------------------------------------------------------------------------------------------------------- calls
