@@ -114,7 +114,7 @@ class RingSettings:
     """What each host may copy or scrub in the background."""
     scrub_every_s: float = 30 * 86400.0
     replace_after_s: float = 600.0
-    """How long a copy may be away or failed before another store gets one."""
+    """How long a copy may be away, failed or slow before another store gets one."""
     failover_after_s: float = FAILOVER_AFTER_S_MIN
     """How long a host may be silent before its servers restart elsewhere."""
 

@@ -3,14 +3,15 @@
 Problem: a copy that stays away leaves its disk one failure from a stop. But hosts reboot, and each replacement copies a
 whole disk.
 
-Idea: a copy is replaced when it has been seen away or failed for long enough, or when its store is being emptied. The time
-is the sum of the short intervals between polls. So a clock that jumps changes nothing, and a restart only delays. A
+Idea: a copy is replaced when it has been seen away, failed or slow for long enough, or when its store is being emptied. The
+time is the sum of the short intervals between polls. So a clock that jumps changes nothing, and a restart only delays. A
 replacement that has begun is recorded with the disk, and the controller keeps nothing of it.
 
 Rejected: a task for each replacement. It could run late, or again from a restored database.
 
 Invariants:
 - A current copy begins to move only while all copies are current. Otherwise it could take the store that a lost one needs.
+- No replacement begins while a disk has fewer than two current copies.
 - Moves of current copies never delay the replacement of a lost one.
 - No copy waits for ever without an obstacle that says why.
 """
@@ -103,7 +104,7 @@ def leaving_stores(inventory: PoolInventory, emptied_hosts: Collection[str]) -> 
 
 
 def after_poll(before: Absences, groups: Iterable[Group], elapsed_s: float) -> Absences:
-    """How long each copy has been away or failed since it was last current. One that fails again and again adds up.
+    """How long each copy has been away, failed or slow since it was last current. One that fails again and again adds up.
 
     No time counts for a disk without a majority. So after a power cut, the last host to boot keeps its copies.
     """
@@ -111,11 +112,16 @@ def after_poll(before: Absences, groups: Iterable[Group], elapsed_s: float) -> A
     for group in groups:
         for copy in filter(None, (*group.replication.copies, group.replication.incoming)):
             key = group.id, copy.sr
-            if copy.state in _ABSENT and group.replication.has_majority:
+            if _is_out(group, copy) and group.replication.has_majority:
                 found[key] = before[key] + min(elapsed_s, INTERVAL_S_MAX) if key in before else 0.0
             elif copy.state is not CopyState.CURRENT and key in before:
                 found[key] = before[key]
     return found
+
+
+def _is_out(group: Group, copy: CopyFacts) -> bool:
+    """Whether the disk has to do without this copy. An incoming one that is only slow may still be filled."""
+    return copy.state in _ABSENT or (copy.is_slow and copy is not group.replication.incoming)
 
 
 def stalls_after_poll(before: Stalls, groups: Iterable[Group], elapsed_s: float) -> Stalls:
@@ -182,6 +188,8 @@ def plan_replacements(
         new = ""
         if old and any(copy.state in _ABSENT for copy in group.replication.copies if copy is not old):
             plan.obstacles[group.id] = "another of its copies is away or has failed"
+        elif old and any(copy.is_slow for copy in group.replication.copies if copy is not old):
+            plan.obstacles[group.id] = "another of its copies is too slow"
         elif old:
             new, no_store = _store_for(group, old, absences, taken, choose)
             if not new and (stuck := _stuck_repair(group, stalls, old)):
@@ -201,7 +209,7 @@ def plan_replacements(
 
 def _next_to_go(group: Group, absences: Absences, leaving: Collection[str], after_s: float) -> CopyFacts | None:
     def is_lost(copy: CopyFacts) -> bool:
-        return copy.state in _ABSENT and 0 < after_s <= absences.get((group.id, copy.sr), 0.0)
+        return _is_out(group, copy) and 0 < after_s <= absences.get((group.id, copy.sr), 0.0)
 
     going = (copy for copy in group.replication.copies if is_lost(copy) or copy.sr in leaving)
     return min(going, key=lambda copy: copy.state is CopyState.CURRENT, default=None)

@@ -15,11 +15,11 @@ from scheduler.lifecycle.ring_upkeep.replacements import (
     stalls_after_poll,
 )
 
-STATES = {"?": CopyState.AWAY, "!": CopyState.FAILED, "~": CopyState.BEHIND}
+STATES = {"?": CopyState.AWAY, "!": CopyState.FAILED, "~": CopyState.BEHIND, "*": CopyState.BEHIND}
 
 
 def copy(text):
-    return CopyFacts(text.rstrip("?!~"), STATES.get(text[-1], CopyState.CURRENT))
+    return CopyFacts(text.rstrip("?!~*"), STATES.get(text[-1], CopyState.CURRENT), is_slow=text.endswith("*"))
 
 
 def group(copies, incoming="", outgoing="", name="web"):
@@ -49,6 +49,16 @@ def test_a_copy_is_replaced_once_it_has_been_away_or_failed_long_enough():
     assert steps(group("1 2 3?"), absent_s=599) == steps(group("1 2 3~")) == steps(group("1 2 3?"), after_s=0) == []
     assert steps(group("1 2 3?"), stores=["3b"]) == [("3", "3b")], "its host was reinstalled"
     assert plan(group("1 2 3?"), stores=["2b"]).obstacles == {"web": "no store"}
+
+
+def test_a_copy_that_stays_slow_is_replaced_like_a_failed_one():
+    """Never with fewer than two current copies, and a slow incoming copy is not given up."""
+    assert steps(group("1 2 3*")) == [("3", "4")]
+    assert steps(group("1 2 3*"), absent_s=599) == steps(group("1 2 3*"), after_s=0) == []
+    assert steps(group("1 2? 3*")) == steps(group("1 2~ 3*")) == steps(group("1 2* 3*")) == []
+    assert steps(group("1 2 3*", incoming="4*", outgoing="3")) == []
+    waiting = plan(group("1 2 3*"), leaving=["1"], after_s=0)
+    assert (waiting.steps, waiting.obstacles) == ([], {"web": "another of its copies is too slow"})
 
 
 def test_only_time_that_was_watched_counts():
