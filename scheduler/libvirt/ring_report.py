@@ -4,7 +4,7 @@ Problem: every host lists the ring's disks, but one that is cut off from its pee
 knows how much room the ring has.
 
 Idea: the latest complete list says which disks exist. Each disk is taken from a host that reaches a majority of its copies.
-The size is that of the data that the stores could hold three times, in three zones.
+The size is that of the data that the stores could hold three times, in three zones, beside their reserves.
 
 Invariant: while no host that answers has a complete list, no disk that any host has reported disappears.
 """
@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from scheduler.drivers.hypervisor import SrFacts
-from scheduler.drivers.replication import CopyState
+from scheduler.drivers.replication import CopyState, reserve_bytes
 from scheduler.libvirt.model import Disk, SrReport
 from scheduler.placement.copies import MAJORITY
 from scheduler.placement.resources import ring_room
@@ -53,8 +53,9 @@ def merged(live: Sequence[SrReport], silent: Sequence[SrReport], stores: Iterabl
                 disks[disk.disk_id] = disk
     sizes, free = Counter[object](), Counter[object]()
     for zone, store in stores:
-        sizes[zone] += store.size_bytes
-        free[zone] += max(0, store.size_bytes - store.used_bytes)
+        usable_bytes = store.size_bytes - reserve_bytes(store.size_bytes)
+        sizes[zone] += usable_bytes
+        free[zone] += max(0, usable_bytes - store.used_bytes)
     size_bytes = ring_room(sizes.values())
     facts = replace(latest.facts, size_bytes=size_bytes, used_bytes=size_bytes - ring_room(free.values()))
     return replace(latest, facts=facts, disks=tuple(disks.values()))

@@ -214,7 +214,8 @@ class Sr:
 
     def room_bytes(self, claimed_bytes: int) -> int:
         """What is left for new disks: neither claimed, nor more than the free space allows."""
-        free_bytes = (self.size_bytes - self.used_bytes) * (self.over_subscription if self.thin else 1)
+        unused_bytes = self.size_bytes - self.reserved_bytes - self.used_bytes
+        free_bytes = unused_bytes * (self.over_subscription if self.thin else 1)
         return max(0, min(self.limit_bytes - claimed_bytes, int(free_bytes)))
 
     @property

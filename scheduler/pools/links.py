@@ -38,7 +38,7 @@ from scheduler.drivers.hypervisor import (
     VmFacts,
 )
 from scheduler.drivers.limits import VHD_BYTES_MAX
-from scheduler.drivers.replication import RING, RING_SR
+from scheduler.drivers.replication import RING, RING_SR, reserve_bytes
 from scheduler.drivers.stalls import Stall
 from scheduler.drivers.table import driver_of
 from scheduler.drivers.traits import Traits
@@ -46,6 +46,7 @@ from scheduler.errors import RequestError
 from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO, Host, Sr, Zone
 from scheduler.pools.placement_requests import SERVER_OVERHEAD_MIB, memory_claim_mib
 from scheduler.pools.safety.pool import PoolDisks
+from scheduler.pools.safety.replica_sets import replica_sets
 from scheduler.pools.safety.ring import JudgedRing
 from scheduler.pools.zones import ZonesById, zone_of_host, zones_of_pool
 from scheduler.records.types import HostRecord, PoolRecord, SrRecord
@@ -393,7 +394,10 @@ def srs_of(link: PoolLink, records: Mapping[str, SrRecord], thin_ratio: float = 
     """The pool's SRs for placement. Disks that are not ours are foreign; so are snapshots, which no claim covers. A snapshot
     counts with what it takes and not with its size: backups leave several on every disk. Cached images count like snapshots,
     config drives and CDs with their size. On the ring they count in each of their stores. What else is used of a
-    libvirt host's directory belongs to other files on its file system."""
+    libvirt host's directory belongs to other files on its file system.
+
+    The ring reports a snapshot's space with its disk, so there it counts with the most that it can keep. A store also
+    keeps its reserve."""
     if link.inventory is None:
         return []
     foreign: dict[str, int] = {}
@@ -410,6 +414,10 @@ def srs_of(link: PoolLink, records: Mapping[str, SrRecord], thin_ratio: float = 
             taken = min(disk.used_bytes, disk.size_bytes) if disk.frozen or image_id else disk.size_bytes
             for sr_id in disk.stores or (disk.sr,):
                 foreign[sr_id] = foreign.get(sr_id, 0) + taken
+    for each in replica_sets(link.inventory.disks):
+        if not each.disk.snapshot_of:
+            for sr_id in each.disk.stores:
+                foreign[sr_id] = foreign.get(sr_id, 0) + each.snapshot_bytes
     found = []
     has_ring = any(facts.uuid == RING_SR for facts in link.inventory.srs)
     for facts in link.inventory.srs:
@@ -430,6 +438,7 @@ def srs_of(link: PoolLink, records: Mapping[str, SrRecord], thin_ratio: float = 
                 name=facts.name,
                 used_bytes=min(facts.used_bytes, facts.size_bytes),
                 foreign_bytes=foreign.get(facts.uuid, 0),
+                reserved_bytes=reserve_bytes(facts.size_bytes) if has_ring and facts.is_store else 0,
                 thin=facts.type in THIN_SR_TYPES if facts.thin is None else facts.thin,
                 disk_bytes_max=VHD_BYTES_MAX if facts.type == "iscsi" else link.traits.disk_bytes_max,
                 over_subscription=thin_ratio,

@@ -89,13 +89,13 @@ def test_a_hosts_stores_are_its_tagged_directories_or_else_its_own():
 
 
 def test_the_ring_is_as_large_as_its_smallest_of_three_zones():
-    """And it is as full as the zone with the least room."""
+    """And it is as full as the zone with the least room. Each store keeps its reserve, here an eighth."""
     ring, reports = SrReport(SrFacts(RING_SR, RING, RING, True, 0, 0, 0, frozenset()), ()), []
-    for zone, size_bytes, used_bytes in ((1, 100, 10), (2, 200, 150), (3, 900, 0)):
+    for zone, size_bytes, used_bytes in ((1, 80, 10), (2, 200, 150), (3, 900, 0)):
         host = f"00000000-0000-0000-0000-00000000000{zone}"
         own = storage(local_sr(host))
         own = replace(own, facts=replace(own.facts, size_bytes=size_bytes, used_bytes=used_bytes))
         report = seen(host, srs=(own, ring)).report
         reports.append(Seen(replace(report, host=replace(report.host, zone=(1, zone)), ring_address="a:1")))
     [found] = (sr for sr in View("us", reports).inventory("hosts").srs if sr.uuid == RING_SR)
-    assert (found.size_bytes, found.used_bytes) == (100, 50)
+    assert (found.size_bytes, found.used_bytes) == (70, 45)

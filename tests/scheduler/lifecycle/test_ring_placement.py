@@ -75,8 +75,8 @@ async def test_disks_are_made_with_one_host_down_but_not_with_two(cloud: Spannin
 
 
 async def test_a_disk_that_one_zone_has_no_room_for_is_refused(cloud: SpanningCloud) -> None:
-    """Local disks and copies share a store's room."""
-    await cloud.do(volumes.CreateVolume("big", "demo", 39 * GIB, storage="local"))
+    """Local disks and copies share a store's room, which is 40 GiB less the reserve."""
+    await cloud.do(volumes.CreateVolume("big", "demo", 37 * GIB, storage="local"))
     with pytest.raises(ServiceError, match="needs 2048 MiB free in each of 3 zones, and has that in 2; ask for less"):
         await cloud.do(volumes.CreateVolume("data", "demo", 2 * GIB, storage="ring"))
     assert [each.record.name for each in await cloud.ask(volumes.ListVolumes())] == ["big"]
@@ -119,7 +119,7 @@ async def test_a_new_cloud_uses_the_ring_unless_it_has_shared_storage(cloud: Spa
         choice = read_default(connection)
     await cloud.ask(SetDefaultStorage(choice))
     await cloud.new_volume("first")
-    await cloud.do(volumes.CreateVolume("filler", "demo", 39 * GIB, storage="local", zone="z3"))
+    await cloud.do(volumes.CreateVolume("filler", "demo", 37 * GIB, storage="local", zone="z3"))
     with pytest.raises(ServiceError, match="the ring needs 1024 MiB free in each of 3 zones"):
         await cloud.create("web")
     cloud.pool.add_sr("nas", 40 * GIB, frozenset(cloud.pool.hosts), shared=True)
@@ -244,7 +244,7 @@ async def test_a_detached_volume_is_converted_both_ways(cloud: SpanningCloud) ->
         assert places(cloud) == {"data": where}
         assert tuple(claimed_gib(cloud)) == where
         assert [each.free_bytes for each in await cloud.ask(ListStorage()) if each.id == RING_SR] == [
-            40 * GIB - 4 * MIB
+            38 * GIB - 4 * MIB
         ]
 
 
