@@ -251,8 +251,41 @@ groups:
         expr: max(ringstead_ring_disks{state="damaged"}) > 0
         labels: {severity: critical}
         annotations:
-          summary: A scrub found damage on the ring that it could not repair
-          description: "`ringstead status` names the disks. Check their data in the guests, or restore backups."
+          summary: Some disks on the ring have sectors that no copy has intact
+          description: "`ringstead status` names each disk, the offsets, its newest backup, and the command to run."
+      - alert: RingsteadSnapshotsDamaged
+        expr: max(ringstead_ring_disk_lost_bytes{kind="snapshot"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Some snapshots on the ring have sectors that no copy has intact
+          description: "`ringstead status` names them. Delete them."
+      - alert: RingsteadDiskBadBlocks
+        expr: time() - max by (host, storage) (ringstead_ring_store_bad_block_timestamp_seconds > 0) < 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "Bad blocks were found in {{ $labels.storage }} on {{ $labels.host }}"
+          description: Check that drive, and replace it if more follow. This ends a day after the last one.
+      - alert: RingsteadDiskCopiesSlow
+        expr: max by (host, storage) (ringstead_ring_store_slow_copies) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.storage }} on {{ $labels.host }} is too slow, so guests go on without its copies"
+          description: Check its drive and its network. A copy that stays slow is replaced if another host can take it.
+      - alert: RingsteadDisksFull
+        expr: max(ringstead_ring_disks_full) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The ring is full, so writes to some disks wait
+          description: Reads and deletions work. `ringstead status` says what to delete.
+      - alert: RingsteadDisksCanFillUp
+        expr: max by (host, storage) (ringstead_ring_store_needed_bytes - ringstead_ring_store_room_bytes) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Disks on the ring can fill {{ $labels.storage }} on {{ $labels.host }}"
+          description: Each disk with snapshots can write its whole size again. `ringstead status` names the largest.
       - alert: RingsteadDisksDegraded
         expr: max(ringstead_ring_disks{state="degraded"}) > 0
         for: 15m

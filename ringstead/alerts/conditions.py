@@ -26,6 +26,8 @@ _EVENTS: Final = frozenset({"failover", CONTROLLER_FAILOVER, "backup-failed", "d
 """These have happened, so waiting tells nothing more."""
 _SLOW: Final = frozenset({"objects", "ring-disks", "pending", "move", "replication"})
 """At the level ATTENTION these usually pass: a repair runs, or an operator is adding nodes."""
+_LASTING: Final = ("ring-disks:bad-blocks/", "ring-disks:space")
+"""The keys of those that don't pass by themselves."""
 _MAINTENANCE: Final = frozenset({"host-maintenance", "node-maintenance"})
 _ABSENT: Final = frozenset({"device-down", "node-down", "host-down"})
 _OF_A_NODE: Final = _ABSENT | {"service", "controller-down"}
@@ -63,7 +65,7 @@ def _condition(finding: Finding, delay_s: float) -> Condition:
         hold_s = MAINTENANCE_S_MAX
     elif finding.level == Level.FAILING:
         hold_s = delay_s / 2
-    elif level == Level.ATTENTION and finding.kind in _SLOW:
+    elif level == Level.ATTENTION and finding.kind in _SLOW and not finding.key.startswith(_LASTING):
         hold_s = SLOW_FACTOR * delay_s
     text, node = finding.text, finding.subject.partition("/")[0]
     if finding.kind == "service" and node not in text:  # `status` does not name its own machine

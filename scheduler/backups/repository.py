@@ -159,6 +159,16 @@ class Repository:
             progress(number * BLOCKS_AT_ONCE / len(digests))
             await gather(self._read_block, batch)
 
+    async def read(self, manifest: Manifest, disk_index: int, offset: int, length: int) -> bytes:
+        """Read a range of a disk from any replica. Blocks that the manifest does not list are zeros. Raises Damaged."""
+        first, start = divmod(offset, BLOCK_BYTES)
+        last = (offset + length - 1) // BLOCK_BYTES
+        blocks = []
+        for index in range(first, last + 1):
+            digest = manifest.blocks[disk_index].get(index)
+            blocks.append(ZEROS if digest is None else await self._read_block(digest, certain=False))
+        return b"".join(blocks)[start : start + length]
+
     def image(self, manifest: Manifest, disk_index: int) -> VhdImage:
         """A disk as a pool imports it. Reading it raises Damaged. Any replica will do, since each block is checked."""
         digests = manifest.blocks[disk_index]

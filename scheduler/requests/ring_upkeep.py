@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request
 
 if TYPE_CHECKING:
+    from scheduler.lifecycle.ring_upkeep.lost_sectors import SectorRepair
     from scheduler.lifecycle.ring_upkeep.recovery import DiskRecovery
     from scheduler.requests.answers.storage import RingUpkeep
 
@@ -28,6 +29,17 @@ class ScrubRingDisks(InProject[tuple[str, ...]], action="storage.scrub"):
     """Begin a scrub of a volume, or of a server's disks on the ring. The answer has their names."""
 
     is_server: bool = False
+
+
+class RepairRingDisks(InProject["SectorRepair"], action="storage.repair"):
+    """Write lost sectors of a volume, or of one of a server's disks. Repeat it until the answer says that it is done.
+
+    They become zeros with `zero`. Otherwise they come from `backup`, or from the disk's newest backup.
+    """
+
+    is_server: bool = False
+    backup: str = ""
+    zero: bool = False
 
 
 class RecoverRingDisks(InProject["tuple[DiskRecovery, ...]"], action="storage.recover"):

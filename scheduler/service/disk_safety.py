@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from sqlalchemy import Connection, select
 
+from scheduler.lifecycle.ring_upkeep.lost_sectors import newest_backup
 from scheduler.pools.safety.disks import NOT_REPORTED, DiskSafety, Safety
+from scheduler.pools.safety.lost import LOSSES_MAX, LostData, Owner, lost_bytes, lost_data, lost_troubles
 from scheduler.pools.safety.ring import JudgedRing, Loss, RingHealth, Trouble, loss_of, ring_disks, ring_health
+from scheduler.pools.safety.stores import bad_block_troubles
 from scheduler.pools.safety.words import NAMES_MAX
-from scheduler.records.tables import SERVERS, VOLUMES
+from scheduler.records import store
+from scheduler.records.backups import BackupRecord
+from scheduler.records.tables import SERVERS, SNAPSHOTS, VOLUMES
 from scheduler.records.types import ServerRecord, VolumeRecord
 from scheduler.requests.storage import ShowRingHealth
 from scheduler.service.service import Context, handles
@@ -52,7 +57,22 @@ async def show_ring_health(request: ShowRingHealth, context: Context) -> RingHea
         for link in links
         for each in link.ring_problems[:NAMES_MAX]
     )
-    return replace(health, troubles=(*health.troubles, *failed))
+    now_s, losses = context.tools.now_s(), found.losses
+    owners = await context.read(lambda c: _owners(c, losses[:LOSSES_MAX], now_s)) if losses else {}
+    troubles = (*lost_troubles(losses, owners), *health.troubles, *bad_block_troubles(health.stores, now_s), *failed)
+    return replace(health, troubles=troubles, lost_bytes=lost_bytes(losses))
+
+
+def _owners(connection: Connection, losses: Sequence[LostData], now_s: float) -> dict[str, Owner]:
+    """Find each disk's server or volume and its newest backup, by disk id."""
+    found = {}
+    for loss in losses:
+        volume = store.find(connection, VolumeRecord, loss.owner_id)
+        if record := volume or store.find(connection, ServerRecord, loss.owner_id):
+            backups = store.all_of(connection, BackupRecord, project=record.project)
+            backup = newest_backup(backups, loss.disk.disk_id, now_s)
+            found[loss.disk.disk_id] = Owner(record.name, record.project, backup)
+    return found
 
 
 async def ring_without(context: Context, hosts: Collection[str]) -> Loss | None:
@@ -68,11 +88,12 @@ async def _ring(context: Context) -> JudgedRing | None:
             names, known = await context.tools.database.read_cached(_names), link.judged_ring
             if known is None or known.pool is not pool or known.names != names:
                 disks = ring_disks(pool, names)
-                known = link.judged_ring = JudgedRing(pool, names, disks, ring_health(pool, disks))
+                health = ring_health(pool, disks, names)
+                known = link.judged_ring = JudgedRing(pool, names, disks, health, lost_data(pool, names))
             return known
     return None
 
 
 def _names(connection: Connection) -> dict[str, str]:
-    queries = (select(table.c.id, table.c.name) for table in (SERVERS, VOLUMES))
+    queries = (select(table.c.id, table.c.name) for table in (SERVERS, VOLUMES, SNAPSHOTS))
     return {key: name for query in queries for key, name in connection.execute(query)}

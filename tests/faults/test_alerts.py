@@ -33,6 +33,7 @@ OF_SEVERAL_MACHINES = {"ClockWrong", "DeletionWaitsForClocks"}
 
 OF_POLICIES = {"ObjectsUnreadable", "NoFragmentToSpare", "PolicyDiverted"}
 OF_RING_DISKS = {"DisksStalled", "DisksDamaged", "DisksDegraded", "DiskCopiesFailed", "DisksUnknown"}
+OF_RING_STORES = {"SnapshotsDamaged", "DiskBadBlocks", "DiskCopiesSlow", "DisksFull", "DisksCanFillUp"}
 OF_OUTAGES = {"ServersDown", "ServersPaused", "RoutersDown", "LoadBalancersDown", "DatabasesDown"}
 OF_SERVERS = {
     *OF_OUTAGES,
@@ -105,6 +106,25 @@ def test_the_alerts_on_ring_disks_fire_for_each_state_and_when_the_controller_st
     check_alerts(tmp_path, OF_RING_DISKS, series | {"ringstead_ring_disks_known": "1x3"}, expected)
     safe = {'ringstead_ring_disks{state="safe"}': "5x20", "ringstead_ring_disks_known": "1x20"}
     check_alerts(tmp_path, OF_RING_DISKS, safe, [])
+
+
+def test_the_alerts_on_the_rings_stores_name_the_drive(tmp_path: Path) -> None:
+    """A store that has room, no slow copy and no recent bad block fires nothing."""
+    series = {'ringstead_ring_disk_lost_bytes{kind="snapshot"}': "512x20", "ringstead_ring_disks_full": "1x20"}
+    figures = {
+        "bad_block_timestamp_seconds": (1, 0),
+        "slow_copies": (1, 0),
+        "room_bytes": (1, 9),
+        "needed_bytes": (5, 5),
+    }
+    for name, (bad, good) in figures.items():
+        series[f'ringstead_ring_store_{name}{{host="n1", storage="bad"}}'] = f"{bad}x20"
+        series[f'ringstead_ring_store_{name}{{host="n2", storage="good"}}'] = f"{good}x20"
+    firing = 'ALERTS{{alertname="Ringstead{}", alertstate="firing", severity={}}}'.format
+    expected = [firing("SnapshotsDamaged", '"warning"'), firing("DisksFull", '"critical"')]
+    of_drive = ("DiskBadBlocks", "DiskCopiesSlow", "DisksCanFillUp")
+    expected += [firing(name, '"warning", host="n1", storage="bad"') for name in of_drive]
+    check_alerts(tmp_path, OF_RING_STORES, series, expected)
 
 
 @pytest.mark.parametrize("count", [0, 1])
@@ -253,9 +273,8 @@ def test_each_fault_raises_its_alert(small_disk: Path, tmp_path: Path) -> None: 
                     assert prometheus.query(expression), panel["title"]
             (small_disk / "filler").unlink()
             faults_of_processes(cluster, prometheus, ask)
-        assert prometheus.caused | OF_SEVERAL_MACHINES | OF_POOLS | OF_SERVERS | OF_RING_DISKS | OF_POLICIES == set(
-            re.findall(r"alert: Ringstead(\w+)", RULES.read_text())
-        )
+        on_series = OF_SEVERAL_MACHINES | OF_POOLS | OF_SERVERS | OF_RING_DISKS | OF_RING_STORES | OF_POLICIES
+        assert prometheus.caused | on_series == set(re.findall(r"alert: Ringstead(\w+)", RULES.read_text()))
     finally:
         cluster.kill_all()
 

@@ -39,7 +39,7 @@ CHANGING: Final = frozenset({
     "server resize", "server resume", "server revert", "server snapshot", "server start", "server stop",
     "server suspend", "server unrescue", "storage-policy default", "task drop", "task run", "upgrade finish",
     "upgrade rollback", "user reset-second-factor", "volume adopt", "volume extend", "volume move", "volume snapshot",
-    "volume ring recover", "volume ring scrub", "zone drain", "zone rehearse", "server clone",
+    "volume ring recover", "volume ring repair", "volume ring scrub", "zone drain", "zone rehearse", "server clone",
     "node maintenance off", "node maintenance on",
     "server hardware", "server insert", "stack apply", "stack cancel", "stack check", "stack resume", "stack suspend",
     "database image", "database purge", "database recover",

@@ -7,7 +7,8 @@ from typing import Any, Final
 
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.output import zone_text
-from scheduler.pools.safety.words import ANSWERS, storage_answer
+from scheduler.drivers.replication import LostRange
+from scheduler.pools.safety.words import ANSWERS, checksums_text, copy_problems, lost_text, storage_answer
 
 COLUMN: Final = "SURVIVES HOST"
 
@@ -37,12 +38,29 @@ def safety_pairs(thing: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     for disk in disks:
         name = f"{disk['name']}: " * (len(disks) > 1)
         yield "damage", disk["damage"] and name + disk["damage"]
+        if lost := disk.get("lost"):
+            yield "lost", name + lost_text([LostRange(each["offset"], each["length"]) for each in lost])
         for copy in disk["copies"]:
             where = ", ".join(filter(None, (copy["zone"] and zone_text(copy["zone"]), copy["storage"])))
-            problem = f": {copy['problem']}" if copy["problem"] else ""
+            problem = f": {problems}" if (problems := _problems(copy)) else ""
             yield "copy", f"{name}{_state(copy)} on {_place(copy)}{f' ({where})' * bool(where)}{problem}"
         if disk["copies"]:
             yield "last scrub", name + (when_text(disk["scrubbed_s"]) if disk["scrubbed_s"] else "never")
+        if disk["copies"] and "has_checksums" in disk:
+            text = checksums_text(
+                has_checksums=disk["has_checksums"], unverified_block_count=disk["unverified_block_count"]
+            )
+            yield "checksums", name + text
+
+
+def _problems(copy: Mapping[str, Any]) -> str:
+    return copy_problems(
+        copy["problem"],
+        is_full=copy.get("is_full", False),
+        is_slow=copy.get("is_slow", False),
+        bad_block_count=copy.get("bad_block_count", 0),
+        bad_block_s=copy.get("bad_block_s", 0.0),
+    )
 
 
 def _place(copy: Mapping[str, Any]) -> str:

@@ -285,6 +285,8 @@ def _print(found: ClusterStatus) -> None:
         say(f"servers    {found.cloud.text}")
     if found.ring_disks:
         say(f"ring disks {found.ring_disks.text}", "yellow" * bool(found.ring_disks.troubles))
+        if found.ring_disks.checksums_text:
+            say(f"           {found.ring_disks.checksums_text}")
     for pool, reason in found.controller.get("mark_refusals", {}).items():
         say(_marks_line(pool, reason), "yellow")
     if found.controller.get("suggests_ring"):

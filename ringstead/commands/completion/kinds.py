@@ -50,6 +50,7 @@ BY_COMMAND: Final[dict[str, dict[str, str]]] = {
     "user": {"--access-key": ""},
     "user key": {"name": "user"},
     "volume": {"--user": "", "--source": "volume", "snapshot": "volume snapshot"},
+    "volume ring": {"name": "volume", "--from-backup": "backup"},
     "xensim": {"--user": ""},
 }
 """Exceptions, for a command or a whole group. An empty kind offers nothing."""

@@ -102,7 +102,9 @@ def _safety(disk: DiskSafety | None) -> Answer | None:
     if disk is None:
         return None
     copies = [{name: getattr(copy, name) for name in copy.__slots__} for copy in disk.copies]
-    return {name: getattr(disk, name) for name in disk.__slots__} | {"state": disk.state.value, "copies": copies}
+    lost = [{"offset": each.offset, "length": each.length} for each in disk.lost]
+    fields = {name: getattr(disk, name) for name in disk.__slots__}
+    return fields | {"state": disk.state.value, "copies": copies, "lost": lost}
 
 
 def server(details: ServerDetails) -> Answer:

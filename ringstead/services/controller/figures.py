@@ -176,7 +176,49 @@ def ring_families(ring: RingHealth, controller: str) -> list[Family]:
     if ring.known:
         repairs.add(ring.repairs, controller=controller)
         progress.add(ring.progress, controller=controller)
-    return [known, disks, failed, repairs, progress]
+    return [
+        known,
+        disks,
+        failed,
+        repairs,
+        progress,
+        *_ring_data_families(ring, controller),
+        *_store_families(ring, controller),
+    ]
+
+
+def _ring_data_families(ring: RingHealth, controller: str) -> list[Family]:
+    """The metrics of what the ring's disks have lost, cannot write or cannot verify."""
+    lost = Family(
+        "ringstead_ring_disk_lost_bytes", "Listed ranges that no copy has intact, of disks or snapshots.", GAUGE
+    )
+    full = Family("ringstead_ring_disks_full", "Disks on the ring whose writes wait for room.", GAUGE)
+    unchecked = Family("ringstead_ring_disks_without_checksums", "Disks on the ring that lack checksums.", GAUGE)
+    unverified = Family("ringstead_ring_disk_unverified_blocks", "Blocks that no second copy has confirmed.", GAUGE)
+    for kind, size_bytes in ring.lost_bytes.items():
+        lost.add(size_bytes, kind=kind, controller=controller)
+    if ring.known:
+        full.add(ring.full, controller=controller)
+        unchecked.add(ring.without_checksums, controller=controller)
+        unverified.add(ring.unverified_block_count, controller=controller)
+    return [lost, full, unchecked, unverified]
+
+
+def _store_families(ring: RingHealth, controller: str) -> list[Family]:
+    """The metrics of each directory that holds copies."""
+    bad = Family("ringstead_ring_store_bad_blocks", "Bad blocks found in the copies that a directory has.", GAUGE)
+    last = Family("ringstead_ring_store_bad_block_timestamp_seconds", "When the last was found; 0 if none.", GAUGE)
+    slow = Family("ringstead_ring_store_slow_copies", "Copies that are left out because they are slow.", GAUGE)
+    room = Family("ringstead_ring_store_room_bytes", "What guests may still write to a directory.", GAUGE)
+    needed = Family("ringstead_ring_store_needed_bytes", "The room below which a directory can fill up.", GAUGE)
+    for store in ring.stores:
+        labels = {"host": store.host, "storage": store.storage, "controller": controller}
+        bad.add(store.bad_block_count, **labels)
+        last.add(store.bad_block_s, **labels)
+        slow.add(store.slow_copy_count, **labels)
+        room.add(store.room_bytes, **labels)
+        needed.add(store.needed_bytes, **labels)
+    return [bad, last, slow, room, needed]
 
 
 def storage_families(storage: Sequence[StorageUsage], hosts: Sequence[HostStats], controller: str) -> list[Family]:

@@ -38,6 +38,7 @@ from scheduler.errors import RequestError
 from scheduler.installer_protocol import Download
 from scheduler.pools.safety.disks import Safety
 from scheduler.pools.safety.ring import RingHealth
+from scheduler.pools.safety.stores import FULL
 from scheduler.records.types import ImageRecord
 from scheduler.tasks.machine_site import BootService, SiteNode, SiteUnavailable
 
@@ -211,7 +212,8 @@ def ring_doubt(health: RingHealth | None, down_hosts: Sequence[str]) -> str:
     """Empty if each disk on the ring has a current majority. A ring whose hosts are all down looks like none."""
     if health is None:
         return f"host {down_hosts[0]} is down too" if down_hosts else ""
-    texts = (each.text for each in health.troubles if each.state in (Safety.STALLED, Safety.UNKNOWN))
+    doubts = (each for each in health.troubles if each.state in (Safety.STALLED, Safety.UNKNOWN))
+    texts = (each.text for each in doubts if each.subject != FULL)  # a full ring has its majorities
     return next(texts, "" if health.known else "the state of the ring disks is unknown")
 
 

@@ -9,17 +9,17 @@ and counts a copy as current only while the copy's own host answers too.
 Rejected: calling a copy away because its host is silent. The host's disk service is another process and may still work,
 so guests would be said to wait while they run.
 
-Invariant: only a disk whose copies are all confirmed as current is `safe`.
+Invariant: only a disk that has lost nothing, and whose copies are all confirmed as current, is `safe`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
 
-from scheduler.drivers.replication import COPIES, CopyState
+from scheduler.drivers.replication import COPIES, CopyState, LostRange
 
 CURRENT: Final = CopyState.CURRENT.value
 BEHIND: Final = CopyState.BEHIND.value
@@ -42,6 +42,17 @@ class Safety(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
+class Trouble:
+    """What an operator should act on. `state` is SAFE if no disk lacks a copy because of it."""
+
+    state: Safety
+    text: str
+    remedy: str
+    subject: str = ""
+    """Tells it from other troubles in the same state."""
+
+
+@dataclass(frozen=True, slots=True)
 class Copy:
     """One copy of a disk on the ring. `state` is a value of `CopyState`, or UNKNOWN."""
 
@@ -53,6 +64,11 @@ class Copy:
     problem: str = ""
     incoming: bool = False
     """It is being filled to replace another one, and does not count yet."""
+    is_full: bool = False
+    is_slow: bool = False
+    bad_block_count: int = 0
+    bad_block_s: float = 0.0
+    """See `CopyFacts` for these four."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,13 +84,23 @@ class DiskSafety:
     """Set where it is one of a server's disks."""
     scrubbed_s: float = 0.0
     """When its last scrub ended; 0 before the first one, and off the ring."""
+    lost: tuple[LostRange, ...] = ()
+    has_checksums: bool = False
+    unverified_block_count: int = 0
+    """See `Replication` for these three."""
+
+    @property
+    def waits_for_room(self) -> bool:
+        """Whether it can be read, but too few of its current copies can take new data."""
+        current = [copy for copy in members(self.copies) if copy.state == CURRENT]
+        return sum(not copy.is_full for copy in current) < majority(self.copies) <= len(current)
 
     def without_hosts(self) -> DiskSafety:
         """The answer for members of a project."""
         if not self.copies:
             return self
         copies = tuple([Copy(c.state, zone=c.zone, progress=c.progress, incoming=c.incoming) for c in self.copies])
-        return DiskSafety(self.state, self.survives_host, self.text, copies, name=self.name, scrubbed_s=self.scrubbed_s)
+        return replace(self, copies=copies, damage="")
 
 
 NOT_REPORTED: Final = DiskSafety(Safety.UNKNOWN, None, "no host reports it")
@@ -82,10 +108,27 @@ _LOCAL: Final = DiskSafety(Safety.LOCAL, False, "it is on one host's own storage
 _SHARED: Final = DiskSafety(Safety.SHARED, True, "it is on shared storage")
 
 
-def judge(copies: Sequence[Copy] | None, *, shared: bool = True, host: str = "", damage: str = "") -> DiskSafety:
+def judge(
+    copies: Sequence[Copy] | None,
+    *,
+    shared: bool = True,
+    host: str = "",
+    damage: str = "",
+    lost: tuple[LostRange, ...] = (),
+) -> DiskSafety:
     """`copies` is None outside the ring. `host` has the disk's server; without one, the disk must survive any host."""
     if copies is None:
         return _SHARED if shared else _LOCAL
+    found = replace(_judge_copies(copies, host, damage), lost=lost)
+    if lost and found.state not in (Safety.STALLED, Safety.UNKNOWN):
+        text = "no copy has some of its sectors intact, so reads of them fail"
+        found = replace(found, state=Safety.DAMAGED, survives_host=False, text=text)
+    if found.waits_for_room:
+        found = replace(found, text=f"{found.text}, but the ring is full, so writes wait")
+    return found
+
+
+def _judge_copies(copies: Sequence[Copy], host: str, damage: str) -> DiskSafety:
     states, needed = [copy.state for copy in members(copies)], majority(copies)
     current, wanted = states.count(CURRENT), max(COPIES, len(states))
     count = f"{current} of {wanted} copies are current"

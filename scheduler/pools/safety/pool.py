@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property
 
@@ -10,6 +10,7 @@ from scheduler.drivers.hypervisor import SYSTEM_SR_TYPES, AttachedDisk, DiskFact
 from scheduler.drivers.replication import RING, CopyFacts
 from scheduler.placement.resources import zone_name
 from scheduler.pools.safety.disks import AWAY, CURRENT, NOT_REPORTED, UNKNOWN, Copy, DiskSafety, judge
+from scheduler.pools.safety.replica_sets import ReplicaSet, replica_sets
 
 
 class PoolDisks:
@@ -57,6 +58,26 @@ class PoolDisks:
         local = {disk.uuid for disk in self.inventory.disks if disk.sr in srs and not disk.replication}
         return frozenset(key for key, vm in self._vms.items() for each in vm.disks if each.disk in local)
 
+    @cached_property
+    def replica_sets(self) -> list[ReplicaSet]:
+        """The finished disks on the ring, each with its snapshots."""
+        return replica_sets(disk for disk in self._disks.values() if not disk.unfinished)
+
+    def title(self, disk: DiskFacts, names: Mapping[str, str]) -> str:
+        """Name the server or the volume that has a disk or a snapshot. `names` is by id."""
+        name = names.get(disk.server_id or disk.snapshot_of or disk.disk_id, disk.name)
+        return f"server {name}" if disk.server_id else f"volume {name}"
+
+    def snapshot_name(self, snapshot: DiskFacts, names: Mapping[str, str]) -> str:
+        """Name a snapshot as its user does. A server's snapshot has one name for all its disks."""
+        if vm := self._snapshot_vms.get(snapshot.uuid):
+            return names.get(vm.snapshot_id, vm.name)
+        return names.get(snapshot.disk_id, snapshot.name)
+
+    @cached_property
+    def _snapshot_vms(self) -> dict[str, VmFacts]:
+        return {each.disk: vm for vm in self.inventory.vms if vm.snapshot_id for each in vm.disks}
+
     def on_ring(self) -> Iterator[tuple[DiskFacts, VmFacts | None]]:
         """One finished disk for each set of copies, with the VM that has it. A snapshot only where it outlived its disk."""
         groups: set[str] = set()
@@ -81,14 +102,17 @@ class PoolDisks:
         vm = self._users.get(disk.disk_id)
         host = self.hosts.get(vm.host or vm.home) if vm else None
         name, incoming = host.name if host else "", replication.incoming
-        states = [(copy.sr, copy.state.value, copy.progress, copy.problem) for copy in replication.copies]
-        key = (name, replication.damage, incoming, *states)
+        key = (name, replication.damage, replication.lost, incoming, *map(_judged_part, replication.copies))
         if key not in self._alike:
             copies = sorted(map(self._copy, replication.copies), key=lambda copy: copy.zone)
             copies += [replace(self._copy(incoming), incoming=True)] if incoming else []
-            self._alike[key] = judge(copies, host=name, damage=replication.damage)
-        alike = self._alike[key]
-        return replace(alike, scrubbed_s=replication.scrubbed_s) if replication.scrubbed_s else alike
+            self._alike[key] = judge(copies, host=name, damage=replication.damage, lost=replication.lost)
+        return replace(
+            self._alike[key],
+            scrubbed_s=replication.scrubbed_s,
+            has_checksums=replication.has_checksums,
+            unverified_block_count=replication.unverified_block_count,
+        )
 
     def _copy(self, facts: CopyFacts) -> Copy:
         sr = self._srs.get(facts.sr)
@@ -107,4 +131,14 @@ class PoolDisks:
             storage=sr.name if sr else "",
             progress=None if self.is_stale else facts.progress,
             problem=facts.problem,
+            is_full=facts.is_full,
+            is_slow=facts.is_slow,
+            bad_block_count=facts.bad_block_count,
+            bad_block_s=facts.bad_block_s,
         )
+
+
+def _judged_part(copy: CopyFacts) -> tuple[object, ...]:
+    """All that a verdict shows of a copy. It leaves out the used bytes, which differ from disk to disk."""
+    flags = copy.is_full, copy.is_slow
+    return copy.sr, copy.state.value, copy.progress, copy.problem, flags, copy.bad_block_count, copy.bad_block_s

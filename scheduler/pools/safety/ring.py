@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from types import MappingProxyType
 from typing import Final
 
 from scheduler.drivers.hypervisor import PowerState
@@ -25,8 +26,11 @@ from scheduler.pools.safety.disks import (
     majority,
     members,
 )
+from scheduler.pools.safety.disks import Trouble as Trouble
+from scheduler.pools.safety.lost import LostData
 from scheduler.pools.safety.pool import PoolDisks
-from scheduler.pools.safety.words import listed
+from scheduler.pools.safety.stores import StoreHealth, slow_troubles, space_troubles, store_health
+from scheduler.pools.safety.words import counted, listed, unverified_text
 
 RECOVER: Final = "ringstead volume ring recover"
 RING_STATES: Final = (Safety.SAFE, Safety.DEGRADED, Safety.STALLED, Safety.DAMAGED, Safety.UNKNOWN)
@@ -40,17 +44,6 @@ class RingDisk:
     safety: DiskSafety
     guest: str = ""
     guest_host: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class Trouble:
-    """What an operator should act on. `state` is SAFE if no disk lacks a copy because of it."""
-
-    state: Safety
-    text: str
-    remedy: str
-    subject: str = ""
-    """Tells it from other troubles in the same state."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +69,14 @@ class RingHealth:
     """Their average, 0..1."""
     stops: Mapping[str, Loss] = field(default_factory=dict)
     """By a machine's address: what follows if its disk service stops. The empty one stands for unknown machines."""
+    stores: tuple[StoreHealth, ...] = ()
+    full: int = 0
+    """The number of disks whose writes wait for room."""
+    lost_bytes: Mapping[str, int] = field(default_factory=dict)
+    """The listed ranges that no copy has intact, of each `disk` and `snapshot`."""
+    without_checksums: int = 0
+    """The number of disks that don't have all their checksums yet."""
+    unverified_block_count: int = 0
 
     @property
     def text(self) -> str:
@@ -83,7 +84,18 @@ class RingHealth:
         counts = ", ".join(f"{count:,} {state}" for state, count in self.disks.items() if count)
         copies = "1 copy" if self.repairs == 1 else f"{self.repairs:,} copies"
         repair = f"; repairing {copies}, {percent(self.progress)} done" if self.repairs else ""
-        return (counts or ("none" if self.known else "unknown")) + repair
+        full = f"; {self.full:,} cannot be written" if self.full else ""
+        return (counts or ("none" if self.known else "unknown")) + full + repair
+
+    @property
+    def checksums_text(self) -> str:
+        """Such as `2 disks have no checksums yet`. Empty if every block is verified."""
+        parts = []
+        if self.without_checksums:
+            parts.append(f"{counted(self.without_checksums, 'disk has', 'disks have')} no checksums yet")
+        if self.unverified_block_count:
+            parts.append(unverified_text(self.unverified_block_count))
+        return "; ".join(parts)
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +106,7 @@ class JudgedRing:
     names: Mapping[str, str]
     disks: Sequence[RingDisk]
     health: RingHealth
+    losses: Sequence[LostData] = ()
 
 
 def ring_disks(pool: PoolDisks, names: Mapping[str, str]) -> list[RingDisk]:
@@ -109,8 +122,10 @@ def ring_disks(pool: PoolDisks, names: Mapping[str, str]) -> list[RingDisk]:
     return found
 
 
-def ring_health(pool: PoolDisks, disks: Sequence[RingDisk]) -> RingHealth:
-    """The health of a pool that has the ring."""
+def ring_health(
+    pool: PoolDisks, disks: Sequence[RingDisk], names: Mapping[str, str] = MappingProxyType({})
+) -> RingHealth:
+    """Judge a pool that has the ring. The caller adds lost sectors and bad blocks, which need the records and the time."""
     assert pool.ring is not None
     counts = Counter(disk.safety.state for disk in disks)
     by_state = {state.value: counts[state] for state in RING_STATES}
@@ -127,14 +142,20 @@ def ring_health(pool: PoolDisks, disks: Sequence[RingDisk]) -> RingHealth:
         Trouble(Safety.SAFE, f"the ring cannot be used by {each}", remedy, each.partition(":")[0])
         for each in pool.ring.problems
     ]
+    stores = store_health(pool)
+    of_stores = (*space_troubles(pool, stores, names), *_failures(disks), *slow_troubles(stores.values()))
     return RingHealth(
         True,
         by_state,
-        (*_troubles(disks), *_failures(disks), *unusable),
+        (*_troubles(disks), *of_stores, *unusable),
         {host.name: 0 for host in pool.hosts.values()} | Counter(copy.host for copy in copies if copy.state == FAILED),
         len(repairs),
         sum(repairs) / len(repairs) if repairs else 1.0,
         _stops(pool, disks),
+        stores=tuple(stores.values()),
+        full=sum(disk.safety.waits_for_room for disk in disks),
+        without_checksums=sum(not disk.safety.has_checksums for disk in disks),
+        unverified_block_count=sum(disk.safety.unverified_block_count for disk in disks),
     )
 
 
@@ -231,7 +252,10 @@ def _remedy(disks: Sequence[RingDisk]) -> str:
         steps.append(f"bring back {listed(_hosts(copies, *absent)) or 'the hosts that are down'}")
     if failed := _hosts(copies, FAILED):
         steps.append(f"repair the storage of {listed(failed)}")
-    if behind := [copy.progress or 0.0 for disk in disks for copy in disk.safety.copies if copy.state == BEHIND]:
+    if slow := _hosts((copy for copy in copies if copy.is_slow), BEHIND):
+        steps.append(f"find out why {listed(slow)} {'is' if len(slow) == 1 else 'are'} slow")
+    repaired = (copy for disk in disks for copy in disk.safety.copies if copy.state == BEHIND and not copy.is_slow)
+    if behind := [copy.progress or 0.0 for copy in repaired]:
         steps.append(f"wait for the repair ({percent(sum(behind) / len(behind))} done)")
     return ", or ".join(steps) or "add a host in a further zone"
 

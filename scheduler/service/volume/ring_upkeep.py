@@ -1,28 +1,47 @@
-"""The operator's side of disks on the ring: its settings, its replacements, scrubs and recovery."""
+"""The operator's side of disks on the ring: its settings, its replacements, scrubs, lost sectors and recovery."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 from functools import partial
+from itertools import islice
 from typing import Final
 
+import trio
+
 from scheduler import references
-from scheduler.drivers.hypervisor import PoolInventory, WrongState
+from scheduler.drivers.capabilities import is_temporary
+from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, WrongState
 from scheduler.drivers.replication import FAILOVER_AFTER_S_MIN, RING_SR, RingVerbs, ring_verbs
 from scheduler.errors import RequestError
+from scheduler.lifecycle.backups.operations import backup_store, complete_backup
+from scheduler.lifecycle.ring_upkeep import lost_sectors
 from scheduler.lifecycle.ring_upkeep.keeper import choose_store
+from scheduler.lifecycle.ring_upkeep.lost_sectors import Rewritten, SectorRepair
 from scheduler.lifecycle.ring_upkeep.recovery import DiskRecovery, plan_recovery
 from scheduler.lifecycle.ring_upkeep.replacements import Group, groups_of
 from scheduler.pools.links import PoolLink
+from scheduler.pools.safety.pool import PoolDisks
+from scheduler.records import store
+from scheduler.records.backups import BackupRecord
 from scheduler.records.types import ServerRecord, VolumeRecord
 from scheduler.requests.answers.storage import Replacement, RingUpkeep
-from scheduler.requests.ring_upkeep import RecoverRingDisks, ScrubRingDisks, SetRingUpkeep, ShowRingUpkeep
+from scheduler.requests.ring_upkeep import (
+    RecoverRingDisks,
+    RepairRingDisks,
+    ScrubRingDisks,
+    SetRingUpkeep,
+    ShowRingUpkeep,
+)
 from scheduler.service.service import Context, handles
 
 REPAIR_BYTES_PER_S: Final = range(1 << 20, (1 << 40) + 1)
 SCRUB_EVERY_S_MIN: Final = 3600.0
 REPLACE_AFTER_S_MIN: Final = 10.0
 WAIT_S_MAX: Final = 366 * 86400.0
+REPORT_S_MAX: Final = 20.0
+"""How long hosts may go on listing sectors as lost that were just written."""
+REPORT_POLL_S: Final = 0.25
 
 
 @handles(ShowRingUpkeep)
@@ -66,6 +85,76 @@ async def scrub_ring_disks(request: ScrubRingDisks, context: Context) -> tuple[s
     for group in groups:
         await verbs.scrub(group.disk_id)
     return tuple(group.name for group in groups)
+
+
+@handles(RepairRingDisks)
+async def repair_ring_disks(request: RepairRingDisks, context: Context) -> SectorRepair:
+    context.require_operator("repair a disk")
+    if request.zero and request.backup:
+        raise RequestError("lost sectors get either zeros or the data of a backup")
+    verbs, inventory, groups = await _disks(context, request.name, request.project, is_server=request.is_server)
+    damaged = _with_lost_sectors(inventory, groups)
+    if not damaged:
+        snapshots = _damaged_snapshots(inventory, groups)
+        hint = f"; only its snapshot {snapshots[0]} has, which can only be deleted" if snapshots else ""
+        raise WrongState(f"{request.name} has no lost sectors{hint}")
+    disk, backup = (damaged[0], None) if request.zero else await _choose_backup(request, context, damaged)
+    assert disk.replication is not None
+    pieces = list(islice(lost_sectors.pieces_of(disk.replication.lost), lost_sectors.PIECES_MAX))
+    if backup is None:
+        rewritten = await lost_sectors.write_zeros(verbs, disk, pieces)
+    else:
+        rewritten = await lost_sectors.write_from_backup(verbs, disk, pieces, backup, backup_store(context.tools))
+    inventory = await _await_report(context, disk, rewritten)
+    return SectorRepair(rewritten, not _with_lost_sectors(inventory, groups), _damaged_snapshots(inventory, groups))
+
+
+async def _choose_backup(
+    request: RepairRingDisks, context: Context, damaged: list[DiskFacts]
+) -> tuple[DiskFacts, BackupRecord]:
+    """Choose the disk to repair now, and its backup. Only the backups of the disk's own project are looked at."""
+    if request.is_server:
+        project = (
+            await context.read(lambda c: references.owned(c, ServerRecord, request.name, request.project))
+        ).project
+    else:
+        project = (
+            await context.read(lambda c: references.owned(c, VolumeRecord, request.name, request.project))
+        ).project
+    if request.backup:
+        backup = await context.read(lambda c: complete_backup(c, request.backup, project))
+        return lost_sectors.choose_in(damaged, backup), backup
+    backups = await context.read(lambda c: store.all_of(c, BackupRecord, project=project))
+    return lost_sectors.choose_newest(damaged, backups, context.tools.now_s())
+
+
+async def _await_report(context: Context, disk: DiskFacts, rewritten: Rewritten) -> PoolInventory:
+    """Wait until the hosts no longer list what was written. Without this check, the command could repeat for ever."""
+    link, _ = _ring_pool(context)
+    offsets = {each.offset for each in rewritten.ranges}
+    with trio.move_on_after(REPORT_S_MAX):
+        while True:
+            inventory = await context.pools.poll(link.record.id, fresh=True)
+            now = next((each.replication for each in inventory.disks if each.disk_id == disk.disk_id), None)
+            if now is None or offsets.isdisjoint(each.offset for each in now.lost):
+                return inventory
+            await trio.sleep(REPORT_POLL_S)
+    raise WrongState(f"disk {disk.name} still lists the written sectors as lost; see `ringstead status`, and try again")
+
+
+def _with_lost_sectors(inventory: PoolInventory, groups: list[Group]) -> list[DiskFacts]:
+    ids = {group.disk_id for group in groups}
+    disks = (disk for disk in inventory.disks if disk.disk_id in ids and not disk.snapshot_of)
+    return sorted((disk for disk in disks if disk.replication and disk.replication.lost), key=lambda disk: disk.name)
+
+
+def _damaged_snapshots(inventory: PoolInventory, groups: list[Group]) -> tuple[str, ...]:
+    """Name the snapshots of these disks that have lost sectors."""
+    ids, pool = {group.disk_id for group in groups}, PoolDisks(inventory)
+    snapshots = (disk for disk in inventory.disks if disk.snapshot_of in ids and not is_temporary(disk.disk_id))
+    return tuple(
+        sorted({pool.snapshot_name(disk, {}) for disk in snapshots if disk.replication and disk.replication.lost})
+    )
 
 
 @handles(RecoverRingDisks)

@@ -79,14 +79,18 @@ class RingPool(MemoryHypervisor):
 
 
 @asynccontextmanager
-async def ring_cloud(host_count: int, is_upgraded=lambda: True) -> AsyncIterator[tuple[SpanningCloud, RingPool]]:
+async def ring_cloud(
+    host_count: int, is_upgraded=lambda: True, backups=None
+) -> AsyncIterator[tuple[SpanningCloud, RingPool]]:
     """Each host has a zone of its own."""
     world = ring_world(range(1, host_count + 1))
     tools, chooser = world.tools()
     tools.pools.links.clear()
     async with trio.open_nursery() as nursery:
         driver = RingPool(world.pools["hosts"], nursery)
-        controller = Controller("one", replace(tools, has_format_4=is_upgraded), chooser, lambda _: driver)
+        controller = Controller(
+            "one", replace(tools, has_format_4=is_upgraded, backups=backups), chooser, lambda _: driver
+        )
         await nursery.start(controller.run)
         await controller.refresher.poll()
         yield SpanningCloud(None, controller, world.service(controller), world.shelf, world), driver

@@ -8,7 +8,7 @@ from typing import Final
 from ringstead.api.console.frame.view import Badge, Cell, Meter, Notice, Table, Tone
 from scheduler.pools.safety.disks import AWAY, BEHIND, CURRENT, FAILED, Copy, DiskSafety, Safety
 from scheduler.pools.safety.ring import percent
-from scheduler.pools.safety.words import ANSWERS
+from scheduler.pools.safety.words import ANSWERS, checksums_text, copy_problems, lost_text
 from scheduler.public_names import zone_label
 
 HEADING: Final = "Survives its host"
@@ -45,11 +45,13 @@ def safety_fact(safety: DiskSafety | None, *, named: bool = False) -> Cell:
 def safety_notices(safety: DiskSafety | None) -> Iterator[Notice]:
     """What stops the guest, or has harmed its data."""
     if safety and safety.state in _ALARMS:
-        yield Notice(_ALARMS[safety.state], "bad", [f"{safety.text.capitalize()}.", safety.damage])
+        lost = f"Lost: {lost_text(safety.lost)}. An administrator can repair that." if safety.lost else ""
+        yield Notice(_ALARMS[safety.state], "bad", [f"{safety.text.capitalize()}.", lost, safety.damage])
 
 
 def copy_tables(disks: Sequence[DiskSafety]) -> list[Table[tuple[str, Copy]]]:
     """One table of all their copies, or none if no disk is on the ring. Columns that the visitor gets empty are left out."""
+    by_name = {disk.name: disk for disk in disks}
     rows = [(disk.name, copy) for disk in disks for copy in disk.copies]
     columns: Mapping[str, Callable[[tuple[str, Copy]], Cell]] = {
         "Disk": lambda row: row[0],
@@ -57,10 +59,25 @@ def copy_tables(disks: Sequence[DiskSafety]) -> list[Table[tuple[str, Copy]]]:
         "Host": lambda row: row[1].host,
         "Storage": lambda row: row[1].storage,
         "State": lambda row: _copy_state(row[1]),
-        "Problem": lambda row: row[1].problem,
+        "Checksums": lambda row: _checksums(by_name[row[0]]),
+        "Problem": lambda row: _problems(row[1]),
     }
     shown = {heading: cell for heading, cell in columns.items() if any(map(cell, rows))}
     return [Table(rows, shown, title="Copies on the ring", name="copy-")] if rows else []
+
+
+def _checksums(disk: DiskSafety) -> str:
+    return checksums_text(has_checksums=disk.has_checksums, unverified_block_count=disk.unverified_block_count)
+
+
+def _problems(copy: Copy) -> str:
+    return copy_problems(
+        copy.problem,
+        is_full=copy.is_full,
+        is_slow=copy.is_slow,
+        bad_block_count=copy.bad_block_count,
+        bad_block_s=copy.bad_block_s,
+    )
 
 
 def _copy_state(copy: Copy) -> Cell:

@@ -16,9 +16,17 @@ from ringstead.commands.figures import parse_rate
 from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import size_text
-from scheduler.requests.ring_upkeep import RecoverRingDisks, ScrubRingDisks, SetRingUpkeep, ShowRingUpkeep
+from scheduler.pools.safety.words import amount, counted, named, utc_minute
+from scheduler.requests.ring_upkeep import (
+    RecoverRingDisks,
+    RepairRingDisks,
+    ScrubRingDisks,
+    SetRingUpkeep,
+    ShowRingUpkeep,
+)
 
 if TYPE_CHECKING:
+    from scheduler.lifecycle.ring_upkeep.lost_sectors import Rewritten
     from scheduler.requests.answers.storage import Replacement, RingUpkeep
 
 _server_option = click.option("--server", "is_server", is_flag=True, help="NAME is a server: take all its disks.")
@@ -41,7 +49,7 @@ def show(session: Session) -> None:
     "--repair-rate", metavar="RATE", help="What each host may copy or scrub a second, or unlimited.  [100MiB]"
 )
 @click.option("--scrub-every", type=Duration(), help="How often each disk's copies are compared, or never.  [30d]")
-@click.option("--replace-after", type=Duration(), help="How long a copy may be away or failed, or never.  [10m]")
+@click.option("--replace-after", type=Duration(), help="How long a copy may be away, failed or slow, or never.  [10m]")
 @click.option(
     "--failover-after",
     type=Duration(),
@@ -100,6 +108,53 @@ def scrub(session: Session, name: str, is_server: bool, project: str) -> None:
     disks = session.send(ScrubRingDisks(name, project, is_server))["answer"]
     text = f"scrubbing {', '.join(disks)}; `ringstead status` reports any damage that cannot be repaired"
     session.say({"disks": disks}, text)
+
+
+@ring.command()
+@click.argument("name")
+@_server_option
+@click.option(
+    "--from-backup",
+    "backup",
+    metavar="[BACKUP]",
+    is_flag=False,
+    flag_value="",
+    help="Take the sectors from this backup of the disk, or from its newest one.",
+)
+@click.option("--zero", is_flag=True, help="Fill the sectors with zeros.")
+@owner_command
+def repair(session: Session, name: str, is_server: bool, backup: str | None, zero: bool, project: str) -> None:
+    """Write the sectors that no copy has intact.
+
+    All other sectors stay as they are. A guest that was paused at a lost sector resumes.
+    """
+    if zero == (backup is not None):
+        raise UsageError("give either --from-backup or --zero")
+    request = RepairRingDisks(name, project, is_server, backup or "", zero)
+    rewritten = []
+    while True:
+        done = session.send(request, typed=True)
+        rewritten.append(done.rewritten)
+        if not session.as_json:
+            click.echo(_rewritten_line(done.rewritten))
+        if done.is_done:
+            break
+    lines = [f"{name} has no lost sectors now, and a guest that was paused at one resumes within seconds."]
+    if zero:
+        lines.append("What those sectors held is gone. Check the guest's file systems and data.")
+    else:
+        lines.append("Those sectors are older than the rest of the disk. Check the guest's file systems and data.")
+    if snapshots := done.damaged_snapshots:
+        lines.append(f"The {named('snapshot', snapshots, 'lacks', 'lack')} sectors too, and can only be deleted.")
+    session.say({"rewritten": list(map(asdict, rewritten)), "damaged_snapshots": snapshots}, "\n".join(lines))
+
+
+def _rewritten_line(done: Rewritten) -> str:
+    size = amount(sum(each.length for each in done.ranges))
+    what = f"{size} in {counted(len(done.ranges), 'range', 'ranges')} from offset {done.ranges[0].offset}"
+    if not done.backup:
+        return f"{done.disk}: filled {what} with zeros"
+    return f"{done.disk}: restored {what}, as backup {done.backup} had them at {utc_minute(done.backup_s)}"
 
 
 @ring.command()

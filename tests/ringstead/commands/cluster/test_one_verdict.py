@@ -35,7 +35,9 @@ WITH_A_CONTROLLER = {
     "ringstead_storage_used_bytes",
     "ringstead_storage_size_bytes",
     *(f"ringstead_ring_{name}" for name in ("disks", "disks_known", "disk_failed_copies", "disk_repairs")),
-    "ringstead_ring_disk_repair_ratio",
+    *(f"ringstead_ring_{name}" for name in ("disk_repair_ratio", "disk_lost_bytes", "disks_full")),
+    *(f"ringstead_ring_store_{name}" for name in ("bad_block_timestamp_seconds", "slow_copies")),
+    *(f"ringstead_ring_store_{name}_bytes" for name in ("room", "needed")),
 }
 
 
