@@ -1,11 +1,17 @@
-"""Protects a database instance's volume from a build that was held, and so may have succeeded long ago.
+"""Protects disks from the rollback of a creation that was held, and so may have succeeded long ago.
 
-Invariant: such a build neither deletes the volume nor makes a second one. Where it would, it is held again.
+Invariants:
+- Such a task rolls back only if every host answers, and none has a finished VM or disk of it. Otherwise it is held again.
+- The build of a database instance neither deletes its volume nor makes a second one.
 """
 
 from __future__ import annotations
 
-from scheduler.lifecycle.actions.server_delete import destroy_server
+from collections.abc import Collection
+
+from scheduler.drivers.hypervisor import PoolInventory
+from scheduler.lifecycle.actions.server_delete import destroy_server, pools_of
+from scheduler.lifecycle.servers import server_volumes
 from scheduler.records.types import TaskData
 from scheduler.tasks.machine import Event
 from scheduler.tasks.task_guard import MayHaveRun
@@ -30,8 +36,33 @@ async def require_no_hidden_volume(job: Job) -> None:
 
 
 async def roll_back(job: Job) -> Outcome:
-    """ARRIVED if nothing was deleted, and the build is to be held at its first stage."""
+    """Delete what a build has made. ARRIVED if nothing was deleted, and the build is to be held at its first stage."""
     if await _protected_volume_id(job):
-        cause = f"it was held before. It has now failed, and keeps the database's volume: {job.task.data.reason}"
-        return Outcome(Event.ARRIVED, data=TaskData(held=cause))
+        return _held_again(job, "the database's volume")
+    if job.task.data.was_held:
+        volumes = await job.tools.database.look_up(lambda c: server_volumes.unfinished_of(c, job.task.subject))
+        if kept := await keep_if_in_doubt(job, {job.task.subject, *(volume.id for volume in volumes)}):
+            return kept
     return await destroy_server(job)
+
+
+async def keep_if_in_doubt(job: Job, ids: Collection[str]) -> Outcome | None:
+    """Hold a task again if its pools may have data of these servers and volumes. None if it may roll back."""
+    for hypervisor in await pools_of(job):
+        if may_have_data(await hypervisor.inventory(fresh=True), ids):
+            return _held_again(job, "the disks that may exist")
+    return None
+
+
+def may_have_data(inventory: PoolInventory, ids: Collection[str]) -> bool:
+    """Tell whether a guest may have written to a disk of these servers and volumes. Pure."""
+    if not all(host.live for host in inventory.hosts) or any(sr.problems for sr in inventory.srs):
+        return True
+    has_vm = any(vm.server_id in ids and not vm.unfinished for vm in inventory.vms)
+    finished = (disk for disk in inventory.disks if not disk.unfinished)
+    return has_vm or any(disk.disk_id in ids or disk.server_id in ids for disk in finished)
+
+
+def _held_again(job: Job, what: str) -> Outcome:
+    cause = f"it was held before. It has now failed, and keeps {what}: {job.task.data.reason}"
+    return Outcome(Event.ARRIVED, data=TaskData(held=cause))

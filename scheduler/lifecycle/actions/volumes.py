@@ -10,6 +10,7 @@ from sqlalchemy import Connection
 
 from scheduler.drivers.hypervisor import DiskSpec, Gone, HypervisorError, Refused
 from scheduler.errors import Conflict, NoValidSr, RequestError
+from scheduler.lifecycle.actions.held_builds import keep_if_in_doubt
 from scheduler.lifecycle.actions.servers import assert_identified
 from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.backups.restores import restored_image
@@ -156,6 +157,13 @@ async def delete_disk(job: Job) -> Outcome:
     return Outcome()
 
 
+async def roll_back_volume(job: Job) -> Outcome:
+    """Delete what a creation has made. ARRIVED if nothing was deleted, and the task is to be held at its first stage."""
+    if job.task.data.was_held and (kept := await keep_if_in_doubt(job, {job.task.subject})):
+        return kept
+    return await delete_disk(job)
+
+
 async def release_volume(job: Job) -> Outcome:
     await job.tools.database.block(lambda: job.tools.claims.release([job.task.subject], guard=job.fenced))
 
@@ -285,7 +293,7 @@ KINDS: Final = (
     ).with_stages(
         claim=claiming(claim_volume, "choosing storage", "create"),
         create=on_host(create_volume, "creating the disk", DONE, "undo"),
-        undo=until_done(delete_disk, "rolling back", "release"),
+        undo=until_done(roll_back_volume, "rolling back", "release").after(Event.ARRIVED, "claim"),
         release=until_done(release_volume, "freeing capacity", DECIDE, changes_pool=False),
     ),
     TaskKind("volume-delete", "delete volume", VolumeDeleteData, destructive=True, on_drop=_keep_volume).with_stages(

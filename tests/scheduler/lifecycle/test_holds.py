@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 
 import pytest
 import trio
 from trio.testing import MockClock
 
-from scheduler.drivers.hypervisor import PowerAction, PowerState, TryAgain, Unreachable
+from ringstead.control_data import held_tasks
+from scheduler.drivers.hypervisor import NextHost, PowerAction, PowerState, Refused, TryAgain, Unreachable
 from scheduler.errors import ServiceError
 from scheduler.lifecycle import held_operations
 from scheduler.lifecycle.observed import repair
@@ -291,6 +293,59 @@ async def test_a_task_that_the_operator_has_run_is_held_again(autojump_clock: Mo
     world.go_back(older)
     await work(world)
     assert (holds.is_held(world.task(task.id)), read(world)) == (True, b"wednesday")
+
+
+async def run_and_fail(world: World, task: TaskRecord, failing: str, error: Exception | None) -> TaskRecord:
+    """The operator runs a held task, and the pool refuses that verb once."""
+    errors = [error] if error else []
+
+    async def step(verb: str, *_: str) -> None:
+        if verb == failing and errors:
+            raise errors.pop()
+
+    await work(world)
+    marks = holds.parse_marks(world.pools["p1"].task_marks)
+    world.ask(lambda transaction: held_operations.run_task(transaction, task.id, marks))
+    await (await world.hands(step=step)).run_until_idle()
+    assert not errors
+    return world.task(task.id)
+
+
+@pytest.mark.parametrize("error", [Refused("no"), NextHost("no")], ids=["for good", "on that host"])
+@pytest.mark.parametrize("failing", ["create_server", "power"])
+async def test_a_held_build_that_fails_keeps_the_disks(failing: str, error: Exception, autojump_clock) -> None:
+    """It is held again, and can still succeed."""
+    world, saved = World(zones=1), {}
+
+    async def save(*_: str) -> None:
+        saved.setdefault(world.task(task.id).stage, world.save())
+
+    _, task = world.create("db")
+    await (await world.hands(step=save)).run_until_idle()
+    write(world, b"tuesday")
+    world.go_back(held_tasks.with_tasks_held(saved["create"], held_tasks.RESTORED))
+    after = await run_and_fail(world, task, failing, error)
+    assert holds.is_held(after)
+    assert "keeps the disks that may exist: no" in after.error
+    assert (await run_and_fail(world, task, "", None)).state is TaskState.DONE
+    assert read(world) == b"tuesday"
+
+
+@pytest.mark.parametrize("left", ["the disk", "a silent host", "nothing"])
+async def test_a_held_creation_rolls_back_only_if_nothing_can_exist(left: str, autojump_clock) -> None:
+    """A volume is guarded like a server."""
+    world = World(zones=1)
+    _, task = world.ask(REQUESTS["volume-create"])
+    older, pool = world.save(), world.pools["p1"]
+    await work(world)
+    world.go_back(older)
+    if left != "the disk":
+        pool.disks.clear()
+    if left == "a silent host":
+        pool.hosts["p1h2"] = replace(pool.hosts["p1h2"], live=False)
+    disks = dict(pool.disks)
+    after = await run_and_fail(world, task, "create_disk", Refused("no"))
+    assert (holds.is_held(after), pool.disks) == (left != "nothing", disks)
 
 
 async def test_the_operator_drops_a_held_task(autojump_clock: MockClock) -> None:
