@@ -15,12 +15,13 @@ from scheduler.metal import installers
 from scheduler.metal.config_drive import ROOM_BYTES, open_drives
 from scheduler.metal.disks import Consent, check_still_empty
 from scheduler.metal.join_plan import JoinPlanner
+from scheduler.metal.last_copies import unreported_owners
 from scheduler.metal.machines import node_of, record_inventory
 from scheduler.metal.tasks import marks
 from scheduler.metal.tasks.work import POLL_S, SILENT_S_MAX, Silence, Work, action
 from scheduler.records import store
 from scheduler.records.machines import InstallerRecord, NodeSetup
-from scheduler.records.types import Firmware, ImageRecord, ImageState, Transfer
+from scheduler.records.types import Firmware, ImageRecord, ImageState, ServerRecord, Transfer, VolumeRecord
 from scheduler.tasks.tools import Outcome
 from scheduler.transactions.operations import WrongStateForThis
 
@@ -95,7 +96,7 @@ async def install_node(work: Work) -> Outcome:
                 f"node {own.name} is running, so this installer is on another machine; check its BMC"
             )
         install, systems = planner.order(setup), planner.old_systems(setup)
-        if own and own.is_host and systems and (reason := await work.site.why_last_copies(own.name)):
+        if own and own.is_host and systems and (reason := await _why_last_copies(work, own.name)):
             raise WrongStateForThis(
                 f"disk {systems[0]} may have the last copy of a server's disk: {reason}; "
                 "follow `ringstead status`, or use another disk"
@@ -103,6 +104,25 @@ async def install_node(work: Work) -> Outcome:
         return Order(work.order_id("write"), install_node=install)
 
     return await _carry_out(work, order)
+
+
+async def _why_last_copies(work: Work, node: str) -> str:
+    """Say why a host that is down may have the last copy of a disk on the ring. Empty if it has not."""
+    if reason := await work.site.why_last_copies(node):
+        return reason
+    tools = work.job.tools
+    claims = await tools.database.block(lambda: list(tools.claims.all()))
+    inventories = [link.inventory for link in tools.pools.links.values() if link.inventory is not None]
+    if not (owners := unreported_owners(claims, inventories)):
+        return ""
+
+    def title(connection: Connection) -> str:
+        if server := store.find(connection, ServerRecord, owners[0]):
+            return f"server {server.name}"
+        volume = store.find(connection, VolumeRecord, owners[0])
+        return f"volume {volume.name if volume else owners[0]}"
+
+    return f"no other host has the disk of {await tools.database.look_up(title)} (delete that if it is lost)"
 
 
 async def _carry_out(work: Work, make: Callable[[Inventory], Awaitable[Order]]) -> Outcome:

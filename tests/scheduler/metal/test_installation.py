@@ -9,9 +9,11 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
+from scheduler.drivers.replication import RING_SR
 from scheduler.errors import ServiceError
 from scheduler.installer_protocol import UNKNOWN_DEVICE
 from scheduler.lifecycle.failover.fencing import forget_bmc
+from scheduler.placement.claim import Claim, DiskShare
 from scheduler.records import store
 from scheduler.records.machines import MachineState
 from scheduler.records.secrets import PoolSecrets
@@ -338,6 +340,21 @@ async def test_a_host_keeps_its_system_disk_while_a_ring_disk_lacks_a_majority(
     assert "a-SSD may have the last copy of a server's disk: 1 ring disk has no majority" in refused.fault
     assert (refused.state, rig.models["a"].disks) == (MachineState.NODE, before)
     rig.site.ring_doubt = ""
+    assert not (await rig.join("a", **wanted)).record.fault
+
+
+async def test_a_host_keeps_its_system_disk_while_no_host_reports_a_ring_disk(
+    rig: Rig, autojump_clock, monkeypatch
+) -> None:
+    """The disk's other two hosts have left, so only the controller's claim tells of it."""
+    wanted = await a_node_without_a_device(rig, "reinstalled", is_host=True) | {"erase_devices": ("a-SSD",)}
+    claims = [Claim("data", "demo", disks=(DiskShare("data", RING_SR, 1 << 30, ("a", "b", "c")),))]
+    monkeypatch.setattr(rig.world.claims, "all", lambda: iter(claims))
+    before = dict(rig.models["a"].disks)
+    refused = (await rig.join("a", **wanted)).record
+    assert "a-SSD may have the last copy of a server's disk: no other host has the disk of volume data" in refused.fault
+    assert rig.models["a"].disks == before
+    claims.clear()
     assert not (await rig.join("a", **wanted)).record.fault
 
 
