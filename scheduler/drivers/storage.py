@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from enum import Enum
 from pathlib import PurePosixPath
@@ -136,6 +137,41 @@ class StorageOutcome:
     absent_hosts: tuple[str, ...] = ()
 
 
+@dataclass(frozen=True)
+class DriveChange:
+    """How a directory gets a new drive."""
+
+    path: str = ""
+    """Where the new drive is mounted. Empty: in place of the old one."""
+    name: str = ""
+    """The name of the storage at `path`. Empty: the old name with a number."""
+    allows_folder: bool = False
+    """Whether a folder will do at which no drive is mounted."""
+    abandons_local_disks: bool = False
+    only_checks: bool = False
+
+
+@dataclass(frozen=True)
+class DriveProgress:
+    """How far the copies of storage `old` have reached storage `new`. At the same path, both names are equal."""
+
+    old: str
+    new: str
+    is_own: bool
+    """Whether `old` is the host's own storage, which cannot be removed."""
+    disk_count: int
+    done_count: int
+    """How many of those disks have all copies current, and none on the old drive."""
+    progress: float
+    """0..1."""
+    obstacle: str = ""
+
+    @property
+    def is_done(self) -> bool:
+        """Whether the old drive is needed no longer, and the next one may be replaced."""
+        return self.done_count == self.disk_count and not self.obstacle
+
+
 class StorageVerbs(Protocol):
     """None of them deletes data. Each raises HypervisorError or RequestError."""
 
@@ -149,6 +185,14 @@ class StorageVerbs(Protocol):
 
     async def remove(self, sr: str) -> StorageOutcome:
         """Raises WrongState while it has disks of this cluster."""
+        ...
+
+    async def replace_drive(self, sr: str, change: DriveChange) -> bool:
+        """Begin to fill a directory's new drive. False if nothing had to change. WrongState while the old one is needed."""
+        ...
+
+    async def drive_progress(self, sr: str, path: str, obstacles: Mapping[str, str]) -> DriveProgress:
+        """Tell how far that is. `obstacles` says by group why a copy cannot move."""
         ...
 
 

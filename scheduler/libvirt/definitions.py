@@ -36,6 +36,10 @@ class Definition:
         """Higher for a newer version."""
         return self.removed, self.revision, self.nonce
 
+    def revised(self, spec: StorageSpec, nonce: str) -> Definition:
+        """Return the next version, with these settings."""
+        return replace(self, spec=spec, revision=self.revision + 1, nonce=nonce)
+
     def without_secret(self) -> Definition:
         return replace(self, spec=replace(self.spec, secret=""))
 

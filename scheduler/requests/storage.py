@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import Request
 
 if TYPE_CHECKING:
-    from scheduler.drivers.storage import StorageChange, StorageOutcome, StorageSpec
+    from scheduler.drivers.storage import DriveChange, DriveProgress, StorageChange, StorageOutcome, StorageSpec
     from scheduler.pools.safety.ring import RingHealth
     from scheduler.records.volume_limits import QosSpecRecord
     from scheduler.records.volume_types import VolumeTypeRecord
@@ -43,6 +43,22 @@ class RemoveStorage(Request["StorageOutcome"], action="storage.delete"):
     """Remove a storage that has no disks of this cluster, and is not about to get any."""
 
     name: str
+
+
+class ReplaceDrive(Request[bool], action="storage.replace"):
+    """Begin to fill a directory's new drive with its copies. The answer is False if that had begun already."""
+
+    name: str
+    change: DriveChange
+
+
+class ShowDriveProgress(Request["DriveProgress"], action="storage.replace-show"):
+    """How far the drive is that a `ReplaceDrive` with this name and path has prepared."""
+
+    name: str
+    path: str = ""
+    waits: bool = False
+    """Answer only after a moment, unless it is done."""
 
 
 class SetVolumeType(Request["VolumeTypeDetails"], action="volume-type.set"):

@@ -6,7 +6,8 @@ service again whenever they change, and after any sign that the service has rest
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -100,6 +101,22 @@ async def _tell(host: Host, ring: RingStorage) -> Configure:
     async with host.locks[_LOCK]:
         await ring.call(told := _wanted(host, ring))
     return told
+
+
+@asynccontextmanager
+async def without_store(host: Host, sr: str) -> AsyncIterator[None]:
+    """Take a directory from the disk service, which reads it anew afterwards. Raises HypervisorError if that is down."""
+    if (ring := ring_of(host)) is None:
+        yield
+        return
+    async with host.locks[_LOCK]:
+        wanted = _wanted(host, ring)
+        try:
+            await ring.call(replace(wanted, folders=tuple(each for each in wanted.folders if each[0] != sr)))
+            yield
+        finally:
+            with suppress(HypervisorError):  # `follow_ring` tells a service that has failed
+                await ring.call(_wanted(host, ring))
 
 
 async def configure_ring(host: Host, call: ConfigureRing, channel: Channel) -> None:

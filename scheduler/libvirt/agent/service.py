@@ -17,7 +17,7 @@ from scheduler.drivers.hypervisor import Refused
 from scheduler.libvirt.agent import marks, ring, tpm
 from scheduler.libvirt.agent.channel import Handlers, answer
 from scheduler.libvirt.agent.checks import host as checks
-from scheduler.libvirt.agent.disks import added_storage, copying, imports, merging, volumes
+from scheduler.libvirt.agent.disks import added_storage, copying, imports, merging, new_drive, volumes
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.reports import metrics, report
 from scheduler.libvirt.agent.servers import (
@@ -55,6 +55,7 @@ HANDLERS: Final[Handlers] = {
     **consoles.HANDLERS,
     **hardware.HANDLERS,
     **marks.HANDLERS,
+    **new_drive.HANDLERS,
     **nics.HANDLERS,
     **imports.HANDLERS,
     **ports.HANDLERS,

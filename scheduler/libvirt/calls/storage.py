@@ -32,3 +32,15 @@ class ReadDefinitions(Call[tuple[Definition, ...]]):
     """All that the host keeps, with their secrets."""
 
     changes = False
+
+
+@dataclass(frozen=True)
+class PrepareDrive(Call[None]):
+    """Label an empty drive as the storage `sr`, unless it has that label. Raises Refused if the drive is unfit."""
+
+    sr: str
+    path: str = ""
+    """Empty: the path of that storage, which the host has already."""
+    needed_bytes: int = 0
+    allows_folder: bool = False
+    only_checks: bool = False

@@ -131,6 +131,8 @@ def _storage(reports: Sequence[Report]) -> Iterator[Finding]:
                 yield Finding("storage", f"{sr.facts.name} on {report.host.name}", Status.WARNING, fault, remedy)
             if sr.problem:
                 remedy = "Make the storage reachable from that host; its agent retries automatically."
+                if not sr.facts.shared:
+                    remedy += f" For a dead drive, see `ringstead volume storage replace {sr.facts.name} --help`."
                 yield Finding("storage", f"{sr.facts.name} on {report.host.name}", Status.FAILURE, sr.problem, remedy)
     if len(reports) > 1 and not any(facts.shared for facts in reached.values()):
         remedy = (

@@ -97,10 +97,15 @@ def groups_of(inventory: PoolInventory) -> list[Group]:
 
 
 def leaving_stores(inventory: PoolInventory, emptied_hosts: Collection[str]) -> set[str]:
-    """The directories of hosts that are being emptied, and those that their host no longer uses as stores."""
+    """The directories of hosts that are being emptied, and those that their host no longer uses as stores.
+
+    One of the latter may be on a dead drive, so that no host reaches it.
+    """
     live = {host.uuid for host in inventory.hosts if host.live}
-    local = (sr for sr in inventory.srs if not sr.shared)
-    return {sr.uuid for sr in local if sr.hosts.intersection(emptied_hosts) or (sr.hosts & live and not sr.is_store)}
+    local = [sr for sr in inventory.srs if not sr.shared]
+    emptied = {sr.uuid for sr in local if sr.hosts.intersection(emptied_hosts)}
+    unused = {sr.uuid for sr in local if not sr.is_store and (sr.hosts & live or not sr.hosts)}
+    return emptied | unused
 
 
 def after_poll(before: Absences, groups: Iterable[Group], elapsed_s: float) -> Absences:

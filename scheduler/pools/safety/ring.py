@@ -144,6 +144,7 @@ def ring_health(
     ]
     stores = store_health(pool)
     of_stores = (*space_troubles(pool, stores, names), *_failures(disks), *slow_troubles(stores.values()))
+    unusable += _away_directories(pool, copies)
     return RingHealth(
         True,
         by_state,
@@ -242,6 +243,15 @@ def _failures(disks: Sequence[RingDisk]) -> Iterator[Trouble]:
         count = "1 copy has" if len(copies) == 1 else f"{len(copies):,} copies have"
         why = f" ({copies[0].problem})" if copies[0].problem else ""
         yield Trouble(Safety.SAFE, f"{count} failed in {storage}{why}", "make room there, or check its drive", storage)
+
+
+def _away_directories(pool: PoolDisks, copies: Iterable[Copy]) -> Iterator[Trouble]:
+    """Name each directory of the ring that its own host cannot use. The disks that lack a copy have their own line."""
+    with_copies = {copy.storage for copy in copies}
+    for sr in pool.inventory.srs:
+        if sr.problems and not sr.shared and (sr.is_store or sr.name in with_copies):
+            remedy = f"mount its drive; or mount a new one, and run `ringstead volume storage replace {sr.name} --wait`"
+            yield Trouble(Safety.SAFE, f"storage {sr.name} is away ({sr.problems[0]})", remedy, f"{sr.name} away")
 
 
 def _remedy(disks: Sequence[RingDisk]) -> str:

@@ -5,19 +5,30 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
+import trio
+
 from scheduler.drivers.replication import RING
-from scheduler.drivers.storage import StorageOutcome, StorageVerbs, storage_verbs
+from scheduler.drivers.storage import DriveProgress, StorageOutcome, StorageVerbs, storage_verbs
 from scheduler.errors import RequestError
 from scheduler.placement.request import OFF_RING
 from scheduler.pools.storage_choice import DEFAULTS, is_ring_default, read_default, write_default
 from scheduler.records import store
 from scheduler.records.types import SrRecord
 from scheduler.requests.answers.storage import DefaultStorage
-from scheduler.requests.storage import AddStorage, RemoveStorage, SetDefaultStorage, SetStorage, ShowDefaultStorage
+from scheduler.requests.storage import (
+    AddStorage,
+    RemoveStorage,
+    ReplaceDrive,
+    SetDefaultStorage,
+    SetStorage,
+    ShowDefaultStorage,
+    ShowDriveProgress,
+)
 from scheduler.service.service import Context, handles
 from scheduler.transactions.operations import InUse, TransactionContext, check_name
 
 TAGS_MAX: Final = 64
+DRIVE_POLL_S: Final = 1.0
 
 
 @handles(ShowDefaultStorage)
@@ -72,6 +83,27 @@ async def remove_storage(request: RemoveStorage, context: Context) -> StorageOut
     outcome = await _shown(context, await verbs.remove(sr.id))
     await context.controller.request(lambda transaction: store.remove(transaction.connection, SrRecord, sr.id))
     return outcome
+
+
+@handles(ReplaceDrive)
+async def replace_drive(request: ReplaceDrive, context: Context) -> bool:
+    if request.change.name:
+        check_name("storage", request.change.name)
+    sr, verbs = await _find(context, request.name)
+    has_changed = await verbs.replace_drive(sr.id, request.change)
+    await context.controller.refresher.poll()
+    return has_changed
+
+
+@handles(ShowDriveProgress)
+async def show_drive_progress(request: ShowDriveProgress, context: Context) -> DriveProgress:
+    sr, verbs = await _find(context, request.name)
+    found = await verbs.drive_progress(sr.id, request.path, context.pools.links[sr.pool_id].ring_obstacles)
+    if found.is_done:
+        await context.controller.refresher.poll()  # so that `status` says the same
+    elif request.waits:
+        await trio.sleep(DRIVE_POLL_S)
+    return found
 
 
 def _checked_tags(tags: tuple[str, ...]) -> tuple[str, ...]:

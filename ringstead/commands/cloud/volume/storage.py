@@ -13,7 +13,7 @@ from ringstead.commands.cloud.printing import short, show_list
 from ringstead.commands.cloud.resources import Fields, delete_command, list_command
 from ringstead.commands.cloud.safety import COLUMN, storage_cell
 from ringstead.commands.cloud.session import Session, pass_session, task_command
-from ringstead.commands.cloud.volume import ring_upkeep, storage_changes
+from ringstead.commands.cloud.volume import ring_upkeep, storage_changes, storage_replace
 from ringstead.commands.figures import parse_rate
 from ringstead.commands.groups import Group
 from ringstead.commands.output import zone_text
@@ -44,7 +44,7 @@ def move(session: Session, **wanted: Any) -> None:
     session.run(MoveVolume(**given(**wanted)), "volume")
 
 
-@click.group(invoke_without_command=True, commands=storage_changes.COMMANDS, cls=Group)
+@click.group(invoke_without_command=True, commands=(*storage_changes.COMMANDS, storage_replace.replace), cls=Group)
 @pass_session
 def storage(session: Session) -> None:
     """List storage repositories (SRs), or add storage to libvirt hosts."""

@@ -59,6 +59,7 @@ from scheduler.libvirt.agent.storage.layers import (
 )
 from scheduler.libvirt.agent.vms import checked_id
 
+FOLDERS: Final = ("records", "layers", "hidden", "work")
 JOURNAL: Final = "journal"
 MERGES: Final = "merges"
 """An empty file. Whoever merges a disk's layers locks a byte of it."""
@@ -90,7 +91,7 @@ def label(path: Path, new_uuid: str) -> str:
     """The uuid of the storage in an existing directory, which becomes one if it is none yet. Raises OSError, Unreadable."""
     if (found := read_record(path / LABEL, Label)) is not None:
         return found.uuid
-    for name in ("records", "layers", "hidden", "work"):
+    for name in FOLDERS:
         (path / name).mkdir(path.stat().st_mode & 0o777, exist_ok=True)
     for folder in (path, path / "layers") if shared_group(path) is None else ():  # QEMU's user must get through
         folder.chmod(folder.stat().st_mode | 0o011)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -13,10 +13,11 @@ import trio
 from ring.messages import short
 from scheduler.disk_ids import cached_image
 from scheduler.drivers.hypervisor import Gone, HypervisorError, Refused, Unreachable, WrongState
-from scheduler.drivers.storage import StorageChange, StorageOutcome, StorageSpec
+from scheduler.drivers.storage import DriveChange, DriveProgress, StorageChange, StorageOutcome, StorageSpec
 from scheduler.errors import RequestError
 from scheduler.libvirt.calls.ring import RING_SR
-from scheduler.libvirt.calls.storage import KeepDefinitions, ProbeStorage, ReadDefinitions
+from scheduler.libvirt.calls.storage import KeepDefinitions, PrepareDrive, ProbeStorage, ReadDefinitions
+from scheduler.libvirt.controller import drives
 from scheduler.libvirt.controller.hosts import Hosts
 from scheduler.libvirt.controller.ring_stores import named_stores
 from scheduler.libvirt.definitions import Definition, in_use, lacking
@@ -72,7 +73,7 @@ class Storages:
             given = {"tags": change.tags, "addresses": change.addresses, "user": change.user, "secret": change.secret}
             spec = replace(old.spec, **{name: value for name, value in given.items() if value is not None})  # type: ignore[arg-type]
             spec.check()
-            definition = replace(old, spec=spec, revision=old.revision + 1, nonce=uuid.uuid4().hex)
+            definition = old.revised(spec, uuid.uuid4().hex)
             if change.repair:
                 await self._hosts.call(self._live_users(definition)[0], ProbeStorage(definition, repair=True))
             if replace(spec, tags=old.spec.tags) != old.spec:
@@ -90,6 +91,45 @@ class Storages:
                 names = ", ".join(sorted(disk.name for disk in disks)[:3]) + ", ..." * (len(disks) > 3)
                 raise WrongState(f"storage {name} still has disks ({names}); move or delete them first")
             return await self._publish([replace(each, removed=True) for each in view.definitions if each.sr == sr])
+
+    async def replace_drive(self, sr: str, change: DriveChange) -> bool:
+        async with self._changing:
+            view = await self._hosts.refresh_all()
+            host = drives.host_of_directory(view, sr)
+            new = drives.successor(sr, change.path)
+            spec = drives.successor_spec(view, sr, host, change) if change.path else None
+            if spec is not None:
+                spec.check()
+            has_begun = new in in_use(view.definitions) if spec else drives.is_usable(view, sr)
+            if change.only_checks or not has_begun:
+                if not change.abandons_local_disks:
+                    drives.require_no_local_disks(view, sr)
+                drives.require_copies_elsewhere(view, sr)
+            if not has_begun and (spec or not change.only_checks):
+                needed_bytes = drives.copied_bytes(view, sr)
+                call = PrepareDrive(new, change.path, needed_bytes, change.allows_folder, change.only_checks)
+                await self._hosts.call(host, call)
+            if change.only_checks:
+                return False
+            if spec is not None:
+                await self._hand_over_tags(sr, new, spec)
+            return not has_begun
+
+    async def _hand_over_tags(self, old: str, new: str, spec: StorageSpec) -> None:
+        """Add or tag the new directory, and then untag the old one. In that order the host never lacks a store."""
+        added = in_use(self._hosts.view.definitions)
+        if new not in added:
+            await self._publish([Definition(str(uuid.uuid4()), spec, new)])
+        elif added[new].spec != spec:
+            await self._publish([added[new].revised(spec, uuid.uuid4().hex)])
+        if old in added and added[old].spec.tags:
+            await self._publish([added[old].revised(replace(added[old].spec, tags=()), uuid.uuid4().hex)])
+
+    async def drive_progress(self, sr: str, path: str, obstacles: Mapping[str, str]) -> DriveProgress:
+        found = drives.drive_progress(self._hosts.view, sr, path, obstacles)
+        if not found.is_done:
+            return found
+        return drives.drive_progress(await self._hosts.refresh_all(), sr, path, obstacles)  # "done" is a promise
 
     async def run(self) -> None:
         """Until cancelled, bring hosts that joined or were away up to date."""
