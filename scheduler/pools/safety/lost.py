@@ -28,14 +28,11 @@ class LostData:
     """What one disk, or one snapshot of it, has lost. `snapshot` is that one's name."""
 
     disk: DiskFacts
+    owner_id: str
+    """The id of the server or the volume."""
     ranges: tuple[LostRange, ...]
     snapshot: str = ""
     snapshot_id: str = ""
-
-    @property
-    def owner_id(self) -> str:
-        """The id of the server or the volume."""
-        return self.disk.server_id or self.disk.snapshot_of or self.disk.disk_id
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,12 +50,12 @@ def lost_data(pool: PoolDisks, names: Mapping[str, str]) -> list[LostData]:
     snapshots: list[LostData] = []
     for each in pool.replica_sets:
         if not each.disk.snapshot_of and (ranges := _lost(each.disk)):
-            disks.append(LostData(each.disk, ranges))
+            disks.append(LostData(each.disk, each.owner_id, ranges))
             continue
         for snapshot in each.snapshots:
             if (ranges := _lost(snapshot)) and not is_temporary(snapshot.disk_id):
                 name = pool.snapshot_name(snapshot, names)
-                snapshots.append(LostData(each.disk, ranges, name, snapshot.disk_id))
+                snapshots.append(LostData(each.disk, each.owner_id, ranges, name, snapshot.disk_id))
     return [*sorted(disks, key=lambda each: each.disk.name), *sorted(snapshots, key=lambda each: each.snapshot)]
 
 

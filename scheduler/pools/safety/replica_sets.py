@@ -25,6 +25,11 @@ class ReplicaSet:
     used_bytes: int
 
     @property
+    def owner_id(self) -> str:
+        """The id of the server or the volume that has it."""
+        return self.disk.server_id or self.disk.snapshot_of or self.disk.disk_id
+
+    @property
     def snapshot_bytes(self) -> int:
         """The most that its snapshots keep beyond the disk's size, however much the guest writes."""
         return min(self.used_bytes, len(self.snapshots) * self.disk.size_bytes)

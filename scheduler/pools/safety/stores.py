@@ -21,12 +21,14 @@ from scheduler.drivers.replication import CopyFacts, reserve_bytes
 from scheduler.pools.safety.disks import Safety, Trouble
 from scheduler.pools.safety.pool import PoolDisks
 from scheduler.pools.safety.replica_sets import ReplicaSet
-from scheduler.pools.safety.words import NAMES_MAX, amount, counted, listed, named, utc_minute
+from scheduler.pools.safety.words import amount, counted, listed, named, utc_minute
 
 BAD_BLOCKS_SHOWN_S: Final = 86400.0
 """How long a store counts as troubled after its last bad block."""
 LOW_SHARE: Final = 0.05
 """A store with less room than this share of its size is nearly full, also without snapshots."""
+NAMED_MAX: Final = 3
+"""How many servers and volumes a remedy names."""
 FULL: Final = "full"
 """The subject of the trouble that says that writes wait."""
 _GROW: Final = "add a directory with the tag `ring`"
@@ -126,18 +128,24 @@ def space_troubles(pool: PoolDisks, stores: Mapping[str, StoreHealth], names: Ma
 
 
 def _what_to_delete(pool: PoolDisks, stores: Collection[str], names: Mapping[str, str]) -> str:
-    """Name the largest disks with snapshots in these stores, or without any snapshot the largest disks."""
-    there = [each for each in pool.replica_sets if any(sr in stores for sr in each.disk.stores)]
-    there.sort(key=lambda each: (-each.used_bytes, each.disk.name))
-    with_snapshots = [(each, found) for each in there if (found := _snapshot_names(pool, each, names))]
-    if with_snapshots:
-        largest = [
-            f"{named('snapshot', snapshots)} of {pool.title(each.disk, names)} ({amount(each.used_bytes)} with its disk)"
-            for each, snapshots in with_snapshots[: NAMES_MAX - 1]
+    """Name the largest servers and volumes with snapshots in these stores, or without any snapshot the largest ones."""
+    titles: dict[str, str] = {}
+    used_bytes = Counter[str]()
+    snapshots: dict[str, set[str]] = defaultdict(set)
+    for each in pool.replica_sets:
+        if any(sr in stores for sr in each.disk.stores):
+            titles[each.owner_id] = pool.title(each.disk, names)
+            used_bytes[each.owner_id] += each.used_bytes
+            snapshots[each.owner_id].update(_snapshot_names(pool, each, names))
+    largest = sorted(titles, key=lambda owner: (-used_bytes[owner], titles[owner]))
+    if with_snapshots := [owner for owner in largest if snapshots[owner]]:
+        choices = [
+            f"{named('snapshot', sorted(snapshots[owner]))} of {titles[owner]} ({amount(used_bytes[owner])} in all)"
+            for owner in with_snapshots[:NAMED_MAX]
         ]
-        return f"delete {', or '.join(largest)}, or {_GROW}"
-    largest = [f"{pool.title(each.disk, names)} ({amount(each.used_bytes)})" for each in there[: NAMES_MAX - 1]]
-    return f"free space on the file system, {_GROW}, or delete disks such as {listed(largest, 'or')}"
+        return f"delete {', or '.join(choices)}, or {_GROW}"
+    choices = [f"{titles[owner]} ({amount(used_bytes[owner])})" for owner in largest[:NAMED_MAX]]
+    return f"free space on the file system, {_GROW}, or delete disks such as {listed(choices, 'or')}"
 
 
 def _snapshot_names(pool: PoolDisks, each: ReplicaSet, names: Mapping[str, str]) -> Sequence[str]:

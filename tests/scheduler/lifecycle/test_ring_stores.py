@@ -107,7 +107,7 @@ async def test_the_warning_comes_while_there_is_room_and_names_the_snapshots(aut
     """Without snapshots it names the largest disks."""
     async with ring_cloud() as cloud:
         await leave_room(cloud, GIB // 2)
-        assert "or delete disks such as volume data" in (await lines(cloud))[0]
+        assert "or delete disks such as server web" in (await lines(cloud))[0]
         await leave_room(cloud, 4 * GIB)
         await cloud.do(volumes.SnapshotVolume("data", "demo", "before"))
         await cloud.poll()
