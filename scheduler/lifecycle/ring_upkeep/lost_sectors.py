@@ -30,6 +30,8 @@ PIECE_BYTES: Final = 2 << 20
 """The size of a backup's block, so that each piece costs one read from the store."""
 PIECES_MAX: Final = 64
 """What one request writes: at most 128 MiB."""
+LISTED_MAX: Final = 64
+"""How many ranges hosts list of a disk and its snapshots together."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +54,8 @@ class SectorRepair:
     """Whether none of the disks lists a lost range any more."""
     damaged_snapshots: tuple[str, ...] = ()
     """The names of their snapshots that have lost sectors."""
+    was_list_full: bool = False
+    """Hosts listed as many ranges as they can. Others may only show after a scrub, or once the snapshots are deleted."""
 
 
 def newest_backup(backups: Iterable[BackupRecord], disk_id: str, now_s: float) -> BackupRecord | None:
@@ -84,6 +88,12 @@ def choose_in(damaged: Sequence[DiskFacts], backup: BackupRecord) -> DiskFacts:
         if _index_in(backup, disk.disk_id) is not None:
             return disk
     raise RequestError(f"backup {backup.name} is not a backup of disk {damaged[0].name}; name another, or use `--zero`")
+
+
+def is_list_full(disks: Iterable[DiskFacts], disk_id: str) -> bool:
+    """Whether a disk and its snapshots may have lost more than is listed. Pure."""
+    members = (each.replication for each in disks if disk_id in (each.disk_id, each.snapshot_of))
+    return len({lost for each in members if each for lost in each.lost}) >= LISTED_MAX
 
 
 def pieces_of(ranges: Iterable[LostRange]) -> Iterator[LostRange]:

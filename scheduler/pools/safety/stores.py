@@ -91,7 +91,7 @@ def bad_block_troubles(stores: Collection[StoreHealth], now_s: float) -> Iterato
         if store.bad_block_count and abs(now_s - store.bad_block_s) < BAD_BLOCKS_SHOWN_S:
             count = counted(store.bad_block_count, "bad block was", "bad blocks were")
             text = f"{count} found in {store.title}, the last at {utc_minute(store.bad_block_s)}"
-            remedy = "check that drive, and replace it if more follow (this is shown for a day)"
+            remedy = "check that drive; if more follow, see `ringstead volume storage replace --help` (shown for a day)"
             yield Trouble(Safety.SAFE, text, remedy, f"bad-blocks/{store.storage}")
 
 

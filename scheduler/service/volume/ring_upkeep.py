@@ -105,8 +105,10 @@ async def repair_ring_disks(request: RepairRingDisks, context: Context) -> Secto
         rewritten = await lost_sectors.write_zeros(verbs, disk, pieces)
     else:
         rewritten = await lost_sectors.write_from_backup(verbs, disk, pieces, backup, backup_store(context.tools))
+    was_list_full = lost_sectors.is_list_full(inventory.disks, disk.disk_id)
     inventory = await _await_report(context, disk, rewritten)
-    return SectorRepair(rewritten, not _with_lost_sectors(inventory, groups), _damaged_snapshots(inventory, groups))
+    is_done = not _with_lost_sectors(inventory, groups)
+    return SectorRepair(rewritten, is_done, _damaged_snapshots(inventory, groups), was_list_full)
 
 
 async def _choose_backup(

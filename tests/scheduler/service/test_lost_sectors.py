@@ -22,6 +22,7 @@ from scheduler.backups.repository import Repository
 from scheduler.backups.vhd import BLOCK_BYTES
 from scheduler.drivers.replication import LostRange
 from scheduler.errors import ServiceError
+from scheduler.lifecycle.ring_upkeep.lost_sectors import LISTED_MAX
 from scheduler.pools.safety.disks import Safety
 from scheduler.pools.safety.lost import LOSSES_MAX
 from scheduler.records import store
@@ -35,7 +36,6 @@ from tests.scheduler.service.test_ring_upkeep import RingPool, ring_cloud
 from tests.scheduler.spanning import SpanningCloud
 from tests.support.command_line import call
 
-LISTED_MAX = 64
 SECTOR = LostRange(8192, 4096)
 
 
@@ -240,5 +240,7 @@ async def test_the_command_goes_on_until_nothing_is_listed(memory_path: Path, mo
             "web root: restored 18 KiB in 36 ranges from offset 65536, as backup night had them at 1970-01-01 00:00 UTC",
             "disk data has no backup; `--zero` fills its lost sectors with zeros",
         ]
-        assert (await run("--zero")).startswith("data: filled 4 KiB in 1 range from offset 8192 with zeros\nweb has no")
+        assert (await run("--zero")).startswith("data: filled 4 KiB in 1 range from offset 8192 with zeros\nweb lists")
         assert await site.lines() == []
+        await site.lose(site.disk("data"), *(LostRange(number * 1024, 512) for number in range(LISTED_MAX)))
+        assert "More may be lost than hosts could list" in await run("--zero")

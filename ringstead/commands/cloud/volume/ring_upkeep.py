@@ -26,7 +26,7 @@ from scheduler.requests.ring_upkeep import (
 )
 
 if TYPE_CHECKING:
-    from scheduler.lifecycle.ring_upkeep.lost_sectors import Rewritten
+    from scheduler.lifecycle.ring_upkeep.lost_sectors import Rewritten, SectorRepair
     from scheduler.requests.answers.storage import Replacement, RingUpkeep
 
 _server_option = click.option("--server", "is_server", is_flag=True, help="NAME is a server: take all its disks.")
@@ -131,22 +131,26 @@ def repair(session: Session, name: str, is_server: bool, backup: str | None, zer
     if zero == (backup is not None):
         raise UsageError("give either --from-backup or --zero")
     request = RepairRingDisks(name, project, is_server, backup or "", zero)
-    rewritten = []
-    while True:
-        done = session.send(request, typed=True)
-        rewritten.append(done.rewritten)
+    answers: list[SectorRepair] = []
+    while not answers or not answers[-1].is_done:
+        answers.append(session.send(request, typed=True))
         if not session.as_json:
-            click.echo(_rewritten_line(done.rewritten))
-        if done.is_done:
-            break
-    lines = [f"{name} has no lost sectors now, and a guest that was paused at one resumes within seconds."]
+            click.echo(_rewritten_line(answers[-1].rewritten))
+    snapshots = answers[-1].damaged_snapshots
+    may_have_more = any(each.was_list_full for each in answers)
+    lines = [f"{name} lists no lost sectors now, and a guest that was paused at one resumes within seconds."]
     if zero:
         lines.append("What those sectors held is gone. Check the guest's file systems and data.")
     else:
         lines.append("Those sectors are older than the rest of the disk. Check the guest's file systems and data.")
-    if snapshots := done.damaged_snapshots:
+    if snapshots:
         lines.append(f"The {named('snapshot', snapshots, 'lacks', 'lack')} sectors too, and can only be deleted.")
-    session.say({"rewritten": list(map(asdict, rewritten)), "damaged_snapshots": snapshots}, "\n".join(lines))
+    if may_have_more:
+        when = "after that" if snapshots else "once a scrub has found them"
+        lines.append(f"More may be lost than hosts could list. If so, `ringstead status` names them {when}.")
+    rewritten = [asdict(each.rewritten) for each in answers]
+    answer = {"rewritten": rewritten, "damaged_snapshots": snapshots, "may_have_more": may_have_more}
+    session.say(answer, "\n".join(lines))
 
 
 def _rewritten_line(done: Rewritten) -> str:

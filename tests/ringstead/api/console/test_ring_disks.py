@@ -28,7 +28,7 @@ from ringstead.processes.ring_disks import (
 )
 from ringstead.services.controller.control_api import control_operations
 from ringstead.services.controller.figures import ring_families
-from scheduler.drivers.replication import CopyState
+from scheduler.drivers.replication import CopyState, LostRange
 from scheduler.libvirt.calls.ring import CONFIG_FILE, FOLDER
 from scheduler.pools.safety.ring import RingHealth
 from tests.ringstead.api.console.visitor import new_visitor
@@ -136,3 +136,20 @@ async def test_pages_show_copies_and_members_see_no_hosts(tmp_path: Path) -> Non
         assert "Some ring disks may stop" in await admin.read("/topology?zone=r1z1&lose=1")
         await silence(api.cloud, "h1", "h2", "h3")
         assert "too few hosts answer" in await member.read(f"/volumes/show?name={data}")
+
+
+@pytest.mark.slow
+async def test_pages_show_lost_sectors_and_only_administrators_see_the_drive(tmp_path: Path) -> None:
+    """The overview has the command that repairs the disk."""
+    async with served_api(tmp_path, make_cloud=ring_cloud) as api:
+        now_s = api.cloud.controller.tools.now_s()
+        await set_copies(api.cloud, "h2", CopyState.CURRENT, bad_block_count=3, bad_block_s=now_s)
+        await change_disk(api.cloud, "data", lost=(LostRange(8192, 4096),), has_checksums=True)
+        member, admin = await new_visitor(api), await new_visitor(api, "demo", "root", admin=True)
+        data = (await api.cloud.volume("data")).record.id
+        for visitor in (member, admin):
+            page, overview = await visitor.read(f"/volumes/show?name={data}"), await visitor.read("/")
+            assert "Lost: 4 KiB at offset 8192" in page
+            assert "Some disks are damaged" in overview
+            for words, text in (("3 bad blocks", page), ("6 bad blocks", overview), ("volume ring repair", overview)):
+                assert (words in text) == (visitor is admin), words
