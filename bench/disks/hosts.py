@@ -164,7 +164,7 @@ class Hosts:
             for host in self.all:
                 nursery.start_soon(host.start)
         stores = (ring.Store(h.sr, h.name, h.name, (1, zone), h.address) for zone, h in enumerate(self.all))
-        config = ring.RingConfig(tuple(stores), RingSettings().repair_bytes_per_s)
+        config = ring.RingConfig(tuple(stores), RingSettings().repair_bytes_per_s, checksums=True)
         for host in self.all:
             await host.call(ring.Configure(host.name, config, ((host.sr, str(host.directory)),)))
         await trio.sleep(1.5)  # a host asks again after a second if another was not configured yet

@@ -11,12 +11,13 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
 from scheduler.drivers.hypervisor import NextSr
-from scheduler.drivers.replication import COPIES, CopyFacts, CopyState, Replication
+from scheduler.drivers.replication import COPIES, CopyFacts, CopyState, LostRange, Replication
 from scheduler.libvirt.calls.ring import RingConfig, Store
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.ring_disks.layout import LayoutEntry
 from scheduler.libvirt.ring_disks.quorum import choose_source, newest
-from scheduler.libvirt.ring_disks.record import Record, Status
+from scheduler.libvirt.ring_disks.record import BadBlocks, Record, Status
+from scheduler.libvirt.ring_disks.spans import Spans
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +27,8 @@ class Work:
     group: str
     progress: tuple[tuple[str, float], ...] = ()
     problem: str = ""
+    slow: tuple[str, ...] = ()
+    """The stores whose copies it has left out for being slow."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +47,8 @@ class Listing:
     writers: tuple[Work, ...] = ()
     unchanged: tuple[str, ...] = ()
     """On the wire: the `copy_key` of each further copy, which is as in the listing that the caller has."""
+    full: tuple[str, ...] = ()
+    """The stores that have only their reserve left."""
 
     def completed(self, earlier: Listing | None) -> Listing:
         """With the unchanged copies from that listing."""
@@ -94,6 +99,18 @@ class Group:
             not all(self.is_current(each.store) for each in found) or len({(s.stamp_sum, s.record) for s in found}) > 1
         )
 
+    @property
+    def has_checksums(self) -> bool:
+        """Whether every block of the current copies has a checksum."""
+        current = [self.answers[store] for store in self.record.members if self.is_current(store)]
+        return self.record.checksums and all(each.has_checksums for each in current)
+
+    @property
+    def can_get_checksums(self) -> bool:
+        """Whether it lacks some, and all members are there to be compared."""
+        is_complete = all(map(self.is_current, self.record.members))
+        return is_complete and not self.has_checksums and not self.record.is_deleted
+
     def is_due(self, every_s: float, now_s: float) -> bool:
         """Whether to scrub it. A time in the future, from a wrong clock, counts as long ago."""
         last_s = self.record.scrubbed_s or self.record.created_s
@@ -111,6 +128,8 @@ class Catalog:
     store_problems: Mapping[str, str] = field(default_factory=dict)
     answering: frozenset[str] = frozenset()
     """Stores."""
+    full: frozenset[str] = frozenset()
+    """The stores that have only their reserve left."""
 
     def find(self, disk_id: str) -> tuple[Group, LayoutEntry] | None:
         """Raises NextSr where a majority does not say."""
@@ -127,12 +146,27 @@ class Catalog:
         members = (store for store in record.members if store != record.incoming)
         incoming = self._copy(group, record.incoming) if record.incoming else None
         copies = tuple(self._copy(group, store) for store in members)
-        replication = Replication(group.id, copies, incoming, record.outgoing, record.damage, record.scrubbed_s)
+        replication = Replication(
+            group.id,
+            copies,
+            incoming,
+            record.outgoing,
+            record.damage,
+            record.scrubbed_s,
+            lost_ranges(record, entry),
+            group.has_checksums,
+            record.unverified_count,
+        )
         first = min(record.layout.entries, key=lambda each: (bool(each.disk.snapshot_of), each.layer))
         used_bytes = max(copy.used_bytes for copy in copies) if entry == first else 0
         return replace(entry.disk, replication=replication, used_bytes=used_bytes)
 
     def _copy(self, group: Group, store: str) -> CopyFacts:
+        bad = next((each for each in group.record.bad_blocks if each.store == store), BadBlocks(store, 0, 0.0))
+        facts = self._state(group, store)
+        return replace(facts, is_full=store in self.full, bad_block_count=bad.count, bad_block_s=bad.found_s)
+
+    def _state(self, group: Group, store: str) -> CopyFacts:
         if (status := group.answers.get(store)) is None:
             return CopyFacts(store, CopyState.AWAY, problem=self.store_problems.get(store, ""))
         if status.problem:
@@ -140,7 +174,16 @@ class Catalog:
         if group.is_current(store):
             return CopyFacts(store, CopyState.CURRENT, used_bytes=status.used_bytes)
         work = group.work or Work(group.id)
-        return CopyFacts(store, CopyState.BEHIND, dict(work.progress).get(store), work.problem, status.used_bytes)
+        progress = dict(work.progress).get(store)
+        return CopyFacts(store, CopyState.BEHIND, progress, work.problem, status.used_bytes, is_slow=store in work.slow)
+
+
+def lost_ranges(record: Record, entry: LayoutEntry) -> tuple[LostRange, ...]:
+    """Return what one disk or snapshot of a set has lost."""
+    lost = Spans()
+    for loss in (each for each in record.lost if entry.disk.uuid in each.disks):
+        lost.add(loss.start, min(loss.end, entry.disk.size_bytes))
+    return tuple(LostRange(start, end - start) for start, end in lost)
 
 
 def catalog_of(config: RingConfig, listings: Iterable[Listing]) -> Catalog:
@@ -176,6 +219,7 @@ def catalog_of(config: RingConfig, listings: Iterable[Listing]) -> Catalog:
         f"the disk services of {names} do not answer" if len({store.zone for store in silent}) > 1 else "",
         {store: problem for listing in by_host.values() for store, problem in listing.problems},
         answering,
+        frozenset(store for listing in by_host.values() for store in listing.full),
     )
 
 

@@ -5,120 +5,158 @@ It decides nothing. Its methods block, and the caller holds `lock`.
 Invariants:
 - All data is synced before a record or an epoch is stored.
 - A file is deleted only after a record without it is durable.
-- After a failed write or sync, nothing that was not synced is believed.
+- After a failed write or sync, nothing that was not synced is believed. A write that finds no room loses no other.
+- It promises nothing once its path leads to other files, or a file has shrunk.
 """
 
 from __future__ import annotations
 
 import errno
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from dataclasses import replace
-from functools import cache
+from dataclasses import dataclass, replace
 from random import Random
 from typing import Final, TypeAlias
 
 import xxhash
 
-from scheduler.libvirt.ring_disks import header, stamps
+from scheduler.libvirt.ring_disks import header, loading, stamps
+from scheduler.libvirt.ring_disks.checked_files import SUMS_SUFFIX, CheckedFiles, file_name, file_number, sums_name
 from scheduler.libvirt.ring_disks.files import Files
 from scheduler.libvirt.ring_disks.geometry import Geometry
 from scheduler.libvirt.ring_disks.header import Header
-from scheduler.libvirt.ring_disks.messages import NO_DIGEST, PAIR, TAG_MASK, WRITE, ZERO, region_key, split_key
+from scheduler.libvirt.ring_disks.layout import data_file
+from scheduler.libvirt.ring_disks.messages import LOSE, NO_DIGEST, PAIR, TAG_MASK, WRITE, ZERO, region_key, split_key
 from scheduler.libvirt.ring_disks.record import FULL, Record, Status
+from scheduler.libvirt.ring_disks.room import NO_SPACE, NoRoom, Room
 from scheduler.libvirt.ring_disks.spans import Buffer
 
 Request: TypeAlias = tuple[int, int, int, int, int, Buffer]
 """The fields of `REQUEST`, and the body."""
-_SUFFIXES: Final = (".data", ".map")
+_ELECTION_REGIONS: Final = 2
+"""How much of the reserve an election may use to make this copy equal. That covers the writes that were in flight."""
 
 
-@cache
-def file_name(file: int) -> str:
-    """`3.data` and `3.map` belong to layer 3."""
-    return f"{file // 2}{_SUFFIXES[file % 2]}"
+@dataclass(frozen=True)
+class Shelf:
+    """What all copies of a store share."""
 
-
-def _file_numbers(sizes: dict[str, int]) -> dict[int, int]:
-    parts = ((*name.partition("."), size) for name, size in sizes.items())
-    return {
-        2 * int(layer) + _SUFFIXES.index(dot + suffix): size
-        for layer, dot, suffix, size in parts
-        if layer.isdecimal() and dot + suffix in _SUFFIXES
-    }
+    store: str
+    boot: str
+    random: Random
+    geometry: Geometry
+    room: Room
+    changed: Callable[[], None]
+    """Called, in any thread, when a copy's `status` has changed."""
 
 
 class Copy:
     """Methods raise OSError; the caller then calls `fail`."""
 
-    def __init__(
-        self,
-        store: str,
-        group: str,
-        files: Files,
-        boot: str,
-        random: Random,
-        geometry: Geometry,
-        changed: Callable[[], None],
-    ) -> None:
-        """Reads the files. `changed` is called, in any thread, when `status` has changed."""
-        self.store, self.group, self.files = store, group, files
-        self._boot, self._geometry, self._changed = boot, geometry, changed
+    def __init__(self, group: str, files: Files, shelf: Shelf) -> None:
+        """Reads the files."""
+        self.group = group
+        self.files = files
+        self._shelf = shelf
+        self._geometry = shelf.geometry
         self.lock = threading.Lock()
         self.session: object | None = None
         """The connection that has the promise."""
         self.is_removed = self._is_repairing = False
+        self.is_replaced = False
+        """Whether its files are no longer those that it has read. Its store then loads it anew."""
+        self.is_in_election = False
         self._writer = self._problem = ""
         self._recent: set[int] = set()
-        """The regions that were written since the last `cool`."""
-        self._stamps = stamps.Stamps(files, random)
-        self._header = self._load()
+        """The regions that were changed since `begin_cooling`."""
+        self._stamps = stamps.Stamps(files, shelf.random)
+        loaded = loading.load(files, self._stamps, shelf.geometry)
+        self._header = loaded.header
+        self._is_doubtful = loaded.is_doubtful
         epoch, write_count = self._stamps.head
         self._write_count = write_count if epoch == self._header.joined else 0
-        self._unsynced = set(_file_numbers(files.sizes()))
-        self.status = Status(store, group)
+        self._sizes = self._layer_sizes()
+        self._unsynced = self._file_numbers()
+        self.layers = CheckedFiles(files, shelf.geometry, self._stamps.unchecked)
+        self.layers.is_on = any(name.endswith(SUMS_SUFFIX) for name in self._sizes)
+        self._has_refused = False
+        self._election_bytes = 0
+        """What elections have taken of the reserve since it last joined."""
+        self._merged_into: set[int] = set()
+        self._follow(self._header.record)
+        self.status = Status(shelf.store, group)
         """Any thread may read this without the lock."""
         self._publish()
 
-    def _load(self) -> Header:
-        stored, identity, sizes = header.load(self.files) or Header(), self.files.identity(), self.files.sizes()
-        present = _file_numbers(sizes)
-        is_trusted = stored.identity == identity
-        has_table = is_trusted and self._stamps.load(sizes.get(stamps.NAME, 0))
-        cold = self._stamps.values.keys() - self._stamps.hot
-        if has_table and not all(split_key(key)[0] in present for key in cold):
-            is_trusted = has_table = False  # somebody has deleted a file
-            header.save(self.files, replace(stored, identity=""))
-        if not has_table:
-            regions = {file: range(-(-size // self._geometry.region_bytes)) for file, size in sorted(present.items())}
-            self._stamps.rebuild([region_key(file, region) for file in regions for region in regions[file]])
-        return stored if is_trusted else replace(stored, identity=identity, is_restored=True, boot="")
+    def _layer_sizes(self) -> dict[str, int]:
+        return {name: size for name, size in self.files.sizes().items() if file_number(name) is not None}
+
+    def _file_numbers(self) -> set[int]:
+        return {file for file in map(file_number, self.files.sizes()) if file is not None}
+
+    def _follow(self, record: Record | None) -> None:
+        if record is not None:
+            self.layers.is_on |= record.checksums
+            self._merged_into = {data_file(lower) for _, lower in record.layout.merges()}
 
     def _publish(self) -> None:
         stored = self._header
         status = Status(
-            self.store,
+            self._shelf.store,
             self.group,
             stored.promised,
             stored.joined,
             stored.record,
-            stored.is_restored,
-            stored.boot == self._boot,
+            stored.is_restored or self.is_replaced,
+            stored.boot == self._shelf.boot,
             self._write_count,
             sum(self._stamps.values.values()) & TAG_MASK,
             self._writer,
             self._problem,
             self.files.used_bytes(),
             self._is_repairing,
+            self._is_doubtful,
+            self.layers.is_on and not self._stamps.unchecked,
         )
         if status != self.status:
             self.status = status
-            self._changed()
+            self._shelf.changed()
 
     def _save(self, stored: Header) -> None:
         self._header = stored  # a failed save may still take effect
         header.save(self.files, stored)
+
+    def greeting(self) -> Status:
+        """Return its status for a writer, with whether it lacks room. It needs no lock, and raises nothing."""
+        if self._has_refused:
+            with suppress(OSError):
+                self._shelf.room.measure()
+            self._has_refused = self._shelf.room.is_full
+        return replace(self.status, lacks_room=self._has_refused)
+
+    # ------------------------------------------------------------------------------------------------------- identity
+
+    def require_same_files(self) -> None:
+        """Raise ESTALE unless its path still leads to the files as it has left them. A `chown` does no harm."""
+        identity = self.files.identity()
+        sizes = self._layer_sizes()
+        has_shrunk = any(sizes.get(name, -1) < size for name, size in self._sizes.items())
+        is_same = identity == self._header.identity
+        is_touched = not is_same and loading.has_same_inodes(self._header.identity, identity)
+        if has_shrunk or self._stamps.has_other_head() or (is_touched and not self._stamps.matches_disk()):
+            self.is_replaced = True
+            loading.distrust(self.files)
+        if self.is_replaced or not (is_same or is_touched):
+            raise OSError(errno.ESTALE, "its files were replaced or truncated")
+        self._sizes = sizes
+        if is_touched:
+            self._save(replace(self._header, identity=identity))
+
+    def forget_cache(self) -> None:
+        """Note that writes which were not synced may be gone."""
+        self._save(replace(self._header, boot=""))
+        self._publish()
 
     # --------------------------------------------------------------------------------------------------------- epochs
 
@@ -126,7 +164,9 @@ class Copy:
         """False unless the epoch is higher than any that was promised."""
         if epoch <= self._header.promised or self.is_removed:
             return False
+        self.require_same_files()
         self.session, self._writer, self._is_repairing = session, host, is_repairing
+        self.is_in_election = False
         self._save(replace(self._header, promised=epoch))
         self._publish()
         return True
@@ -138,23 +178,36 @@ class Copy:
         self.flush()
         stored = replace(self._header, record=record)
         if joins:
-            stored = replace(stored, joined=stored.promised, is_restored=False, boot=self._boot)
+            stored = replace(stored, joined=stored.promised, is_restored=False, boot=self._shelf.boot)
         before = self._header
         try:
             self._save(stored)
         except OSError:
             self._header = before  # others must not see what may not be durable
             raise
+        self._follow(record)
         if joins:
-            self._problem, self._write_count = "", 0
-        known = {*_file_numbers(self.files.sizes()), *(split_key(key)[0] for key in self._stamps.values)}
+            self._problem = ""
+            self._write_count = self._election_bytes = 0
+            self._is_doubtful = self.is_in_election = False
+        known = self._file_numbers() | {split_key(key)[0] for key in self._stamps.values}
         for file in sorted(known - needed):
-            keys = self._stamps.keys_of(file)
-            self._stamps.heat(keys)
-            self._stamps.doubt(keys)  # in case the removal fails
-            self.files.remove(file_name(file))
-            self._stamps.forget(keys)
+            self._remove(file)
         self._publish()
+
+    def _remove(self, file: int) -> None:
+        keys = self._stamps.keys_of(file)
+        self._stamps.heat(keys)
+        self._doubt(keys)  # in case the removal fails
+        for name in (file_name(file), sums_name(file)):
+            self._sizes.pop(name, None)
+            self.files.remove(name)
+        self._stamps.forget(keys)
+
+    def _doubt(self, keys: Collection[int]) -> None:
+        """Make hot regions unknown and unchecked, as a crash does."""
+        self._stamps.doubt(keys)
+        self._stamps.unchecked.update(keys)
 
     def release(self, session: object) -> None:
         """A connection has ended. Raises nothing."""
@@ -162,29 +215,45 @@ class Copy:
             self.session, self._writer = None, ""
             with suppress(OSError):
                 self._publish()
+        if self.session is None:
             self.files.close()
 
     def fail(self, error: OSError) -> str:
         """End the promise's connection after an error, and return what to tell people. Raises nothing."""
-        is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+        is_full = error.errno in NO_SPACE
         self._problem = FULL if is_full else f"its disk fails: {error.strerror or error}"
+        self._has_refused |= is_full
         self.session, self._writer = None, ""
-        self._header = replace(self._header, boot="")
-        self._stamps.doubt()
-        self.files.drop_cache()
-        with suppress(OSError):
-            self._save(self._header)
-        self.status = replace(self.status, problem=self._problem, writer="", is_intact=False)
+        if not isinstance(error, NoRoom):
+            self._lose_unsynced(error)
+        self.status = replace(
+            self.status,
+            problem=self._problem,
+            writer="",
+            is_intact=self._header.boot == self._shelf.boot,
+            is_restored=self._header.is_restored or self.is_replaced,
+        )
         with suppress(OSError):
             self._publish()
-        self._changed()
+        self._shelf.changed()
         return self._problem
 
-    # ----------------------------------------------------------------------------------------------------------- data
+    def _lose_unsynced(self, error: OSError) -> None:
+        self._header = replace(self._header, boot="")
+        self._doubt(self._stamps.hot)
+        self.is_replaced |= error.errno in (errno.ESTALE, errno.ENOENT)
+        if error.errno in NO_SPACE:
+            self._shelf.room.drop_ballast()
+        if not self.is_replaced:  # its header must not end up beside other files
+            self.files.drop_cache()
+            with suppress(OSError):
+                self._save(self._header)
+
+    # -------------------------------------------------------------------------------------------------------- changes
 
     def _keys(self, file: int, offset: int, length: int) -> range:
-        size = self._geometry.region_bytes
-        return range(region_key(file, offset // size), region_key(file, (offset + (length or 1) - 1) // size) + 1)
+        size, first = self._geometry.region_bytes, region_key(file, 0)
+        return range(first + offset // size, first + (offset + (length or 1) - 1) // size + 1)
 
     def prepare(self, requests: Sequence[Request]) -> None:
         """Before a batch: heat all its regions with one sync."""
@@ -192,23 +261,51 @@ class Copy:
         cold = {
             key
             for kind, file, offset, length, _, _ in requests
-            if kind in (WRITE, ZERO)
+            if kind in (WRITE, ZERO, LOSE)
             for key in self._keys(file, offset, length)
-            if key not in hot and (kind == WRITE or values.get(key))
+            if key not in hot and (kind != ZERO or values.get(key))
         }
-        if cold:
+        if not cold:
+            return
+        try:
             self._stamps.heat(sorted(cold))
+        except OSError as error:
+            if error.errno not in NO_SPACE:
+                raise
+            self._shelf.room.drop_ballast()
+            raise NoRoom from error
+        if not self.layers.is_on:
+            self._stamps.unchecked.update(cold)
 
-    def write(self, file: int, offset: int, data: Buffer, tag: int) -> None:
-        """Must be called after `prepare`."""
-        self._stamp(file, self._keys(file, offset, len(data)), tag)
-        self.files.write(file_name(file), offset, data)
+    def write(self, file: int, offset: int, data: Buffer, tag: int) -> bool:
+        """Write after `prepare`. False if it has met a damaged block."""
+        length = len(data)
+        if not self._shelf.room.take(length + self._geometry.grain_bytes):
+            self._require_reserve(file, offset, length)
+        self._stamp(file, self._keys(file, offset, length), tag)
+        try:
+            return self.layers.write(file, offset, data)
+        except OSError as error:
+            raise self._after_failed_write(error, file, offset, length) from error
 
-    def zero(self, file: int, offset: int, length: int, tag: int) -> None:
-        """After `prepare`. Regions without data stay without a stamp, so trimming an empty disk costs nothing."""
-        if keys := [key for key in self._keys(file, offset, length) if self._stamps.values.get(key)]:
-            self._stamp(file, keys, tag)
-            self.files.zero(file_name(file), offset, length)
+    def zero(self, file: int, offset: int, length: int, tag: int) -> bool:
+        """Like `write`. Regions without data stay without a stamp, so trimming an empty disk costs nothing.
+
+        A scrub has the tag 0, and removes what a drive has put into such a region.
+        """
+        keys = [key for key in self._keys(file, offset, length) if self._stamps.values.get(key)]
+        if tag and not keys:
+            return True
+        self._stamp(file, keys, tag)
+        try:
+            return self.layers.zero(file, offset, length)
+        except OSError as error:
+            raise self._after_failed_write(error, file, offset, length) from error
+
+    def lose(self, file: int, offset: int, length: int, tag: int) -> None:
+        """After `prepare`: mark sectors as lost."""
+        self._stamp(file, self._keys(file, offset, length), tag)
+        self.layers.lose(file, offset, length)
 
     def _stamp(self, file: int, keys: Sequence[int], tag: int) -> None:
         values = self._stamps.values
@@ -218,43 +315,129 @@ class Copy:
         self._unsynced.add(file)
         self._write_count += 1
 
+    def _is_guests_data(self, file: int) -> bool:
+        return file == data_file(file // 2) and file not in self._merged_into and not self.is_in_election
+
+    def _require_reserve(self, file: int, offset: int, length: int) -> None:
+        """Raise NoRoom unless a write needs no new blocks, or may take them from the reserve."""
+        extents = self.files.extents(file_name(file), offset, offset + length, length)
+        new_bytes = length - sum(end - start for start, end in extents)
+        self._election_bytes += new_bytes if self.is_in_election else 0
+        is_over_budget = self.is_in_election and self._election_bytes > _ELECTION_REGIONS * self._geometry.region_bytes
+        if new_bytes and (self._is_guests_data(file) or is_over_budget):
+            self._shelf.room.refuse(length + self._geometry.grain_bytes)
+            raise NoRoom
+
+    def _after_failed_write(self, error: OSError, file: int, offset: int, length: int) -> OSError:
+        """Return the error to raise. If the file system is full, only this write is in doubt."""
+        if error.errno not in NO_SPACE:
+            return error
+        self._shelf.room.refuse(self._geometry.grain_bytes)
+        if not self._is_guests_data(file):
+            self._shelf.room.drop_ballast()
+        keys = [key for key in self._keys(file, offset, length) if key in self._stamps.hot]
+        self._stamps.doubt(keys)
+        if not self.layers.take_back(file, offset, length):
+            self._stamps.unchecked.update(keys)
+        return NoRoom()
+
     def flush(self) -> None:
-        """Make all writes durable."""
+        """Make all writes durable. Their checksums follow with the stamps."""
         for file in sorted(self._unsynced):
             self.files.sync(file_name(file))
         self._unsynced.clear()
 
+    # ---------------------------------------------------------------------------------------------------- comparisons
+
     def digests(self, file: int, offset: int, length: int) -> bytes:
         """See `DIGESTS`. Raises nothing."""
-        name, size = file_name(file), self._geometry.block_bytes
+        size = self._geometry.block_bytes
         try:
-            data = memoryview(self.files.read(name, offset, length))
+            data = memoryview(self.layers.read(file, offset, length))
         except OSError:
             starts = range(offset, offset + length, size)
             return b"".join(self.digests(file, start, size) for start in starts) if length > size else NO_DIGEST
         return b"".join(xxhash.xxh3_128_digest(data[at : at + size]) for at in range(0, length, size))
 
+    def check(self, file: int, offset: int, length: int) -> bytes:
+        """See `CHECK`. Raises nothing."""
+        is_checked = self.layers.is_checked(file, offset)
+        actual = self.layers.actual_sums(file, offset, length)
+        return bytes([is_checked]) + actual + self.layers.stored_sums(file, offset, length)
+
+    def digest_of_sums(self, file: int, offset: int) -> bytes:
+        """See `SUMS`. Raises nothing."""
+        if not self.layers.is_checked(file, offset):
+            return b""
+        return bytes(xxhash.xxh3_128_digest(self.layers.stored_sums(file, offset, self._geometry.region_bytes)))
+
     def stamps(self, file: int, offset: int, length: int) -> bytes:
         """See `STAMPS`."""
-        values = self._stamps.values
-        return b"".join(
-            PAIR.pack(key, values.get(key, 0)) for key in (self._keys(file, offset, 1) if length else values)
-        )
+        return self._pairs(self._keys(file, offset, 1) if length else self._stamps.values)
+
+    def unchecked(self) -> bytes:
+        """See `UNCHECKED`."""
+        return self._pairs(self._stamps.unchecked)
+
+    def _pairs(self, keys: Collection[int]) -> bytes:
+        return b"".join(PAIR.pack(key, self._stamps.values.get(key, 0)) for key in keys)
+
+    def set_sums(self, file: int, offset: int, sums: Buffer) -> None:
+        """See `SET_SUMS`."""
+        self._recent.update(self._keys(file, offset, 1))
+        self.layers.set_sums(file, offset, sums)
+
+    def mark_checked(self, file: int, offset: int) -> None:
+        """See `CHECKED`. A hot region's slot follows when it cools."""
+        (key,) = self._keys(file, offset, 1)
+        if key not in self._stamps.unchecked:
+            return
+        if key in self._stamps.hot:
+            self._recent.add(key)
+            self._stamps.unchecked.remove(key)
+        else:
+            self._grow(key)
+            self.files.sync(file_name(file))
+            self.files.sync(sums_name(file))
+            self._stamps.unchecked.remove(key)
+            self._stamps.cool([key])
+        if not self._stamps.unchecked:
+            self._publish()
+
+    # -------------------------------------------------------------------------------------------------------- cooling
 
     @property
     def is_hot(self) -> bool:
         """Whether `cool` has work. It needs no lock."""
         return bool(self._stamps.hot)
 
-    def cool(self, *, everything: bool = False) -> None:
-        """Store the stamps of the regions that were not written since the last call."""
-        idle = set(self._stamps.hot) if everything else self._stamps.hot - self._recent
+    def _grow(self, key: int) -> None:
+        for name, size_bytes in loading.region_ends(key, self._geometry).items():
+            self.files.grow(name, size_bytes)
+
+    def begin_cooling(self, *, everything: bool) -> tuple[set[int], list[str]]:
+        """Return the regions that were not changed since the last call, and the files of checksums to sync for `cool`.
+
+        On a hard disk that sync can take many seconds, so the caller does it without the lock. It covers busy regions too.
+        """
+        hot = self._stamps.hot
+        idle = set(hot) if everything else hot - self._recent
         self._recent.clear()
+        if not self.layers.is_on:
+            return idle, []
+        names = sorted({sums_name(split_key(key)[0]) for key in hot})
+        for key in sorted(idle - self._stamps.unchecked):
+            self._grow(key)
+        for name in names:
+            self.files.grow(name, 0)
+        return idle, names
+
+    def cool(self, idle: set[int]) -> None:
+        """Store the stamps of those regions that have not changed since `begin_cooling`."""
+        idle = (idle & self._stamps.hot) - self._recent
         for file in sorted({split_key(key)[0] for key in idle}):
-            self.files.write(file_name(file), 0, b"")  # a cold stamp says that its file exists
+            self.files.grow(file_name(file), 0)  # a cold stamp says that its file exists
             self.files.sync(file_name(file))
         self._stamps.cool(idle)
         self._stamps.set_head(self._header.joined, self._write_count)
         self._publish()
-        if self.session is None:
-            self.files.close()

@@ -11,17 +11,19 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 import trio
 
+from scheduler.libvirt.ring_disks.comparison import Purpose
 from scheduler.libvirt.ring_disks.link import Link, LinkFailed, Signal
 from scheduler.libvirt.ring_disks.links import CONNECT_S_MAX, Links
-from scheduler.libvirt.ring_disks.messages import JOIN, PROMISE
+from scheduler.libvirt.ring_disks.messages import FOR_AN_ELECTION, JOIN, KEEP_SUMS, PING, PROMISE
 from scheduler.libvirt.ring_disks.quorum import choose_source, has_quorum, newest
 from scheduler.libvirt.ring_disks.record import Record, Status
-from scheduler.libvirt.ring_disks.repair import Repair, differing
+from scheduler.libvirt.ring_disks.repair import Party, Repair, differing
+from scheduler.libvirt.ring_disks.verdict import Rank
 from scheduler.libvirt.wire import pack, unpack
 
 GRACE_S: Final = 0.5
@@ -54,6 +56,31 @@ def basis(statuses: Collection[Status], founding: Record | None) -> Basis | None
     if (source := newest(statuses)) is not None and source.record is not None:
         return Basis(source.store, source.record.with_stores(founding.members), is_forced=True)
     return None if founding.version else Basis(stores[0], founding)
+
+
+def is_full(statuses: Collection[Status], record: Record) -> bool:
+    """Tell whether it is for lack of room that these copies cannot take writes. Pure."""
+    with_room = [each.store for each in statuses if not each.lacks_room]
+    return len(with_room) < len(statuses) and not has_quorum(with_room, record)
+
+
+def rank(status: Status, source: Status) -> Rank:
+    """Say how far a copy can stand in for an election's source. Pure."""
+    if status.store == source.store:
+        return Rank.BEST
+    if status.record is None or status.joined != source.joined or status.is_restored > source.is_restored:
+        return Rank.OLDER
+    return Rank.BEST if status.votes and status.is_intact >= source.is_intact else Rank.FLUSHED
+
+
+def source_when_full(statuses: Collection[Status], best: Status) -> Status:
+    """Return the full copy that has applied the fewest writes, if it is as good as the best. Pure.
+
+    It has every acknowledged write, and the others need no room to become like it.
+    """
+    full = [each for each in statuses if each.lacks_room and each.is_intact and each.record == best.record]
+    equal = [each for each in full if rank(each, best) is Rank.BEST]
+    return min(equal, key=lambda each: each.write_count, default=best)
 
 
 class Election:
@@ -127,7 +154,7 @@ class Election:
 
         async def ask(link: Link) -> None:
             try:
-                self.statuses[link.store] = unpack(
+                self.statuses[link.store] = link.status = unpack(
                     await link.ask(PROMISE, offset=self.epoch, tag=is_repairing).get(), Status
                 )
             except LinkFailed:
@@ -147,27 +174,40 @@ class Election:
 
     async def join(self, start: Basis, record: Record, repair: Repair) -> list[Link]:
         """Establish the epoch with that record, and return the current copies."""
-        links = self._links
-        source = next(link for link in links.all if link.store == start.store)
-        work = {link: await differing(source, link, record.layout.files) for link in links.all}
-        wanted = [link for link in links.all if link.store in record.stores]
-        current = [link for link in wanted if not work[link]]
-        joined = self.statuses[start.store].joined
-        peers = [
-            link for link in links.all if self.statuses[link.store].votes and self.statuses[link.store].joined == joined
-        ]
-        for link in sorted(
-            wanted, key=lambda link: (link.store not in record.members, link not in peers, len(work[link]))
-        ):
-            if link not in current and not has_quorum([each.store for each in current], record):
-                # Equally new copies stand in for a block that the source cannot read.
-                sources = [source, *(each for each in peers if each is not source)]
-                for key in work[link]:
-                    await repair.region(sources, link, key)
-                current.append(link)
-        if not has_quorum([link.store for link in current], record):
-            raise NoQuorum("too few of its copies have promised")
+        links, source = self._links, self.statuses[start.store]
+        if is_full(self.statuses.values(), record):
+            source = source_when_full(self.statuses.values(), source)
+        by_rank = sorted(links.all, key=lambda link: link.store != source.store)
+        ranks = {link: rank(link.status, source) for link in by_rank}
+        if record.checksums:
+            for link in links.all:
+                link.ask(KEEP_SUMS)
+        current = await self._equalize(Party(Purpose.ELECTION, ranks, record.members), record, repair)
         for answer in [link.ask(JOIN, body=pack(record)) for link in current]:
             await answer.get()
         links.voting, links.record, links.spare = current, record, []
         return current
+
+    async def _equalize(self, party: Party, record: Record, repair: Repair) -> list[Link]:
+        """Repair copies until a majority is equal to the source, and return those. A repair may correct the source too."""
+        wanted = [link for link in self._links.all if link.store in record.stores]
+        slow = self._links.failures.slow
+        for _ in range(2 * len(wanted)):
+            work = {link: await differing(party.source, link, record.layout.files) for link in wanted}
+            equal = [link for link in wanted if not work[link]]
+            for current in ([link for link in equal if link.store not in slow], equal):
+                if has_quorum([link.store for link in current], record):
+                    return current
+            if len(equal) == len(wanted):
+                break
+
+            def cost(link: Link) -> tuple[bool, bool, bool, int]:
+                is_older = party.ranks[link] is Rank.OLDER
+                return link.store not in record.members, is_older, link.status.lacks_room, len(work[link])  # noqa: B023
+
+            target = min((link for link in wanted if work[link]), key=cost)
+            for link in (party.source, target):
+                link.ask(PING, tag=FOR_AN_ELECTION)
+            for key in work[target]:
+                await repair.region(replace(party, target=target), key)
+        raise NoQuorum("too few of its copies have promised")

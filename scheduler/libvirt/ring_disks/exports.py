@@ -116,13 +116,25 @@ class Export:
                     continue
                 await trio.sleep(RETRY_S)
             elif volume.layout is not self._layout:
-                entry, self._may_write = permitted(self.opening, volume.layout, self._node.host)
-                self._layout, self.chain = volume.layout, volume.layout.chain(entry.layer)
+                self._follow(volume.layout)
             elif writes and not self._may_write:
                 raise Refused("the disk may not be written here")
             else:
                 await volume.stream.changed.until(lambda: volume.is_ready or volume.is_over)
         return volume
+
+    def _follow(self, layout: Layout) -> None:
+        entry, self._may_write = permitted(self.opening, layout, self._node.host)
+        self._layout, self.chain = layout, layout.chain(entry.layer)
+
+    async def with_room(self, volume: Volume) -> None:
+        """Wait until a volume that was full takes this client's writes again. Raises Gone, Refused."""
+        stream = volume.stream
+        await stream.changed.until(lambda: volume.is_over or (volume.is_ready and not stream.is_full))
+        if volume is self._volume and not volume.is_over:
+            self._follow(volume.layout)
+        if self.ready(writes=True) is not volume:
+            raise Refused("the disk may not be written here")
 
     async def _acquire(self, writes: bool) -> Peer | None:
         node = self._node

@@ -45,11 +45,8 @@ class Files(Protocol):
         """
         ...
 
-    def write_back(self, name: str, *, waits: bool) -> None:
-        """Have the device write a file's changes, so that its next sync is short. Promises nothing, and raises nothing.
-
-        Any thread may call it, also beside the other methods.
-        """
+    def sync_aside(self, name: str) -> None:
+        """Make the content of an existing file durable. Any thread may call it, also while others write that file."""
         ...
 
     def drop_cache(self) -> None:

@@ -1,4 +1,4 @@
-"""Copies in a real storage directory: `ring/ID/` has the header, the stamps, and the data and map of each layer.
+"""Copies in a real storage directory: `ring/ID/` has the header, the stamps, and the data, map and checksums of each layer.
 
 Data goes through the page cache, and a flush is `fdatasync`.
 """
@@ -20,11 +20,13 @@ from scheduler.libvirt.agent.files import read_record, sync
 from scheduler.libvirt.agent.storage.label import LABEL, Label
 from scheduler.libvirt.calls.ring import FOLDER
 from scheduler.libvirt.ring_disks import header, stamps
+from scheduler.libvirt.ring_disks.checked_files import SUMS_SUFFIX
 from scheduler.libvirt.ring_disks.spans import Buffer, Span
 
 _GROUP: Final = re.compile(r"[0-9a-f]{32}")
 _MARKER: Final = "marker"
 """It is never written. No tool that copies or restores it can keep its time of change."""
+_BALLAST: Final = "ballast"
 _REMOVED: Final = ".removed"
 _PUNCH_HOLE: Final = 3
 """FALLOC_FL_PUNCH_HOLE and FALLOC_FL_KEEP_SIZE."""
@@ -40,24 +42,71 @@ _libc.fallocate.argtypes = ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_
 _libc.sync_file_range.argtypes = ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint
 
 
+def _inode(about: os.stat_result) -> tuple[int, int]:
+    return about.st_dev, about.st_ino
+
+
+def _replaced() -> OSError:
+    return OSError(errno.ESTALE, "its files were replaced, or its directory is not mounted")
+
+
 class CopyFiles:
-    """See `Files`."""
+    """See `Files`. They are opened through one descriptor of their folder, so all belong to the same one."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
+        self._folder_inode = _inode(path.stat())
+        self._folder: int | None = None
         self._descriptors: dict[str, int] = {}
+        self._places: dict[str, tuple[str, tuple[int, int]]] = {}
+        """The path and inode of each open file."""
         self._are_names_synced = self._syncs_often = False
         self._write_count = 0
         """Since the last sync."""
 
+    def _open_folder(self) -> int:
+        if self._folder is None:
+            folder = os.open(self._path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+            if _inode(os.fstat(folder)) != self._folder_inode:
+                os.close(folder)
+                raise _replaced()
+            self._folder = folder
+        return self._folder
+
     def _open(self, name: str) -> int | None:
-        if name not in self._descriptors:
-            try:
-                self._descriptors[name] = os.open(self._path / name, os.O_RDWR | os.O_CLOEXEC)
-            except FileNotFoundError:
-                os.stat(self._path)  # a missing folder is an error, not an empty file
-                return None
-        return self._descriptors[name]
+        """Return a file's descriptor, or None if it is missing."""
+        descriptor = self._descriptors.get(name)
+        if descriptor is not None:
+            return descriptor
+        folder = self._open_folder()
+        try:
+            return self._remember(name, os.open(name, os.O_RDWR | os.O_CLOEXEC, dir_fd=folder))
+        except FileNotFoundError:
+            self._require_at(str(self._path), self._folder_inode)  # a missing folder is an error, not an empty file
+            return None
+
+    def _create(self, name: str) -> int:
+        """Return a file's descriptor. A missing file is created."""
+        descriptor = self._open(name)
+        if descriptor is not None:
+            return descriptor
+        self._are_names_synced = False
+        flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
+        return self._remember(name, os.open(name, flags, 0o600, dir_fd=self._open_folder()))
+
+    def _remember(self, name: str, descriptor: int) -> int:
+        self._descriptors[name] = descriptor
+        self._places[name] = str(self._path / name), _inode(os.fstat(descriptor))
+        return descriptor
+
+    @staticmethod
+    def _require_at(path: str, inode: tuple[int, int]) -> None:
+        try:
+            is_there = _inode(os.stat(path)) == inode
+        except FileNotFoundError:
+            is_there = False
+        if not is_there:
+            raise _replaced()
 
     def sizes(self) -> dict[str, int]:
         with os.scandir(self._path) as found:
@@ -81,14 +130,12 @@ class CopyFiles:
                 os.posix_fadvise(descriptor, offset, length, os.POSIX_FADV_WILLNEED)
 
     def write(self, name: str, offset: int, data: Buffer) -> None:
-        if (descriptor := self._open(name)) is None:
-            self._are_names_synced = False
-            descriptor = self._descriptors[name] = os.open(
-                self._path / name, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600
-            )
+        descriptor = self._descriptors.get(name) or self._create(name)
         done = os.pwrite(descriptor, data, offset)
         while done < len(data):
             done += os.pwrite(descriptor, memoryview(data)[done:], offset + done)
+        if name.endswith(SUMS_SUFFIX):  # a flush does not wait for checksums
+            return
         self._write_count += 1
         if done >= _EAGER_BYTES or (done and self._write_count <= _FEW_WRITES and self._syncs_often):
             _libc.sync_file_range(descriptor, offset, done, _START_WRITING)
@@ -102,6 +149,11 @@ class CopyFiles:
         for start, end in self.extents(name, offset, offset + length, length):
             for at in range(start, end, _ZEROS_BYTES):
                 self.write(name, at, bytes(min(_ZEROS_BYTES, end - at)))
+
+    def grow(self, name: str, size_bytes: int) -> None:
+        descriptor = self._create(name)
+        if os.fstat(descriptor).st_size < size_bytes:
+            os.ftruncate(descriptor, size_bytes)
 
     def extents(self, name: str, start: int, end: int, count_max: int) -> list[Span]:
         found: list[Span] = []
@@ -121,10 +173,18 @@ class CopyFiles:
     def sync(self, name: str) -> None:
         if (descriptor := self._open(name)) is not None:
             os.fdatasync(descriptor)
+            self._require_at(*self._places[name])
         self._syncs_often, self._write_count = self._write_count <= _FEW_WRITES, 0
         if not self._are_names_synced:
-            sync(self._path)
+            os.fsync(self._open_folder())
             self._are_names_synced = True
+
+    def sync_aside(self, name: str) -> None:
+        """See `Files.sync_aside`. Linux reports an earlier error to a new descriptor too, unless another has seen it."""
+        with (self._path / name).open("rb", buffering=0) as file:
+            os.fdatasync(file.fileno())
+        if not self._are_names_synced:
+            sync(self._path)
 
     def drop_cache(self) -> None:
         with suppress(OSError):
@@ -135,13 +195,14 @@ class CopyFiles:
     def remove(self, name: str) -> None:
         """See `Files.remove`. The last close frees the blocks, which can take seconds, so another thread does it."""
         if (descriptor := self._open(name)) is not None:
-            (self._path / name).unlink()
+            os.unlink(name, dir_fd=self._open_folder())
             del self._descriptors[name]
             threading.Thread(target=os.close, args=(descriptor,), daemon=True).start()
-        sync(self._path)
+        os.fsync(self._open_folder())
 
     def identity(self) -> str:
         """See `Files.identity`. A tool that restores only changed files gives those other inodes."""
+        self._require_at(str(self._path), self._folder_inode)
         inodes = [(self._path / name).stat().st_ino for name in (*header.NAMES, stamps.NAME)]
         return f"{(self._path / _MARKER).stat().st_ctime_ns} {inodes}"
 
@@ -153,6 +214,10 @@ class CopyFiles:
         while self._descriptors:
             with suppress(OSError):
                 os.close(self._descriptors.popitem()[1])
+        self._places.clear()
+        if self._folder is not None:
+            os.close(self._folder)
+            self._folder = None
 
 
 class StoreFolder:
@@ -193,3 +258,21 @@ class StoreFolder:
         removed = (self._path / group).rename(self._path / f"{group}.{os.urandom(4).hex()}{_REMOVED}")
         sync(self._path)
         threading.Thread(target=shutil.rmtree, args=(removed, True), daemon=True).start()
+
+    def space(self) -> tuple[int, int]:
+        about = os.statvfs(self._directory)
+        return about.f_bavail * about.f_frsize, about.f_blocks * about.f_frsize
+
+    def keep_ballast(self, size_bytes: int) -> None:
+        """See `Folder.keep_ballast`. It is random, so that nothing compresses it. A store without copies has none."""
+        path = self._path / _BALLAST
+        if self._path.exists() and (not path.exists() or path.stat().st_size < size_bytes):
+            path.write_bytes(os.urandom(size_bytes))
+
+    def drop_ballast(self) -> bool:
+        try:
+            (self._path / _BALLAST).unlink()
+        except FileNotFoundError:
+            return False
+        sync(self._path)  # some file systems use freed blocks only after a commit
+        return True

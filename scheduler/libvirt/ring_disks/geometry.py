@@ -13,9 +13,9 @@ class Geometry:
     """Each size is a multiple of the one before."""
 
     grain_bytes: int = 4 << 10
-    """A block of the file system: shorter runs of zeros save no space."""
+    """What one stored checksum covers. It is a block of the file system, so shorter runs of zeros save no space."""
     block_bytes: int = 64 << 10
-    """What one checksum of a comparison covers."""
+    """What one digest covers, when copies without checksums are compared."""
     page_bytes: int = 2 << 20
     """What one page of a layer's map covers, and one step of a repair or merge. It is also the block of a backup."""
     region_bytes: int = 64 << 20

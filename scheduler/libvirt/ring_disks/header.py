@@ -19,6 +19,8 @@ from scheduler.libvirt.wire import pack, unpack
 
 NAMES: Final = ("header.0", "header.1")
 FORMAT: Final = 1
+FORMAT_WITH_CHECKSUMS: Final = 2
+"""The same fields. Earlier releases refuse it, since their writes would leave the checksums behind."""
 _MAGIC: Final = b"RSRD"
 _START: Final = struct.Struct("<4sIIQ")
 """Magic, format, length and checksum of the rest."""
@@ -42,7 +44,9 @@ class Header:
 def save(files: Files, header: Header) -> None:
     """Blocks the thread. Raises OSError."""
     body = pack(header)
-    data = _START.pack(_MAGIC, FORMAT, len(body), xxhash.xxh3_64_intdigest(body)) + body
+    has_checksums = header.record is not None and header.record.checksums
+    version = FORMAT_WITH_CHECKSUMS if has_checksums else FORMAT
+    data = _START.pack(_MAGIC, version, len(body), xxhash.xxh3_64_intdigest(body)) + body
     for name in NAMES:
         files.write(name, 0, data.ljust(_RESERVED_BYTES, b"\0"))
         files.sync(name)
@@ -66,7 +70,7 @@ def load(files: Files) -> Header | None:
         if errors:
             raise errors[0]
         return None
-    if (version := _START.unpack_from(data)[1]) != FORMAT:
+    if (version := _START.unpack_from(data)[1]) not in (FORMAT, FORMAT_WITH_CHECKSUMS):
         raise OSError(errno.EINVAL, f"a copy is in format {version}, which needs a later version of Ringstead")
     if found[0] != found[1]:
         good, other = NAMES if found[0] else reversed(NAMES)

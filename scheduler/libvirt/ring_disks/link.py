@@ -8,7 +8,8 @@ from typing import Protocol, TypeAlias
 
 import trio
 
-from scheduler.libvirt.ring_disks.messages import FAILED, OK, REFUSED, REPLY, REQUEST
+from scheduler.libvirt.ring_disks.messages import DAMAGE, FAILED, OK, REFUSED, REPLY, REQUEST
+from scheduler.libvirt.ring_disks.record import Status
 from scheduler.libvirt.ring_disks.spans import Buffer
 
 Waiter: TypeAlias = int | Callable[[int, Buffer], None] | None
@@ -58,9 +59,11 @@ class Answer:
     def __init__(self, link: Link) -> None:
         self._link, self._arrived = link, trio.Event()
         self._outcome, self._body = FAILED, b""
+        self.arrived_s = 0.0
 
     def __call__(self, outcome: int, body: Buffer) -> None:
         self._outcome, self._body = outcome, bytes(body)
+        self.arrived_s = trio.current_time()
         self._arrived.set()
 
     async def readable(self) -> bytes | None:
@@ -90,6 +93,12 @@ class Link:
         self.failure = ""
         self.is_refused = False
         """It failed because another writer has the copy's promise."""
+        self.status = Status(store, "")
+        """What the copy said when it promised."""
+        self.damaged: list[tuple[int, int, int]] = []
+        """File, offset and length of writes that have met a damaged block. `heard` empties it."""
+        self.flush_sent = 0
+        """The position of the last flush that was sent to a learner."""
 
     def send(self, head: bytes, body: Buffer, waiter: Waiter) -> None:
         """The link must not have failed."""
@@ -143,9 +152,11 @@ class Link:
             if outcome >= REFUSED:
                 self.is_refused = outcome == REFUSED
                 self.fail(bytes(buffer[at + REPLY.size : end]).decode(errors="replace") or "another writer has it")
-            elif isinstance(waiter := self.waiting.popleft(), int):
-                self.acknowledged = waiter
-            elif waiter is not None:
+            elif callable(waiter := self.waiting.popleft()):
                 waiter(outcome, buffer[at + REPLY.size : end])
+            else:
+                self.acknowledged = waiter or self.acknowledged
+                if length:
+                    self.damaged.append(DAMAGE.unpack_from(buffer, at + REPLY.size))
             at = end
         return bytes(buffer[at:]), REPLY.size

@@ -29,6 +29,7 @@ _PATIENCE_S: Final = 10.0, 160.0
 """The timeout for a copy that is needed. Each time that it runs out it doubles, so a slow disk gets through in the end."""
 _FORGET_S: Final = 600.0
 """After so long the patience starts again, or the outages of months would add up to a pause of minutes."""
+SLOW: Final = "it is much slower than the other copies"
 _REST_S: Final = 1.0, 60.0
 """How long a copy that has failed is left out. It doubles while failures follow each other."""
 
@@ -46,6 +47,8 @@ class Failures:
     def __init__(self) -> None:
         self._by_store: dict[str, _Failure] = {}
         self._patience_s, self._ran_out_s = _PATIENCE_S[0], 0.0
+        self.slow: set[str] = set()
+        """The stores that stay learners until they are fast again, or are needed."""
 
     @property
     def patience_s(self) -> float:

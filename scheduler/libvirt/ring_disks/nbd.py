@@ -1,7 +1,7 @@
 """The NBD server through which QEMU and tools reach a disk.
 
 It offers the fixed newstyle handshake, flush, FUA, trim, zeroing, and `base:allocation` with structured replies. Requests
-are answered in any order.
+are answered in any order. While the ring is full, a guest's writes wait aside, so that its other requests go on.
 
 Source: the NBD project's proto.md.
 """
@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import errno
 import struct
+from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
@@ -20,15 +21,19 @@ from scheduler.drivers.hypervisor import HypervisorError, Refused
 from scheduler.drivers.nbd import ALLOCATION
 from scheduler.libvirt.ring_disks.exports import Export
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
+from scheduler.libvirt.ring_disks.link import Signal
 from scheduler.libvirt.ring_disks.pipes import SocketPipe
 from scheduler.libvirt.ring_disks.spans import Buffer
 from scheduler.libvirt.ring_disks.volume import Volume
+from scheduler.libvirt.wire import first_error
 
 PAYLOAD_BYTES_MAX: Final = 32 << 20
 """What every NBD server must take. Clients that ask are told less, so that a slow network still shows progress."""
 _PAYLOAD_BYTES: Final = 4 << 20
 _OPTION_BYTES_MAX: Final = 16 << 10
 _READING_BYTES_MAX: Final = 64 << 20
+_WAITING_BYTES_MAX: Final = 64 << 20
+"""Further writes to a full ring fail, which pauses the guest."""
 _REQUEST: Final = struct.Struct(">IHHQQI")
 _REPLY: Final = struct.Struct(">IIQ")
 _CHUNK: Final = struct.Struct(">IHHQI")
@@ -58,12 +63,18 @@ class Connection:
         """The cookies of the requests that the volume has."""
         self._waiting = trio.CancelScope()
         self._failing_until_s = 0.0
+        self._without_room: deque[tuple[Volume, int, int, int, bytes]] = deque()
+        """The volume, flags, cookie, offset and data of the writes that wait for room."""
+        self._waiting_bytes = 0
+        self._put_aside = Signal()
 
     def fail_requests(self, for_s: float) -> None:
         """See `FailRequests`. A failed write may still take effect, but only before the client's next one."""
         failed, self._open = self._open, set()  # a new set, since the client uses these cookies again
         for cookie in failed:
             self._fail(cookie, errno.EIO)
+        self._without_room.clear()
+        self._waiting_bytes = 0
         self._failing_until_s = trio.current_time() + for_s
         self._waiting.cancel()
 
@@ -71,7 +82,11 @@ class Connection:
         """Runs until the client leaves. Raises nothing."""
         try:
             if (export := await self._negotiate()) is not None:
-                await self._transmit(export)
+                with first_error():
+                    async with trio.open_nursery() as nursery:
+                        nursery.start_soon(self._write_when_room, export)
+                        await self._transmit(export)
+                        nursery.cancel_scope.cancel()
             await self._pipe.sent()
         except (OSError, HypervisorError, struct.error):
             pass
@@ -132,7 +147,7 @@ class Connection:
                     break
                 data, at = buffer[at + _REQUEST.size : end], end
                 if kind == _DISCONNECT:
-                    await self._until(lambda: not self._open)
+                    await self._until(lambda: len(self._open) <= len(self._without_room))
                     return
                 if self._reading_bytes + self._pipe.unsent_bytes > _READING_BYTES_MAX:
                     with trio.CancelScope() as self._waiting:
@@ -187,11 +202,38 @@ class Connection:
             volume.read(export.chain, offset, length, partial(self._got, self._open, cookie, offset, length))
         elif kind == _FLUSH:
             volume.stream.flush(partial(self._done, self._open, cookie))
+        elif kind == _WRITE and (volume.stream.is_full or self._without_room):
+            self._wait_for_room(export, volume, flags, cookie, offset, data)
         else:
             done = partial(self._done, self._open, cookie)
             volume.write(
                 export.chain[0], offset, length, data if kind == _WRITE else None, done, syncs=bool(flags & _FUA)
             )
+
+    def _wait_for_room(
+        self, export: Export, volume: Volume, flags: int, cookie: int, offset: int, data: Buffer
+    ) -> None:
+        if not export.opening.server_id or self._waiting_bytes > _WAITING_BYTES_MAX:
+            self._open.remove(cookie)
+            self._fail(cookie, errno.ENOSPC)
+            return
+        self._without_room.append((volume, flags, cookie, offset, bytes(data)))
+        self._waiting_bytes += len(data)
+        self._put_aside.notify()
+
+    async def _write_when_room(self, export: Export) -> None:
+        """If that raises, the connection ends, and the client repeats the writes."""
+        while True:
+            await self._put_aside.until(lambda: self._without_room)
+            first = self._without_room[0]
+            volume, flags, cookie, offset, data = first
+            await export.with_room(volume)
+            if self._without_room and self._without_room[0] is first:
+                self._pipe.require_open()
+                self._without_room.popleft()
+                self._waiting_bytes -= len(data)
+                done = partial(self._done, self._open, cookie)
+                volume.write(export.chain[0], offset, len(data), data, done, syncs=bool(flags & _FUA))
 
     def _done(self, among: set[int], cookie: int, is_done: bool) -> None:
         if among is not self._open:

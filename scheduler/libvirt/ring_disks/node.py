@@ -23,9 +23,9 @@ from scheduler.libvirt.ring_disks.files import Folder
 from scheduler.libvirt.ring_disks.geometry import Geometry
 from scheduler.libvirt.ring_disks.layout import Layout, LayoutEntry
 from scheduler.libvirt.ring_disks.link import Pipe, Signal
+from scheduler.libvirt.ring_disks.pace import Pace
 from scheduler.libvirt.ring_disks.peers import Network, Peer
 from scheduler.libvirt.ring_disks.record import Record, Status
-from scheduler.libvirt.ring_disks.repair import Pace
 from scheduler.libvirt.ring_disks.store import LocalStore
 from scheduler.libvirt.ring_disks.volume import Volume
 from scheduler.libvirt.ring_disks.witness import Witness
@@ -168,7 +168,8 @@ class Node:
                 tuple(store.sr for store in readable),
                 tuple((store.sr, store.problem) for store in self.stores.values() if store.problem),
                 tuple(each.status for each in self._listed.values()),
-                tuple(Work(each.group, tuple(each.progress.items()), each.problem) for each in writers),
+                tuple(Work(each.group, tuple(each.progress.items()), each.problem, each.slow) for each in writers),
+                full=tuple(store.sr for store in readable if store.room.is_full),
             )
         return self._listing
 
@@ -241,6 +242,7 @@ class Node:
                 machine.random,
                 machine.now_s,
                 self.listing_changed,
+                lambda: self.config.checksums,
                 machine.geometry,
             )
             opened = self.opened[group] = Opened(Writer(group, known, around, founds=founds))

@@ -22,7 +22,7 @@ from scheduler.libvirt.model import Disk
 from scheduler.libvirt.ring_disks.calls import Forwarded, Opening
 from scheduler.libvirt.ring_disks.catalog import Group, checked_stores, choose_stores
 from scheduler.libvirt.ring_disks.exports import TOOL_S_MAX, Export
-from scheduler.libvirt.ring_disks.geometry import Geometry
+from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES, Geometry
 from scheduler.libvirt.ring_disks.layout import Layout, LayoutEntry
 from scheduler.libvirt.ring_disks.node import Node, Opened
 from scheduler.libvirt.ring_disks.record import Record
@@ -176,6 +176,8 @@ async def _fill(volume: Volume, spare: int, source: Export, size_bytes: int, geo
             await volume.stream.changed.until(lambda: volume.is_ready or volume.is_over)
             if volume.is_over or volume.layout.spare != spare:
                 raise Stale
+            if volume.stream.is_full:
+                raise Refused("the ring is full; delete a snapshot or a disk")
             for low, high, has_data in data_runs(data, 0, len(data), geometry.grain_bytes):
                 if has_data:
                     volume.write(spare, start + low, high - low, data[low:high], ignore)
@@ -249,7 +251,20 @@ async def _replace_copy(step: Step, call: ring.ReplaceCopy) -> None:
 
 
 async def _scrub(step: Step, call: ring.ScrubRingDisk) -> None:
-    step.opened.writer.scrub()
+    step.opened.writer.scrubber.scrub()
+
+
+async def _rewrite_lost(step: Step, call: ring.RewriteLostSectors) -> None:
+    volume = await step.node.claim(step.opened)
+    disk = step.check(volume.layout).get(call.disk_id).disk
+    if disk.snapshot_of:
+        raise Refused(f"{disk.name} is a snapshot, which cannot be written; delete it instead")
+    is_aligned = not (call.offset | call.length) % SECTOR_BYTES
+    is_inside = 0 <= call.offset < call.offset + call.length <= disk.size_bytes
+    has_data = call.data is None or len(call.data) == call.length
+    if not (is_aligned and is_inside and has_data and call.length <= ring.REWRITE_BYTES_MAX):
+        raise Refused(f"{call.length:,} bytes at {call.offset:,} are no valid range of disk {disk.name}")
+    await volume.rewrite_lost(call.disk_id, call.offset, call.length, call.data or bytes(call.length))
 
 
 _STEPS: Final[Mapping[type[Call[None]], Callable[[Step, Any], Awaitable[None]]]] = {
@@ -263,6 +278,7 @@ _STEPS: Final[Mapping[type[Call[None]], Callable[[Step, Any], Awaitable[None]]]]
     ring.DeleteRingDisk: _delete,
     ring.ReplaceCopy: _replace_copy,
     ring.ScrubRingDisk: _scrub,
+    ring.RewriteLostSectors: _rewrite_lost,
 }
 
 # -------------------------------------------------------------------------------------------------------------- routing

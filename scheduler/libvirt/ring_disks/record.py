@@ -23,6 +23,27 @@ class Tenure:
 
 
 @dataclass(frozen=True, slots=True)
+class Loss:
+    """Sectors that no copy has intact."""
+
+    file: int
+    start: int
+    end: int
+    """Offsets on the disk, also if the file is the map that covers them."""
+    disks: tuple[str, ...]
+    """The uuids of the disk and the snapshots that read them."""
+
+
+@dataclass(frozen=True, slots=True)
+class BadBlocks:
+    """How many damaged blocks one store's copy has had, and when the last was found."""
+
+    store: str
+    count: int
+    found_s: float
+
+
+@dataclass(frozen=True, slots=True)
 class Record:
     """Stores are named by the uuid of their directory."""
 
@@ -40,6 +61,12 @@ class Record:
     created_s: float = 0.0
     scrubbed_s: float = 0.0
     damage: str = ""
+    checksums: bool = False
+    """Whether the copies keep checksums. Only then are the following fields used, which earlier releases would drop."""
+    lost: tuple[Loss, ...] = ()
+    bad_blocks: tuple[BadBlocks, ...] = ()
+    unverified_count: int = 0
+    """How many blocks got a checksum that no second copy had confirmed."""
 
     @property
     def stores(self) -> tuple[str, ...]:
@@ -53,7 +80,7 @@ class Record:
 
     def deleted(self) -> Record:
         """The tombstone of this record."""
-        return replace(self, layout=Layout(), tenure=None, is_deleted=True, damage="")
+        return replace(self, layout=Layout(), tenure=None, is_deleted=True, damage="", lost=(), bad_blocks=())
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +107,12 @@ class Status:
     used_bytes: int = 0
     is_repairing: bool = False
     """That writer has asked for the promise only to look after the copies, so no guest's writer waits for it."""
+    is_doubtful: bool = False
+    """It counts as restored, but `chown` may be all that has happened. So comparing its checksums is enough."""
+    has_checksums: bool = False
+    """Whether all its regions are checked."""
+    lacks_room: bool = False
+    """It has refused a write, and its store is still full. Listings leave this out."""
 
     @property
     def needs_tombstone(self) -> bool:

@@ -1,80 +1,43 @@
 """Comparing copies and correcting them, while a guest writes.
 
-Requests travel in the stream of writes. So two copies that are asked in one step answer for the same moment, and blocks that
-are equal then stay equal.
+Requests travel in the stream of writes. So copies that are asked in one step answer for the same moment, and blocks that are
+equal then stay equal.
 
 Invariants:
-- What the guest has written since a block was read from the source is not overwritten.
+- A block is copied only from a copy that `verdict` has found right, and that copy verifies it again when it reads it.
+- What the guest has written since the copies were compared is not overwritten.
 - Two stamps are made equal only after the whole region is.
+- A current copy keeps the checksum of a lost block until all members have been asked, since it can identify the block.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from dataclasses import dataclass
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import nullcontext
+from dataclasses import dataclass, field
 from random import Random
-from typing import Final, TypeAlias
+from typing import Final
 
 import trio
 
-from scheduler.libvirt.ring_disks.geometry import Geometry
+from scheduler.libvirt.ring_disks import messages
+from scheduler.libvirt.ring_disks.checksums import SUM, sectors_touched
+from scheduler.libvirt.ring_disks.comparison import Plan, Purpose, plan_page, view_of_check, view_of_digests
+from scheduler.libvirt.ring_disks.findings import Findings
+from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES, Geometry
 from scheduler.libvirt.ring_disks.link import Link, LinkFailed
-from scheduler.libvirt.ring_disks.messages import (
-    DIGEST_BYTES,
-    DIGESTS,
-    EXTENTS,
-    FLUSH,
-    NO_DIGEST,
-    PAIR,
-    READ,
-    STAMPS,
-    TAG_MASK,
-    WRITE,
-    ZERO,
-    split_key,
-)
-from scheduler.libvirt.ring_disks.spans import Spans, data_runs
+from scheduler.libvirt.ring_disks.messages import EXTENTS, FLUSH, PAIR, READ, STAMPS, TAG_MASK, WRITE, ZERO, split_key
+from scheduler.libvirt.ring_disks.pace import Turn
+from scheduler.libvirt.ring_disks.spans import Span, Spans, bit_runs, data_runs
 from scheduler.libvirt.ring_disks.stream import Stream
+from scheduler.libvirt.ring_disks.verdict import Rank, View
 
-Turn: TypeAlias = Callable[[int], AbstractAsyncContextManager[None]]
-"""Around one step of background work on that many bytes."""
-
-REST_FACTOR: Final = 4.0
-"""While guests are busy, background work rests this many times as long as it has worked."""
-_REST_S_MAX: Final = 1.0
 _PAGES_PER_SYNC: Final = 8
+_ATTEMPTS: Final = 3
 
 
-@asynccontextmanager
-async def at_once(size_bytes: int) -> AsyncIterator[None]:
-    """The `Turn` of a repair that a guest waits for."""
-    yield
-
-
-class Pace:
-    """One host's background work: one step at a time, within the operator's rate, and behind the guests."""
-
-    def __init__(self, guest_requests: Callable[[], int]) -> None:
-        """`guest_requests` changes with each request of a guest."""
-        self.bytes_per_s = 0
-        self._guest_requests, self._lock = guest_requests, trio.Lock()
-        self._seen, self._next_s = 0, 0.0
-
-    @asynccontextmanager
-    async def turn(self, size_bytes: int) -> AsyncIterator[None]:
-        """A `Turn`. The lock is not held during the step, so a disk that waits for its copies holds up no other."""
-        async with self._lock:
-            while trio.current_time() < self._next_s:  # noqa: ASYNC110 - a step that ends meanwhile moves it
-                await trio.sleep_until(self._next_s)
-            began_s = trio.current_time()
-            self._next_s = began_s + (size_bytes / self.bytes_per_s if self.bytes_per_s else 0.0)
-        yield
-        now_s, seen, self._seen = trio.current_time(), self._seen, self._guest_requests()
-        if seen != self._seen:
-            rest_s = min((now_s - began_s) * REST_FACTOR, _REST_S_MAX)
-            self._next_s = max(self._next_s, min(max(self._next_s, now_s) + rest_s, now_s + _REST_S_MAX))
+class Unreadable(LinkFailed):
+    """A block that a repair needs cannot be read from any copy that answers."""
 
 
 async def differing(source: Link, target: Link, files: Collection[int]) -> list[int]:
@@ -85,6 +48,78 @@ async def differing(source: Link, target: Link, files: Collection[int]) -> list[
     return sorted(key for key in keys if split_key(key)[0] in files)
 
 
+@dataclass(frozen=True)
+class Party:
+    """The copies that take part in a comparison."""
+
+    purpose: Purpose
+    ranks: dict[Link, Rank]
+    """All that may be asked. The first is the source."""
+    members: Collection[str]
+    target: Link | None = None
+
+    @property
+    def source(self) -> Link:
+        return next(iter(self.ranks))
+
+    def is_changed(self, link: Link) -> bool:
+        """Tell whether a copy is corrected, or is only a witness."""
+        is_current = self.purpose is not Purpose.ELECTION and self.ranks[link] is Rank.BEST
+        return is_current or link in (self.source, self.target)
+
+    def circles(self) -> list[list[Link]]:
+        """Return whom to ask: a source and its target, then all of the source's epoch, then all."""
+        witnesses = [link for link in self.ranks if not link.failure or self.is_changed(link)]
+        voters = [link for link in witnesses if self.ranks[link] is not Rank.OLDER or link is self.target]
+        return [voters if self.target is None else [self.source, self.target], voters, witnesses]
+
+
+@dataclass
+class Outcome:
+    """What the comparison of a page has left."""
+
+    lost: list[Span] = field(default_factory=list)
+    is_final: bool = True
+    """False if a member that was not asked may have what is lost or contested."""
+    doubtful_count: int = 0
+    """The blocks in which current copies still differ."""
+    is_checked: bool = True
+    """Whether every block of the corrected copies now has its checksum."""
+    has_copied: bool = False
+
+
+@dataclass(frozen=True)
+class _Page:
+    """One comparison in progress."""
+
+    party: Party
+    file: int
+    offset: int
+    block_bytes: int
+    links: list[Link]
+    views: list[View]
+    written: Spans
+    """What the guest has written since it began."""
+    outcome: Outcome = field(default_factory=Outcome)
+
+    def span(self, index: int) -> Span:
+        start = self.offset + index * self.block_bytes
+        return start, start + self.block_bytes
+
+    def runs(self, indexes: Collection[int]) -> Iterator[Span]:
+        found = Spans()
+        for index in indexes:
+            found.add(*self.span(index))
+        return iter(found)
+
+    def is_touched(self, start: int, end: int) -> bool:
+        return self.written.gaps(start, end) != [(start, end)]
+
+
+class _ReadFailed(Exception):
+    """A copy could not read what it had just compared."""
+
+
 @dataclass
 class Repair:
     """The methods raise LinkFailed."""
@@ -93,76 +128,187 @@ class Repair:
     geometry: Geometry
     random: Random
     turn: Turn
+    findings: Findings
+    checksums: bool
     accepts_loss: bool = False
-    """Whether a block that no source can read becomes zeros."""
+    """Whether an election gives up a block that only a member that is away may still have."""
     copied_bytes: int = 0
     _unsynced_pages: int = 0
+    _is_source_checked: bool = True
+    """As at the last page. If not, the first circle would be asked in vain."""
+    _lock: trio.Lock = field(default_factory=trio.Lock)
 
-    async def region(self, sources: Sequence[Link], target: Link, key: int) -> None:
-        """Make one region of the target equal to the first source's. The others stand in where that cannot read."""
+    async def region(self, party: Party, key: int) -> None:
+        """Make one region of the target right, and its stamp equal to the source's."""
+        source, target = party.source, party.target
+        assert target is not None
         file, region = split_key(key)
-        start, size = region * self.geometry.region_bytes, self.geometry.block_bytes
-        for page in await self._pages([sources[0], target], key):
+        start = region * self.geometry.region_bytes
+        is_checked = self.checksums
+        pages = [] if await self._has_equal_sums(source, target, file, start) else await self.pages(party, key)
+        for page in pages:
             async with self.turn(self.geometry.page_bytes):
-                ours, theirs = await self._digests([sources[0], target], file, page)
-                wrong = Spans()
-                for index, digest in enumerate(ours):
-                    if digest != theirs[index] or digest == NO_DIGEST:
-                        wrong.add(page + index * size, page + (index + 1) * size)
-                for span in wrong:
-                    await self._copy(sources, target, file, *span, self.random.getrandbits(64))
-                self._unsynced_pages += any(wrong)
+                outcome = await self.page(party, file, page)
+                is_checked &= outcome.is_checked
+                self._unsynced_pages += outcome.has_copied
                 if self._unsynced_pages >= _PAGES_PER_SYNC:
                     self._unsynced_pages = 0
                     await target.ask(FLUSH).get()
-        answers = sources[0].ask(STAMPS, file, start, 1), target.ask(STAMPS, file, start, 1)
+        if is_checked:
+            for link in (source, target) if party.purpose is Purpose.ELECTION else (target,):
+                link.ask(messages.CHECKED, file, start)
+        answers = source.ask(STAMPS, file, start, 1), target.ask(STAMPS, file, start, 1)
         (_, wanted), (_, found) = [PAIR.unpack(await answer.get()) for answer in answers]
         await target.ask(WRITE, file, start, 0, (wanted - found) & TAG_MASK).get()
 
-    async def scrub_region(self, copies: Sequence[Link], key: int) -> tuple[int, int]:
-        repaired = doubtful = 0
-        for page in await self._pages(copies, key):
+    async def _has_equal_sums(self, source: Link, target: Link, file: int, start: int) -> bool:
+        """Tell whether a doubtful copy has the source's checksums for a region. Reads would notice other data."""
+        if not (self.checksums and target.status.is_doubtful):
+            return False
+        answers = source.ask(messages.SUMS, file, start), target.ask(messages.SUMS, file, start)
+        ours, theirs = [await answer.get() for answer in answers]
+        return bool(ours) and ours == theirs
+
+    async def scrub_region(self, party: Party, key: int) -> int:
+        """Correct one region of the current copies, and give it its checksums. Return how many blocks stay in doubt."""
+        file, region = split_key(key)
+        doubtful_count = 0
+        is_checked = self.checksums
+        for page in await self.pages(party, key):
             async with self.turn(self.geometry.page_bytes):
-                counts = await self.scrub_page(copies, split_key(key)[0], page)
-            repaired, doubtful = repaired + counts[0], doubtful + counts[1]
-        return repaired, doubtful
+                outcome = await self.scrub_page(party, file, page)
+            doubtful_count += outcome.doubtful_count
+            is_checked &= outcome.is_checked
+        if is_checked:
+            start = region * self.geometry.region_bytes
+            for answer in [link.ask(messages.CHECKED, file, start) for link in party.circles()[0]]:
+                await answer.get()
+        return doubtful_count
 
-    async def scrub_page(self, copies: Sequence[Link], file: int, page: int) -> tuple[int, int]:
-        """Correct current copies where most of those that can read agree. Counts the blocks repaired, and those in doubt."""
-        repaired = doubtful = 0
-        size = self.geometry.block_bytes
-        for index, digests in enumerate(zip(*await self._digests(copies, file, page), strict=True)):
-            readable = Counter(digest for digest in digests if digest != NO_DIGEST)
-            right, count = readable.most_common(1)[0] if readable else (NO_DIGEST, 0)
-            if 2 * count <= readable.total():
-                doubtful += 1
-            elif count < len(copies):
-                sources = [link for link, digest in zip(copies, digests, strict=True) if digest == right]
-                for target in (link for link in copies if link not in sources):
-                    await self._copy(sources, target, file, page + index * size, page + (index + 1) * size, 0)
-                    await target.ask(FLUSH).get()
-                repaired += 1
-        return repaired, doubtful
+    async def scrub_page(self, party: Party, file: int, page: int) -> Outcome:
+        """Correct one page of the current copies. If the guest's writes get in the way, they wait for a second attempt."""
+        outcome = await self.page(party, file, page)
+        if not outcome.is_checked and outcome.is_final:
+            outcome = await self.page(party, file, page, holds=True)
+        return outcome
 
-    async def _pages(self, links: Sequence[Link], key: int) -> list[int]:
-        """The offsets of a region's pages in which any of these copies has data."""
-        (file, region), size, page_bytes = split_key(key), self.geometry.region_bytes, self.geometry.page_bytes
+    async def pages(self, party: Party, key: int) -> list[int]:
+        """Return the offsets of a region's pages in which the target or a copy of the source's epoch has data."""
+        file, region = split_key(key)
+        size, page_bytes = self.geometry.region_bytes, self.geometry.page_bytes
         pages: set[int] = set()
-        for answer in [link.ask(EXTENTS, file, region * size, size, size) for link in links]:
+        for answer in [link.ask(EXTENTS, file, region * size, size, size) for link in party.circles()[1]]:
             for start, end in PAIR.iter_unpack(await answer.get()):
                 pages.update(range(start - start % page_bytes, end, page_bytes))
         return sorted(pages)
 
-    async def _digests(self, links: Sequence[Link], file: int, page: int) -> list[list[bytes]]:
-        answers = [link.ask(DIGESTS, file, page, self.geometry.page_bytes) for link in links]
-        bodies = [await answer.get() for answer in answers]
-        return [[body[at : at + DIGEST_BYTES] for at in range(0, len(body), DIGEST_BYTES)] for body in bodies]
+    async def page(self, party: Party, file: int, offset: int, *, holds: bool = False) -> Outcome:
+        """Compare one page, and correct it. With `holds`, guests' requests wait meanwhile."""
+        async with self._lock:
+            for _ in range(_ATTEMPTS):
+                with self.stream.holding() if holds else nullcontext(), self.stream.watching(file) as written:
+                    page, plan = await self._compare(party, file, offset, written)
+                    try:
+                        await self._correct(page, plan)
+                    except _ReadFailed:
+                        continue
+                self._note(page, plan)
+                return page.outcome
+        raise Unreadable(f"byte {offset:,} of layer {file // 2} cannot be read reliably")
 
-    async def _copy(self, sources: Sequence[Link], target: Link, file: int, start: int, end: int, tag: int) -> None:
-        with self.stream.watching(file) as written:
-            data = await self._read(sources, file, start, end)
-        self._put(target, file, start, data, written, tag)
+    # ------------------------------------------------------------------------------------------------------ comparing
+
+    async def _compare(self, party: Party, file: int, offset: int, written: Spans) -> tuple[_Page, Plan]:
+        """Ask no more copies than it takes to be sure."""
+        pair, voters, everybody = party.circles()
+        links = pair if self.checksums and self._is_source_checked else voters
+        views = await self._views(party, links, file, offset)
+        self._is_source_checked = views[0].is_checked
+        if len(links) < len(voters) and not (views[0].is_checked and views[0].actual == views[0].stored):
+            links = voters
+            views = await self._views(party, links, file, offset)
+        plan = self._plan(party, links, views)
+        if len(links) < len(everybody) and (plan.lost or plan.contested):
+            links = everybody
+            views = await self._views(party, links, file, offset)
+            plan = self._plan(party, links, views)
+        block_bytes = self.geometry.grain_bytes if self.checksums else self.geometry.block_bytes
+        return _Page(party, file, offset, block_bytes, links, views, written), plan
+
+    def _plan(self, party: Party, links: list[Link], views: list[View]) -> Plan:
+        changing = [at for at, link in enumerate(links) if party.is_changed(link)]
+        return plan_page(views, changing, party.purpose, checksums=self.checksums)
+
+    async def _views(self, party: Party, links: Sequence[Link], file: int, offset: int) -> list[View]:
+        kind = messages.CHECK if self.checksums else messages.DIGESTS
+        answers = [link.ask(kind, file, offset, self.geometry.page_bytes) for link in links]
+        views = []
+        for link, answer in zip(links, answers, strict=True):
+            body, rank = await answer.get(), party.ranks[link]
+            if self.checksums:
+                is_intact = party.purpose is not Purpose.ELECTION or link.status.is_intact
+                views.append(view_of_check(body, rank, is_intact=is_intact))
+            else:
+                views.append(view_of_digests(body, rank, self.geometry.block_bytes))
+        return views
+
+    # ----------------------------------------------------------------------------------------------------- correcting
+
+    async def _correct(self, page: _Page, plan: Plan) -> None:
+        outcome, purpose = page.outcome, page.party.purpose
+        if plan.lost or plan.contested:
+            outcome.is_final = {link.store for link in page.links}.issuperset(page.party.members)
+        if plan.lost and not outcome.is_final and purpose is Purpose.ELECTION and not self.accepts_loss:
+            self._require_checksums_of_lost(page, plan)
+        for at, indexes in plan.sums.items():
+            self._set_sums(page, plan, at, indexes)
+        for (holder, at), indexes in plan.copies.items():
+            for start, end in page.runs(indexes):
+                await self._copy(page, page.links[holder], page.links[at], start, end)
+        for index in plan.lost:
+            await (self._salvage(page, index) if self.checksums else self._salvage_without_sums(page, index))
+        if purpose is Purpose.SCRUB:
+            self._settle_contested(page, plan.contested)
+        for at in sorted({at for _, at in plan.copies}):
+            if purpose is not Purpose.ELECTION and page.views[at].rank is Rank.BEST:
+                await page.links[at].ask(FLUSH).get()
+
+    def _require_checksums_of_lost(self, page: _Page, plan: Plan) -> None:
+        """Wait for the missing member, unless its block could still be recognized when it is back."""
+        source = page.views[0]
+        if self.checksums and not all(source.is_checked or source.lost_sectors(index) for index in plan.lost):
+            start = page.span(plan.lost[0])[0]
+            raise Unreadable(f"only a copy that is away may have byte {start:,} of layer {page.file // 2}")
+
+    def _tag(self, page: _Page, link: Link) -> int:
+        """Current copies keep their stamps, since they only get back what they should have had."""
+        is_current = page.party.purpose is not Purpose.ELECTION and page.party.ranks[link] is Rank.BEST
+        return 0 if is_current else self.random.getrandbits(64)
+
+    def _set_sums(self, page: _Page, plan: Plan, at: int, indexes: list[int]) -> None:
+        """A block that the guest has changed meanwhile is copied instead, or left for the next attempt."""
+        link = page.links[at]
+        is_quiet = not page.is_touched(page.offset, page.offset + self.geometry.page_bytes)
+        touched = set() if is_quiet else {index for index in indexes if page.is_touched(*page.span(index))}
+        for start, end in page.runs([index for index in indexes if index not in touched]):
+            first, last = (start - page.offset) // page.block_bytes, (end - page.offset) // page.block_bytes
+            sums = b"".join([SUM.pack(plan.right[index]) for index in range(first, last)])
+            link.ask(messages.SET_SUMS, page.file, start, body=sums)
+        page.outcome.is_checked &= not touched
+        for index in sorted(touched):
+            if link is page.party.target and page.views[0].actual[index] == plan.right[index]:
+                plan.copies[0, at].append(index)
+
+    async def _copy(self, page: _Page, source: Link, target: Link, start: int, end: int) -> None:
+        data = await source.ask(READ, page.file, start, end - start).readable()
+        if data is None:
+            raise _ReadFailed
+        self._put(target, page.file, start, data, page.written, self._tag(page, target))
         self.copied_bytes += end - start
+        page.outcome.has_copied = True
+        page.outcome.is_checked &= not page.is_touched(
+            start, end
+        )  # parts of a block may have left it without a checksum
 
     def _put(self, target: Link, file: int, start: int, data: bytes, written: Spans, tag: int) -> None:
         for gap_start, gap_end in written.gaps(start, start + len(data)):
@@ -170,22 +316,75 @@ class Repair:
                 body = memoryview(data)[low:high] if has_data else b""
                 target.ask(WRITE if has_data else ZERO, file, start + low, high - low, tag, body)
 
-    async def _read(self, sources: Sequence[Link], file: int, start: int, end: int) -> bytes:
-        """What a stand-in has read is written to the first source too, so that the two agree afterwards."""
-        with self.stream.watching(file) as written:
-            for source in sources:
-                if (data := await source.ask(READ, file, start, end - start).readable()) is not None:
-                    if source is not sources[0]:
-                        self._put(sources[0], file, start, data, written, self.random.getrandbits(64))
-                    return data
-        if end - start > (size := self.geometry.grain_bytes):
-            return b"".join([await self._read(sources, file, at, at + size) for at in range(start, end, size)])
-        if not self.accepts_loss:
-            raise Unreadable(f"no current copy can read byte {start:,} of layer {file // 2}")
-        for source in sources:
-            source.ask(ZERO, file, start, size, self.random.getrandbits(64))
-        return bytes(size)
+    async def _salvage(self, page: _Page, index: int) -> None:
+        """Spread the sectors of a block that some copy still has, and mark the others as lost."""
+        start = page.span(index)[0]
+        whole = missing = sectors_touched(0, page.block_bytes)
+        changing = [
+            (link, view) for link, view in zip(page.links, page.views, strict=True) if page.party.is_changed(link)
+        ]
+        for holder, held in zip(page.links, page.views, strict=True):
+            if held.rank is not Rank.BEST or not held.lost_sectors(index):
+                continue
+            sectors = missing & ~held.lost_sectors(index)
+            missing ^= sectors
+            for link, view in changing:
+                if (view.actual[index], view.stored[index]) != (held.actual[index], held.stored[index]):
+                    for span in _sector_spans(start, sectors):
+                        await self._copy(page, holder, link, *span)
+        for link, view in changing:
+            keeps_its_sum = view.rank is Rank.BEST and missing == whole and not page.outcome.is_final
+            has_exact_sum = view.is_checked or page.party.purpose is not Purpose.ELECTION
+            if view.lost_sectors(index) != missing and not (keeps_its_sum and has_exact_sum):
+                self._mark_lost(page, link, start, missing)
+                self.findings.bad[link.store] += view.is_damaged(index)
+            elif view.lost_sectors(index) != missing:
+                page.outcome.is_checked &= view.is_checked
+        page.outcome.lost += [gap for span in _sector_spans(start, missing) for gap in page.written.gaps(*span)]
+        page.outcome.is_checked &= not page.is_touched(*page.span(index))
+
+    def _mark_lost(self, page: _Page, link: Link, block: int, sectors: int) -> None:
+        for span in _sector_spans(block, sectors):
+            for start, end in page.written.gaps(*span):
+                link.ask(messages.LOSE, page.file, start, end - start, self._tag(page, link))
+
+    def _settle_contested(self, page: _Page, indexes: list[int]) -> None:
+        """Mark the blocks as lost in which no two copies agree. Without checksums or without a member, only count them."""
+        if not (self.checksums and page.outcome.is_final):
+            page.outcome.doubtful_count += len(indexes)
+            page.outcome.is_checked &= not indexes
+            return
+        for index in indexes:
+            start, end = page.span(index)
+            for link in filter(page.party.is_changed, page.links):
+                self._mark_lost(page, link, start, sectors_touched(0, page.block_bytes))
+            page.outcome.lost += page.written.gaps(start, end)
+
+    async def _salvage_without_sums(self, page: _Page, index: int) -> None:
+        """No copy can read a whole block. Take each grain from the first one that can read it."""
+        if page.party.purpose is Purpose.SCRUB:
+            page.outcome.doubtful_count += 1
+            return
+        size = self.geometry.grain_bytes
+        voters = [link for link in page.links if page.party.ranks[link] is not Rank.OLDER]
+        changing = [link for link in page.links if page.party.is_changed(link)]
+        for start in range(*page.span(index), size):
+            bodies = [await link.ask(READ, page.file, start, size).readable() for link in voters]
+            data = next((body for body in bodies if body is not None), None)
+            if data is None and not self.accepts_loss:
+                raise Unreadable(f"no current copy can read byte {start:,} of layer {page.file // 2}")
+            for link in changing:
+                self._put(link, page.file, start, data or bytes(size), page.written, self._tag(page, link))
+
+    def _note(self, page: _Page, plan: Plan) -> None:
+        findings = self.findings
+        for at, count in plan.bad.items():
+            findings.bad[page.links[at].store] += count
+        findings.unverified_count += plan.unverified_count
+        if plan.misread:
+            findings.note_misread(page.file, page.offset)
+        findings.set_lost(page.file, page.offset, page.outcome.lost)
 
 
-class Unreadable(LinkFailed):
-    """A block that a repair needs cannot be read anywhere."""
+def _sector_spans(block: int, sectors: int) -> list[Span]:
+    return [(block + low * SECTOR_BYTES, block + high * SECTOR_BYTES) for low, high in bit_runs(sectors)]

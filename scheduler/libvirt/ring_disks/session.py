@@ -5,17 +5,36 @@ Invariant: a request touches a copy only while this connection has its promise.
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable
 
 from scheduler.libvirt.ring_disks import messages
-from scheduler.libvirt.ring_disks.copy import Copy, Request, file_name
-from scheduler.libvirt.ring_disks.messages import FAILED, FLUSH, JOIN, OK, PAIR, READ, REPLY, REQUEST, WRITE, Hello
+from scheduler.libvirt.ring_disks.checked_files import file_name
+from scheduler.libvirt.ring_disks.copy import Copy, Request
+from scheduler.libvirt.ring_disks.messages import (
+    DAMAGE,
+    FAILED,
+    FLUSH,
+    JOIN,
+    OK,
+    PAIR,
+    READ,
+    REPLY,
+    REQUEST,
+    WITH_BODY,
+    WRITE,
+    ZERO,
+    Hello,
+)
 from scheduler.libvirt.ring_disks.record import Record
 from scheduler.libvirt.ring_disks.spans import Buffer
 from scheduler.libvirt.ring_disks.store import LocalStore
 from scheduler.libvirt.wire import pack, unpack
 
 _DONE = REPLY.pack(OK, 0)
+_QUERIES = frozenset(
+    (READ, messages.EXTENTS, messages.DIGESTS, messages.CHECK, messages.SUMS, messages.UNCHECKED, messages.STAMPS)
+)
 _LOCK_S_MAX = 10.0
 """So that elections leave no threads behind on a disk that hangs."""
 
@@ -26,7 +45,7 @@ def parse(buffer: memoryview) -> tuple[list[Request], int, int]:
     at, size = 0, len(buffer)
     while size - at >= REQUEST.size:
         kind, file, offset, length, tag = REQUEST.unpack_from(buffer, at)
-        end = at + REQUEST.size + (length if kind <= JOIN else 0)
+        end = at + REQUEST.size + (length if kind in WITH_BODY else 0)
         if end > size:
             return requests, at, end - at
         requests.append((kind, file, offset, length, tag, buffer[at + REQUEST.size : end]))
@@ -83,7 +102,7 @@ class Session:
         if store is None or store.problem:
             return self._reply(FAILED, (store.problem if store else "its host has no such directory").encode())
         if kind == messages.HELLO:
-            return self._reply(OK, pack(store.status(self._hello.group)))
+            return self._reply(OK, pack(store.greeting(self._hello.group)))
         try:
             copy = store.copy(self._hello.group)
         except OSError as error:
@@ -94,7 +113,7 @@ class Session:
             if not copy.promise(epoch, self, self._hello.host, is_repairing):
                 return self._reply(messages.REFUSED)
             self._copy = copy
-            return self._reply(OK, pack(copy.status))
+            return self._reply(OK, pack(copy.greeting()))
         except OSError as error:
             return self._reply(FAILED, copy.fail(error).encode())
         finally:
@@ -118,30 +137,54 @@ class Session:
         return True
 
     def _apply(self, copy: Copy, kind: int, file: int, offset: int, length: int, tag: int, body: Buffer) -> None:
-        if kind == WRITE:
-            copy.write(file, offset, body, tag)
-        elif kind == FLUSH:
-            copy.flush()
-        elif kind == messages.ZERO:
-            copy.zero(file, offset, length, tag)
-        elif kind in (messages.RECORD, JOIN):
-            copy.accept(unpack(bytes(body), Record), joins=kind == JOIN)
-        elif kind != messages.PING:
+        if kind in (WRITE, ZERO):
+            is_intact = copy.write(file, offset, body, tag) if kind == WRITE else copy.zero(file, offset, length, tag)
+            if is_intact:
+                self._replies.append(_DONE)
+            else:
+                self._reply(messages.UNREADABLE, DAMAGE.pack(file, offset, length))
+        elif kind in _QUERIES:
             try:
                 self._reply(OK, _query(copy, kind, file, offset, length, tag))
-            except OSError:
+            except OSError as error:
+                if error.errno == errno.ESTALE:
+                    raise
                 self._reply(messages.UNREADABLE)
-            return
-        self._replies.append(_DONE)
+        else:
+            _change(copy, kind, file, offset, length, tag, body)
+            self._replies.append(_DONE)
+
+
+def _change(copy: Copy, kind: int, file: int, offset: int, length: int, tag: int, body: Buffer) -> None:
+    if kind == FLUSH:
+        copy.flush()
+    elif kind in (messages.RECORD, JOIN):
+        copy.accept(unpack(bytes(body), Record), joins=kind == JOIN)
+    elif kind == messages.PING:
+        copy.is_in_election |= tag == messages.FOR_AN_ELECTION
+    elif kind == messages.KEEP_SUMS:
+        copy.layers.is_on = True
+    elif kind == messages.SET_SUMS:
+        copy.set_sums(file, offset, body)
+    elif kind == messages.CHECKED:
+        copy.mark_checked(file, offset)
+    elif kind == messages.LOSE:
+        copy.lose(file, offset, length, tag)
+    else:
+        raise ValueError(f"a writer sent the unknown request {kind}")
 
 
 def _query(copy: Copy, kind: int, file: int, offset: int, length: int, tag: int) -> bytes:
     if kind == READ:
-        return copy.files.read(file_name(file), offset, length)
+        return copy.layers.read(file, offset, length)
     if kind == messages.EXTENTS:
-        return b"".join(PAIR.pack(*each) for each in copy.files.extents(file_name(file), offset, offset + length, tag))
+        return b"".join(PAIR.pack(*each) for each in copy.layers.extents(file, offset, offset + length, tag))
     if kind == messages.DIGESTS:
         return copy.digests(file, offset, length)
-    if kind == messages.STAMPS:
-        return copy.stamps(file, offset, length)
-    raise ValueError(f"a writer sent the unknown request {kind}")
+    if kind == messages.CHECK:
+        return copy.check(file, offset, length)
+    if kind == messages.SUMS:
+        return copy.digest_of_sums(file, offset)
+    if kind == messages.UNCHECKED:
+        return copy.unchecked()
+    return copy.stamps(file, offset, length)

@@ -3,7 +3,7 @@
 Each write adds its random tag to the stamp. So equal copies stay equal, and different ones stay different.
 
 Invariant: a stamp on the disk describes the region's durable data. A region is durably marked *hot* before it changes, and a
-hot region gets a random stamp when the table is loaded.
+hot region gets a random stamp when the table is loaded. It is also *unchecked* then, since its checksums may be stale.
 """
 
 from __future__ import annotations
@@ -23,8 +23,11 @@ _FIELDS: Final = struct.Struct("<QQQ")
 """Kind, key and stamp; a checksum follows. No slot crosses a sector. A free slot is zeros."""
 _SLOT_BYTES: Final = 32
 _FREE: Final = bytes(_SLOT_BYTES)
-_HEAD, _HOT, _COLD = 1, 2, 3
-"""The first slot is the head, without which the table does not count. It has an epoch and a count of writes."""
+_HEAD, _HOT, _COLD, _CHECKED = 1, 2, 3, 4
+"""The first slot is the head, without which the table does not count. It has an epoch and a count of writes.
+
+A checked region is cold, and its checksums are durable too.
+"""
 
 
 def _slot(kind: int, key: int, stamp: int = 0) -> bytes:
@@ -40,6 +43,8 @@ class Stamps:
         self.values: dict[int, int] = {}
         """By `region_key`. A region without a stamp, or with 0, has no data."""
         self.hot: set[int] = set()
+        self.unchecked: set[int] = set()
+        """The regions that lack checksums, or may have stale ones."""
         self.head = (0, 0)
         self._slots: dict[int, int] = {}
         self._free: list[int] = []
@@ -66,24 +71,30 @@ class Stamps:
                 self._slots[key], self.values[key] = index, stamp
                 if kind == _HOT:
                     self.hot.add(key)
+                if kind != _CHECKED:
+                    self.unchecked.add(key)
         self.doubt()
         return True
 
-    def rebuild(self, keys: Collection[int]) -> None:
-        """Begin a table in which these regions are hot and unknown. They must cover all data."""
+    def rebuild(self, keys: Collection[int], checked: Collection[int]) -> None:
+        """Begin a table in which these regions are unknown. They must cover all data. All but `checked` are hot."""
         self._files.write(NAME, 0, _FREE)
         self._files.sync(NAME)
         self._files.zero(NAME, 0, self._files.sizes()[NAME])
-        self._files.write(NAME, 0, _FREE + b"".join(_slot(_HOT, key) for key in keys))
+        self._slots = {key: index for index, key in enumerate(keys, 1)}
+        self._free = []
+        self.values = {}
+        self.hot = {key for key in keys if key not in checked}
+        self.unchecked.clear()
+        self.unchecked.update(self.hot)
+        self.doubt(keys)
+        self._files.write(NAME, 0, _FREE + b"".join(map(self._slot_of, keys)))
         self._files.sync(NAME)
-        self._slots, self._free = {key: index for index, key in enumerate(keys, 1)}, []
-        self.values, self.hot = {}, set(keys)
-        self.doubt()
         self.set_head(0, 0)
         self._files.sync(NAME)
 
     def doubt(self, keys: Iterable[int] | None = None) -> None:
-        """Give hot regions random stamps: these, or all."""
+        """Give random stamps to these regions, or to all hot ones."""
         for key in sorted(self.hot if keys is None else keys):
             self.values[key] = self._random.getrandbits(64) | 1
 
@@ -103,10 +114,31 @@ class Stamps:
         self.values.update({key: self.values.get(key, 0) for key in keys})
 
     def cool(self, keys: Iterable[int]) -> None:
-        """Store the stamps of hot regions whose data is durable. If this is lost, they are merely still hot."""
+        """Store the stamps of regions whose data and checksums are durable. If this is lost, the old slots count."""
         for key in sorted(keys):
-            self.hot.remove(key)
-            self._files.write(NAME, self._slots[key] * _SLOT_BYTES, _slot(_COLD, key, self.values[key]))
+            self.hot.discard(key)
+            self._files.write(NAME, self._slots[key] * _SLOT_BYTES, self._slot_of(key))
+
+    def _slot_of(self, key: int) -> bytes:
+        if key in self.hot:
+            return _slot(_HOT, key)
+        return _slot(_COLD if key in self.unchecked else _CHECKED, key, self.values.get(key, 0))
+
+    def has_other_head(self) -> bool:
+        """Tell whether the table on the disk is a valid one from another time, as after a restore."""
+        try:
+            slot = self._files.read(NAME, 0, _SLOT_BYTES)
+        except OSError:
+            return False
+        return slot == _slot(*_FIELDS.unpack_from(slot)) and slot != _slot(_HEAD, *self.head)
+
+    def matches_disk(self) -> bool:
+        """Tell whether the table on the disk is as this one has left it."""
+        slots = [_FREE] * (1 + len(self._slots) + len(self._free))
+        slots[0] = _slot(_HEAD, *self.head)
+        for key, index in self._slots.items():
+            slots[index] = self._slot_of(key)
+        return self._files.read(NAME, 0, len(slots) * _SLOT_BYTES) == b"".join(slots)
 
     def keys_of(self, file: int) -> list[int]:
         """Its regions that have a slot."""
@@ -119,3 +151,4 @@ class Stamps:
             self._free.append(self._slots.pop(key))
             self.values.pop(key, None)
             self.hot.discard(key)
+            self.unchecked.discard(key)

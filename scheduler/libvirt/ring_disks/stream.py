@@ -7,6 +7,7 @@ Invariants:
 - All copies get all changes in one order.
 - A change is acknowledged only when all current copies have applied it.
 - Every change since the last acknowledged flush is in the log, and is sent again after an election.
+- The log stays small enough for the copies to sync it in about a second; see `speed`.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from functools import partial
 from random import Random
 from typing import Final, TypeAlias, TypeVar
@@ -21,8 +23,10 @@ from typing import Final, TypeAlias, TypeVar
 import trio
 
 from scheduler.drivers.hypervisor import Refused, TryAgain
+from scheduler.libvirt.ring_disks import speed
+from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from scheduler.libvirt.ring_disks.link import Link, Signal
-from scheduler.libvirt.ring_disks.messages import FLUSH, OK, READ, REQUEST, UNREADABLE, WRITE, ZERO
+from scheduler.libvirt.ring_disks.messages import FLUSH, LOSE, OK, READ, REQUEST, UNREADABLE, WRITE, ZERO
 from scheduler.libvirt.ring_disks.spans import Buffer, Spans
 
 T = TypeVar("T")
@@ -35,7 +39,7 @@ LOG_BYTES_MAX: Final = 64 << 20
 """Also how far a learner may lag."""
 _ENTRY_BYTES: Final = 1 << 10
 """What a change counts for beside its data."""
-_UNREADABLE_MAX: Final = 64
+_DAMAGED_MAX: Final = 64
 _FLUSH: Final = REQUEST.pack(FLUSH, 0, 0, 0, 0)
 
 
@@ -46,30 +50,50 @@ class Superseded(TryAgain):
         super().__init__(message, "STALE")  # the host that forwarded the step sees only the code
 
 
+class Lost(Refused):
+    """No current copy can read a block."""
+
+    def __init__(self) -> None:
+        super().__init__("no copy has a block of the disk intact; `ringstead status` says which")
+
+
+@dataclass
+class _TimedFlush:
+    position: int
+    cell_count: int
+    sent_s: float
+    took_s: dict[str, float] = field(default_factory=dict)
+    """By store, for the current copies that have answered."""
+
+
 def ignore(result: object) -> None:
     """A callback for those who need none."""
 
 
 class Stream:
-    """`roused` is called for the first request after `is_idle` was set."""
+    """`roused` is called for the first request after `is_idle` was set, and `timed` with the copies' times for a flush."""
 
-    def __init__(self, random: Random, roused: Callable[[], None]) -> None:
-        self._random, self._roused = random, roused
+    def __init__(self, random: Random, roused: Callable[[], None], timed: Callable[[dict[str, float]], None]) -> None:
+        self._random = random
+        self._roused = roused
+        self._on_timed = timed
         self.changed = Signal()
         self.is_idle = False
         self.is_ended = False
+        self.is_full = False
+        """Whether too few copies have room. Callers then hold back writes that may need some."""
         self.position = 0
         """Grows with each change and flush, by about its bytes."""
         self.request_count = 0
         self.read_count = 0
         """How many reads are in flight."""
-        self.unreadable: list[tuple[int, int, int]] = []
-        """File, offset and length of reads that a copy has failed."""
+        self.damaged: list[tuple[int, int, int]] = []
+        """File, offset and length of requests in which a copy has met damage."""
         self._current: list[Link] = []
         self._targets: list[Link] = []
         """The current copies and the learners. Empty during an election."""
-        self._log: deque[tuple[int, int, int, int, Buffer | None]] = deque()
-        """Position, file, offset, length, and the data or None for zeros."""
+        self._log: deque[tuple[int, int, int, int, int, Buffer]] = deque()
+        """Position, kind, file, offset, length and data."""
         self._pending: deque[tuple[int, Done]] = deque()
         self._parked: list[Callable[[], None]] = []
         self._flush_sent = 0
@@ -77,35 +101,80 @@ class Stream:
         """The position up to which all changes are durable."""
         self._watchers: list[tuple[int, Spans]] = []
         self._room_until = LOG_BYTES_MAX
+        self._hold_count = 0
+        self._cells: set[tuple[int, int]] = set()
+        """The file and number of each cell that was written since the last flush was sent."""
+        self._flushing_cells = 0
+        self._window = speed.CELLS_AT_FIRST
+        self._timed: _TimedFlush | None = None
 
     # ------------------------------------------------------------------------------------------------------- requests
 
     @property
     def has_room(self) -> bool:
         """Whether more changes may be sent. Otherwise wait for `changed`."""
-        return self.position < self._room_until or self.is_ended
+        has_room = self.position < self._room_until and self._flushing_cells < 2 * self._window
+        return (has_room and not self._hold_count) or self.is_ended
 
     @property
     def has_unflushed(self) -> bool:
         """Whether a change was made after the last flush was sent."""
         return self.position > self._flush_sent
 
+    @property
+    def has_log(self) -> bool:
+        """Whether a change is not known to be durable."""
+        return bool(self._log)
+
+    @property
+    def has_unacknowledged(self) -> bool:
+        """Whether a change has not been applied by all current copies."""
+        return bool(self._log and self._pending) and self._log[-1][0] >= self._pending[0][0]
+
+    def is_held_back_by(self, learner: Link) -> bool:
+        """Tell whether a learner lags as far as it may."""
+        return self.position >= learner.acknowledged + LOG_BYTES_MAX
+
+    @contextmanager
+    def holding(self) -> Iterator[None]:
+        """Meanwhile `has_room` is false, so guests' requests wait."""
+        self._hold_count += 1
+        try:
+            yield
+        finally:
+            self._hold_count -= 1
+            self.changed.notify()
+
     def write(self, file: int, offset: int, length: int, data: Buffer | None, done: Done = ignore) -> None:
         """Data of None stands for zeros."""
+        if data is None:
+            self._change(ZERO, file, offset, length, b"", done)
+        else:
+            self._change(WRITE, file, offset, length, data, done)
+
+    def lose(self, file: int, offset: int, length: int) -> None:
+        """Mark sectors as lost. The disk must have checksums."""
+        self._change(LOSE, file, offset, length, b"", ignore)
+
+    def _change(self, kind: int, file: int, offset: int, length: int, data: Buffer, done: Done) -> None:
         if self.is_ended:
             done(False)
             return
-        position = self.position = self.position + _ENTRY_BYTES + (0 if data is None else length)
-        self._log.append((position, file, offset, length, data))
+        position = self.position = self.position + _ENTRY_BYTES + len(data)
+        self._log.append((position, kind, file, offset, length, data))
         self._pending.append((position, done))
-        self._send(file, offset, length, data, position)
-        if position - self._flush_sent > FLUSH_BYTES:
+        self._send(kind, file, offset, length, data, position)
+        cells, cell_bytes = self._cells, speed.CELL_BYTES
+        cells.add((file, offset // cell_bytes))
+        if len(data) > cell_bytes:
+            cells.update((file, at // cell_bytes) for at in range(offset, offset + length, cell_bytes))
+        if len(cells) >= self._window or position - self._flush_sent > FLUSH_BYTES:
             self.flush()
 
-    def _send(self, file: int, offset: int, length: int, data: Buffer | None, position: int | None) -> None:
-        head = REQUEST.pack(ZERO if data is None else WRITE, file, offset, length, self._random.getrandbits(64))
+    def _send(self, kind: int, file: int, offset: int, length: int, data: Buffer, position: int | None) -> None:
+        head = REQUEST.pack(kind, file, offset, length, self._random.getrandbits(64))
         for link in self._targets:
-            link.send(head, data or b"", position)
+            link.send(head, data, position)
         for watched, spans in self._watchers:
             if watched == file and self._targets:
                 spans.add(offset, offset + length)
@@ -123,13 +192,28 @@ class Stream:
             done(False)
             return
         position = self.position = self._flush_sent = self.position + 1
-        self._pending.append((position, partial(self._trim, position, done)))
-        for link in self._targets:  # learners too, or their unsynced data would stall the next election
-            link.send(_FLUSH, b"", position)
+        cell_count = len(self._cells)
+        self._cells.clear()
+        self._flushing_cells += cell_count
+        self._pending.append((position, partial(self._trim, position, cell_count, done)))
+        if self._targets:
+            self._send_flush(position)
         self._count()
 
-    def _trim(self, position: int, done: Done, is_done: bool) -> None:
+    def _send_flush(self, position: int) -> None:
+        for link in self._current:
+            link.send(_FLUSH, b"", position)
+        # Learners sync too, or their unsynced data would stall the next election. A slow one must not collect a queue.
+        for link in self._targets[len(self._current) :]:
+            if link.acknowledged >= link.flush_sent:
+                link.flush_sent = position
+                link.send(_FLUSH, b"", position)
+        if self._timed is None and self._flushing_cells:
+            self._timed = _TimedFlush(position, self._flushing_cells, trio.current_time())
+
+    def _trim(self, position: int, cell_count: int, done: Done, is_done: bool) -> None:
         self.flushed = position
+        self._flushing_cells -= cell_count
         while self._log and self._log[0][0] < position:
             self._log.popleft()
         done(is_done)
@@ -141,13 +225,18 @@ class Stream:
         self._count()
 
     def _read(self, head: bytes, got: Got, index: int) -> None:
-        if self.is_ended or (self._targets and index >= len(self._current)):
-            self.read_count -= 1
-            got(None)
-        elif self._targets:
+        if self.is_ended:
+            self._finish_read(got, None)
+        elif not self._targets:
+            self._parked.append(partial(self._read, head, got, 0))
+        elif index < len(self._current):
             self._current[index].send(head, b"", partial(self._on_read, head, got, index))
         else:
-            self._parked.append(partial(self._read, head, got, 0))
+            self._read_in_halves(head, got)
+
+    def _finish_read(self, got: Got, data: Buffer | None) -> None:
+        self.read_count -= 1
+        got(data)
 
     def _on_read(self, head: bytes, got: Got, index: int, outcome: int, body: Buffer) -> None:
         if outcome == OK:
@@ -155,12 +244,37 @@ class Stream:
             got(body)
             return
         kind, file, offset, length, _ = REQUEST.unpack(head)
-        if outcome == UNREADABLE and kind == READ and len(self.unreadable) < _UNREADABLE_MAX:
-            self.unreadable.append((file, offset, length))
+        if outcome == UNREADABLE and kind == READ and index == 0:
+            self.note_damage(file, offset, length)
         self._read(head, got, index + 1 if outcome == UNREADABLE else 0)
 
+    def note_damage(self, file: int, offset: int, length: int) -> None:
+        """Have a range compared and corrected soon."""
+        if len(self.damaged) < _DAMAGED_MAX:
+            self.damaged.append((file, offset, length))
+            self._roused()
+
+    def _read_in_halves(self, head: bytes, got: Got) -> None:
+        """No copy can read the whole range. Each may still have the part that another lacks."""
+        kind, file, offset, length, _ = REQUEST.unpack(head)
+        half = length // (2 * SECTOR_BYTES) * SECTOR_BYTES
+        if kind != READ or not half:
+            self._finish_read(got, None)
+            return
+
+        def got_first(first: Buffer | None) -> None:
+            if first is None:
+                self._finish_read(got, None)
+            else:
+                self.read(file, offset + half, length - half, partial(got_second, bytes(first)))
+
+        def got_second(first: bytes, second: Buffer | None) -> None:
+            self._finish_read(got, None if second is None else first + second)
+
+        self.read(file, offset, half, got_first)
+
     async def wait(self, begin: Callable[[Callable[[T], None]], None]) -> T:
-        """The result of a request that takes a callback. Raises Superseded, and Refused if no copy can read."""
+        """The result of a request that takes a callback. Raises Superseded, and Lost if no copy can read."""
         results: list[T] = []
         ended = trio.Event()
 
@@ -171,7 +285,7 @@ class Stream:
         begin(done)
         await ended.wait()
         if results[0] is None or results[0] is False:
-            raise Superseded("the disk has another writer") if self.is_ended else Refused("no copy can read a block")
+            raise Superseded("the disk has another writer") if self.is_ended else Lost
         return results[0]
 
     async def fetch(self, file: int, offset: int, length: int, kind: int = READ, tag: int = 0) -> bytes:
@@ -197,14 +311,14 @@ class Stream:
         Only the last value of each byte is sent again, so a crash half way takes back nothing that was acknowledged.
         """
         self._current, self._targets = current, [*current, *learners]
+        self._timed = None
         for link in learners:
             link.acknowledged = self.flushed
         if self._log or self._pending:
             covered: defaultdict[int, Spans] = defaultdict(Spans)
-            for _, file, offset, length, data in reversed(self._log):
+            for _, kind, file, offset, length, data in reversed(self._log):
                 for start, end in covered[file].gaps(offset, offset + length) if file in files else ():
-                    part = None if data is None else memoryview(data)[start - offset : end - offset]
-                    self._send(file, start, end - start, part, None)
+                    self._send(kind, file, start, end - start, memoryview(data)[start - offset : end - offset], None)
                 covered[file].add(offset, offset + length)
             self.flush()
         self._unpark()
@@ -222,6 +336,12 @@ class Stream:
         """A link has got replies, or has failed."""
         if link.failure and link in self._targets:
             self._targets = [] if link in self._current else [each for each in self._targets if each is not link]
+        while link.damaged:
+            damage = link.damaged.pop()
+            if link in self._current:
+                self.note_damage(*damage)
+        if self._timed is not None and link.acknowledged >= self._timed.position and link in self._current:
+            self._time(self._timed, link)
         if self._pending and self._current:
             position, pending = min([each.acknowledged for each in self._current]), self._pending
             while pending and pending[0][0] <= position:
@@ -229,6 +349,13 @@ class Stream:
         learners = self._targets[len(self._current) :]
         self._room_until = min([self.flushed, *(each.acknowledged for each in learners)]) + LOG_BYTES_MAX
         self.changed.notify()
+
+    def _time(self, timed: _TimedFlush, link: Link) -> None:
+        took_s = timed.took_s.setdefault(link.store, trio.current_time() - timed.sent_s)
+        if len(timed.took_s) == len(self._current):
+            self._timed = None
+            self._window = speed.next_window(self._window, timed.cell_count, took_s)
+            self._on_timed(timed.took_s)
 
     def end(self) -> None:
         """Fail all requests, and all later ones."""

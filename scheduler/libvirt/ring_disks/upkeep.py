@@ -29,6 +29,7 @@ COOL_EVERY: Final = 3
 """In checks. A region's stamp is stored after it has been idle for one to two such periods."""
 _AGAIN_S: Final = 5.0, 300.0
 """Between two attempts at the same set. It doubles while they don't help."""
+_CONVERTING_MAX: Final = 4
 
 log = structlog.get_logger("scheduler.disks")
 
@@ -77,7 +78,13 @@ class Upkeep:
     def _may_scrub(self, group: Group) -> bool:
         node = self._node
         is_due = not group.record.is_deleted and group.is_due(node.config.scrub_every_s, node.machine.now_s())
-        return is_due and not any(each.writer.is_scrubbing for each in node.opened.values())
+        return is_due and not any(each.writer.scrubber.is_scrubbing for each in node.opened.values())
+
+    def _may_add_checksums(self, group: Group) -> bool:
+        """Idle disks take turns, so that a host does not open all of them after an upgrade."""
+        node = self._node
+        is_wanted = node.config.checksums and group.can_get_checksums
+        return is_wanted and sum(not each.user_count for each in node.opened.values()) < _CONVERTING_MAX
 
     def _begin(self, group: Group) -> None:
         """Start a writer for a set that has none and needs one."""
@@ -86,7 +93,7 @@ class Upkeep:
             return
         is_empty = not layout.entries and not group.record.is_deleted
         has_leftovers = bool(layout.merges() or layout.spare) and node.home(group) == node.host
-        if not (group.needs_election or is_empty or has_leftovers):
+        if not (group.needs_election or is_empty or has_leftovers or self._may_add_checksums(group)):
             self._again.pop(group.id, None)
             if not self._may_scrub(group):
                 return
@@ -116,10 +123,13 @@ class Upkeep:
         ):
             writer.ping()
         if group is not None and self._may_scrub(group):
-            writer.scrub()
+            writer.scrubber.scrub()
+        writer.follow_settings()
         if opened.is_busy:
             return
         layout, has_tenure = writer.record.layout, opened.volume is not None and not opened.volume.is_over
+        if opened.volume is not None:
+            opened.volume.restore_lost_maps()
         has_leftovers = bool(layout.merges() or (layout.spare and not has_tenure))
         if has_leftovers and writer.is_serving and layout.holder in ("", node.host):
             self._start(opened, partial(self._merge, opened))

@@ -7,11 +7,13 @@ Invariants:
 - A map's bit is written only after its sector is durable on all current copies, and the write is acknowledged only after
   the bit. So no crash shows a bit without data, and a crash of the writer loses nothing that was acknowledged.
 - The layers change only while no request is in flight and everything is flushed.
+- A merge frees the upper layer as it goes, so it needs room for a few pages only. It makes durable in turn: the lower data,
+  the lower bits, and the cleared upper bits. Only then does it free the upper data.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
@@ -20,13 +22,15 @@ from typing import TypeAlias
 import trio
 
 from scheduler.backups.vhd import BLOCK_BYTES
+from scheduler.drivers.hypervisor import TryAgain
+from scheduler.libvirt.ring_disks.findings import in_the_file, on_the_disk
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES, Geometry
 from scheduler.libvirt.ring_disks.layout import Layout, data_file, map_file
 from scheduler.libvirt.ring_disks.messages import EXTENTS, PAIR
+from scheduler.libvirt.ring_disks.pace import Turn
 from scheduler.libvirt.ring_disks.record import Record
-from scheduler.libvirt.ring_disks.repair import Turn
 from scheduler.libvirt.ring_disks.spans import Buffer, Span, Spans, bit_runs, data_runs
-from scheduler.libvirt.ring_disks.stream import Done, Got, Superseded, ignore
+from scheduler.libvirt.ring_disks.stream import Done, Got, Lost, Superseded, ignore
 from scheduler.libvirt.ring_disks.writer import Writer
 
 Map: TypeAlias = dict[int, int]
@@ -34,6 +38,8 @@ Map: TypeAlias = dict[int, int]
 Change: TypeAlias = Callable[[Layout], Layout]
 _MAP_BYTES_MAX = (1 << 32) - 1
 _MAP_PAGES_AT_ONCE = 2048
+_MERGE_PAGES_AT_ONCE = 8
+"""A merge holds the guest's requests once for so many pages. On a full ring it frees each page at once."""
 
 
 class Volume:
@@ -69,7 +75,8 @@ class Volume:
 
         volume = cls(writer, geometry)
         volume.layout = (await writer.change(claimed)).layout
-        volume._maps = {layer: await volume._load(layer) for layer, parent in volume.layout.layers if parent}
+        for layer in (layer for layer, parent in volume.layout.layers if parent):
+            await volume._load(layer)
         return volume
 
     @property
@@ -176,31 +183,108 @@ class Volume:
         self.stream.flush(flushed)
 
     def _set_bits(self, layer: int, added: Map, done: Done = ignore) -> None:
-        """One write for each run of pages."""
-        held, size, runs = self._maps[layer], self._page_sectors // 8, Spans()
+        held = self._maps[layer]
         for page, bits in added.items():
             bits |= held.get(page, 0)
             held[page] = self._full if bits == self._full else bits
+        self._write_map(layer, added, done)
+
+    def _write_map(self, layer: int, pages: Iterable[int], done: Done = ignore) -> None:
+        """Store these pages of a map, with one write for each run."""
+        held, size, runs = self._maps[layer], self._page_sectors // 8, Spans()
+        for page in pages:
             runs.add(page, page + 1)
         spans = list(runs)
         for low, high in spans:
-            data = b"".join(held[page].to_bytes(size, "little") for page in range(low, high))
+            data = b"".join(held.get(page, 0).to_bytes(size, "little") for page in range(low, high))
             self.stream.write(map_file(layer), low * size, len(data), data, done if high == spans[-1][1] else ignore)
 
-    async def _load(self, layer: int) -> Map:
+    async def _load(self, layer: int) -> None:
+        """Read a layer's map. Where that is lost, the layer holds the pages, as lost sectors."""
         held: Map = {}
+        lost: list[Span] = []
         size = self._page_sectors // 8
         extents = await self.stream.fetch(map_file(layer), 0, _MAP_BYTES_MAX, EXTENTS, _MAP_BYTES_MAX)
         for start, end in PAIR.iter_unpack(extents):
             last = -(-end // size)
             for first in range(start // size, last, _MAP_PAGES_AT_ONCE):
-                data = await self.stream.fetch(
-                    map_file(layer), first * size, min(last - first, _MAP_PAGES_AT_ONCE) * size
-                )
+                length = min(last - first, _MAP_PAGES_AT_ONCE) * size
+                data, missing = await self._salvage(map_file(layer), first * size, length)
+                lost += missing
                 for at in range(0, len(data), size):
                     if bits := int.from_bytes(data[at : at + size], "little"):
                         held[first + at // size] = self._full if bits == self._full else bits
-        return held
+        self._maps[layer] = held
+        for span in lost:
+            await self._replace_lost_map(layer, *on_the_disk(map_file(layer), *span))
+
+    async def _replace_lost_map(self, layer: int, start: int, end: int) -> None:
+        """Nobody knows which layer has these sectors, so none may be read until it is written again."""
+        size = self._geometry.page_bytes
+        disk_bytes = max(entry.disk.size_bytes for entry in self.layout.entries)
+        used_end = min(end, disk_bytes)
+        if start < used_end:
+            self.stream.lose(data_file(layer), start, used_end - start)
+            await self.flush()
+            self._maps[layer].update(self._masks(start, used_end))
+            self.stream.note_damage(data_file(layer), start, used_end - start)
+        self._write_map(layer, range(start // size, end // size))
+        await self.flush()
+
+    def restore_lost_maps(self) -> None:
+        """Write the lost parts of maps again, from memory."""
+        size = self._page_sectors // 8
+        for loss in self.writer.record.lost:
+            if loss.file == map_file(layer := loss.file // 2) and layer in self._maps and self.is_ready:
+                start, end = in_the_file(loss)
+                self._write_map(layer, range(start // size, -(-end // size)))
+
+    async def _salvage(self, file: int, start: int, length: int) -> tuple[bytes, list[Span]]:
+        """Read a range, and return it with its lost parts, which are zeros.
+
+        Raises TryAgain while a member is away that may have them, and Lost if the disk has no checksums to mark them.
+        """
+        try:
+            return await self.stream.fetch(file, start, length), []
+        except Lost:
+            if not self.writer.record.checksums:
+                raise
+        lost = await self._lost_parts(file, start, start + length)
+        data = bytearray(length)
+        for low, high in lost.gaps(start, start + length):
+            data[low - start : high - start] = await self.stream.fetch(file, low, high - low)
+        return bytes(data), [
+            (max(low, start), min(high, start + length)) for low, high in lost if low < start + length and start < high
+        ]
+
+    async def _lost_parts(self, file: int, start: int, end: int) -> Spans:
+        lost, size = Spans(), self._geometry.page_bytes
+        for page in range(start - start % size, end, size):
+            outcome = await self.writer.examine(file, page)
+            if outcome.lost and not outcome.is_final:
+                raise TryAgain("only a copy that is away may have a block of the disk intact")
+            for span in outcome.lost:
+                lost.add(*span)
+        return lost
+
+    async def rewrite_lost(self, disk_id: str, offset: int, length: int, data: bytes) -> None:
+        """Write the sectors of a range that the disk cannot read, and no others. Raises Gone."""
+        async with self._lock, self._held():
+            chain = self.layout.chain(self.layout.get(disk_id).layer)
+            size = self._geometry.page_bytes
+            pieces = self._pieces(chain, offset, offset + length)
+            pages = sorted({(data_file(layer), start - start % size) for start, _, layer in pieces})
+            lost = {page: (await self.writer.examine(*page)).lost for page in pages}
+            for start, end, layer in pieces:
+                for low, high in lost[data_file(layer), start - start % size]:
+                    low, high = max(low, start), min(high, end)
+                    if low < high:
+                        part = data[low - offset : high - offset]
+                        await self.stream.wait(partial(self.write, chain[0], low, high - low, part, syncs=True))
+            for page in pages:
+                await self.writer.examine(*page)
+        self.writer.scrubber.findings.has_new_losses = True  # the top layer may hide them now
+        await self.writer.scrubber.report()
 
     async def flush(self) -> None:
         """Make all acknowledged writes durable."""
@@ -229,7 +313,8 @@ class Volume:
 
     async def _commit(self, change: Change, *, releases: bool = False) -> None:
         before = self.layout
-        layout = change(before.with_written(sorted(self._written))).pruned()
+        misread = set(self.writer.scrubber.findings.misread)
+        layout = change(before.with_written(sorted(self._written | misread))).pruned()
         releases |= layout.holder not in ("", self.writer.tenure.host) or not layout.entries
 
         def changed(record: Record) -> Record:
@@ -243,6 +328,7 @@ class Volume:
             await self.writer.change(changed)
         self.layout, self.is_released = layout, releases
         self._written.clear()
+        self.writer.scrubber.findings.misread -= misread
         self._is_tracked = any(entry.tracking is not None for entry in layout.entries)
         self._maps = {layer: self._maps.get(layer, {}) for layer, parent in layout.layers if parent}
         if releases or self._merging not in layout.merges():
@@ -254,11 +340,17 @@ class Volume:
             if not (merges := self.layout.merges()):
                 return
             upper, lower = pair = self._merging = merges[0]
-        for page in sorted(self._maps.get(upper, ())):
+        pages = sorted(self._maps.get(upper, ()))
+        copied: list[int] = []
+        for page in pages:
             async with turn(self._geometry.page_bytes), self._lock:
                 if self._merging != pair:
                     return
                 await self._merge_page(upper, lower, page)
+                copied.append(page)
+                if self.stream.is_full or len(copied) >= _MERGE_PAGES_AT_ONCE:
+                    await self._free(upper, lower, copied)
+                    copied = []
         await self.flush()
         async with self._lock, self._held():
             if self._merging == pair:
@@ -267,17 +359,46 @@ class Volume:
                     await self.flush()
                 await self._commit(lambda layout: layout.merged(upper, lower))
 
+    async def _free(self, upper: int, lower: int, pages: list[int]) -> None:
+        """Let reads of these pages go to the lower layer, which has their data, and free them in the upper one."""
+        await self.flush()  # most of the syncing, before the guest has to wait
+        async with self._held():
+            held = self._maps[upper]
+            if lower in self._maps:
+                self._set_bits(lower, {page: held[page] for page in pages})
+                await self.flush()
+            for page in pages:
+                del held[page]
+            self._write_map(upper, pages)
+            await self.flush()
+            for page in pages:
+                self.stream.write(data_file(upper), page * self._geometry.page_bytes, self._geometry.page_bytes, None)
+
     async def _merge_page(self, upper: int, lower: int, page: int) -> None:
         spans = list(self._spans(page, self._maps[upper][page]))
         start, length = spans[0][0], spans[-1][1] - spans[0][0]
         await self.stream.changed.until(lambda: self.stream.has_room)
+        await self._vote(data_file(upper), page * self._geometry.page_bytes)
         overwritten = self._overwritten = Spans()
         try:
             has_data = await self.stream.fetch(data_file(upper), start, length, EXTENTS, 1)
-            data = await self.stream.fetch(data_file(upper), start, length) if has_data else b""
+            data, lost = await self._salvage(data_file(upper), start, length) if has_data else (b"", [])
         finally:
             self._overwritten = None
+        held = [gap for span in spans for gap in overwritten.gaps(*span)]
+        for low, high in ((max(a, c), min(b, d)) for a, b in held for c, d in lost if a < d and c < b):
+            self.stream.lose(data_file(lower), low, high - low)
+            self.stream.note_damage(data_file(lower), low, high - low)
+            overwritten.add(low, high)
         for gap_start, gap_end in (gap for span in spans for gap in overwritten.gaps(*span)):
             gap = gap_start - start, gap_end - start
             for low, high, is_data in data_runs(data, *gap, self._geometry.grain_bytes) if data else [(*gap, False)]:
                 self.stream.write(data_file(lower), start + low, high - low, data[low:high] if is_data else None)
+
+    async def _vote(self, file: int, page: int) -> None:
+        """Compare the copies of a page that may lack checksums, so that a merge spreads no damage. Raises TryAgain."""
+        if self.writer.has_checksums:
+            return
+        outcome = await self.writer.examine(file, page)
+        if outcome.doubtful_count and not outcome.is_final:
+            raise TryAgain("two copies of the disk differ, and the third is away")

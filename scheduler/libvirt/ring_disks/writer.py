@@ -4,14 +4,17 @@ Invariants:
 - The set of current copies never changes within an epoch.
 - A writer that has had the tenure ends for good when it finds another. So it never sends its log over another's writes.
 - The record changes only when all current copies have stored it.
+- Slowness never leaves fewer than two current copies.
+- Changes that a full ring cannot apply block nothing: the writer ends as in a crash, and its clients repeat them later.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from random import Random
 from typing import Final
 
@@ -19,16 +22,21 @@ import structlog
 import trio
 
 from scheduler.drivers.hypervisor import HypervisorError
-from scheduler.libvirt.ring_disks.election import Basis, Election
+from scheduler.libvirt.ring_disks.comparison import Purpose
+from scheduler.libvirt.ring_disks.election import Basis, Election, is_full
 from scheduler.libvirt.ring_disks.geometry import Geometry
 from scheduler.libvirt.ring_disks.link import Answer, Link, LinkFailed, Signal
-from scheduler.libvirt.ring_disks.links import TICK_S, Connect, Failures, Links
-from scheduler.libvirt.ring_disks.messages import PAIR, PING, RECORD, STAMPS, Hello, split_key
+from scheduler.libvirt.ring_disks.links import SLOW, TICK_S, Connect, Failures, Links
+from scheduler.libvirt.ring_disks.messages import FLUSH, HELLO, PING, RECORD, Hello
+from scheduler.libvirt.ring_disks.pace import Turn, at_once
 from scheduler.libvirt.ring_disks.quorum import has_quorum, next_members
-from scheduler.libvirt.ring_disks.record import FULL, Record, Tenure
-from scheduler.libvirt.ring_disks.repair import Repair, Turn, Unreadable, at_once, differing
+from scheduler.libvirt.ring_disks.record import FULL, Record, Status, Tenure
+from scheduler.libvirt.ring_disks.repair import Outcome, Party, Repair, Unreadable, differing
+from scheduler.libvirt.ring_disks.scrubber import Scrubber
+from scheduler.libvirt.ring_disks.speed import SLOW_FLUSHES, SlowFlushes, straggler
 from scheduler.libvirt.ring_disks.stream import Stream, Superseded
-from scheduler.libvirt.wire import pack
+from scheduler.libvirt.ring_disks.verdict import Rank
+from scheduler.libvirt.wire import pack, unpack
 
 PROBE_S: Final = 2.0
 """How often a missing copy is looked for."""
@@ -37,6 +45,14 @@ _YIELD_S: Final = 0.5, 8.0
 """How long a writer lets a rival's election run. It doubles, so the rival gets through in the end."""
 _IDLE_TICKS: Final = 4
 """After so many without a request, the stream is flushed and the timer stops."""
+_UNFLUSHED_TICKS_MAX: Final = 20
+"""A guest that never flushes gets a flush after so many, which shows a slow copy."""
+_ROOM_S: Final = 0.5
+"""How often full copies are asked whether they have room again."""
+_TRIAL_S: Final = 5.0
+"""How often a slow copy may show that it is fast again."""
+LOSS_PATIENCE_S: Final = 60.0
+"""How long elections wait for a member that may have the last intact copy of a block."""
 
 log = structlog.get_logger("scheduler.disks")
 
@@ -55,14 +71,8 @@ class Surroundings:
     """Seconds since 1970. It only schedules scrubs."""
     changed: Callable[[], None]
     """Called when a writer's `progress` or `problem` has changed."""
+    wants_checksums: Callable[[], bool]
     geometry: Geometry = field(default_factory=Geometry)
-
-
-@dataclass
-class _Scrub:
-    done: set[int] = field(default_factory=set)
-    repaired: int = 0
-    doubtful: int = 0
 
 
 class Writer:
@@ -74,7 +84,8 @@ class Writer:
         self._founding = known if founds else None
         self.tenure = Tenure(around.host, around.random.getrandbits(63))
         self.changed = Signal()
-        self.stream = Stream(around.random, self.changed.notify)
+        self.stream = Stream(around.random, self.changed.notify, self._timed)
+        self.scrubber = Scrubber(self, around.geometry, around.now_s)
         self.progress: dict[str, float] = {}
         """By store: how much of a running repair is done."""
         self.problem = ""
@@ -94,7 +105,12 @@ class Writer:
         self._changing = trio.Lock()
         self._wanted: Callable[[Record], Record] | None = None
         self._proposed: Record | None = None
-        self._scrub: _Scrub | None = None
+        self._scrubbing: tuple[Repair, Party] | None = None
+        """What compares the current copies of the established epoch."""
+        self._slow_flushes = SlowFlushes()
+        self._replay_until = 0
+        """The position up to which only the log is known to have the acknowledged changes."""
+        self._unreadable_since_s = math.inf
         self._yield_s = _YIELD_S[0]
 
     @property
@@ -105,27 +121,46 @@ class Writer:
     @property
     def is_working(self) -> bool:
         """Whether it repairs, scrubs or changes members, or is about to."""
-        return self._is_working or self._scrub is not None or bool(self.progress) or self.is_equalizing
+        return self._is_working or self.scrubber.is_working or bool(self.progress) or self.is_equalizing
 
     @property
     def waits_for_room(self) -> bool:
-        """Whether a change that a full copy has refused is not durable yet. Full copies can still join an election."""
-        return self.stream.flushed < self._full_at
+        """Whether writes are held back, or a change that a full copy has refused is not durable yet."""
+        return self.stream.is_full or self.stream.flushed < self._full_at
 
     @property
-    def is_scrubbing(self) -> bool:
-        """Whether a scrub has begun and not ended."""
-        return self._scrub is not None
+    def has_checksums(self) -> bool:
+        """Whether every block that it may read has a checksum."""
+        return self.is_serving and self.scrubber.is_all_checked
+
+    @property
+    def slow(self) -> tuple[str, ...]:
+        """The stores whose copies were left out for being slow."""
+        return tuple(sorted(self._failures.slow))
 
     @property
     def current(self) -> list[str]:
         """The stores of the current copies; none during an election."""
         return [] if self._links is None else [link.store for link in self._links.voting]
 
-    def scrub(self) -> None:
-        """Begin a scrub, unless one runs."""
-        self._scrub = self._scrub or _Scrub()
-        self.changed.notify()
+    async def examine(self, file: int, page: int) -> Outcome:
+        """Compare one page of the copies, correct it, and return what is left. Raises Superseded."""
+        while True:
+            await self.changed.until(lambda: self.is_serving or self.stream.is_ended)
+            if self._scrubbing is None or self.stream.is_ended:
+                raise Superseded("the disk's writer on this host has ended")
+            try:
+                return await self.scrubber.examine(*self._scrubbing, file, page)
+            except LinkFailed:
+                await trio.sleep(TICK_S)
+
+    def follow_settings(self) -> None:
+        """Hold an election that switches checksums on, if they are wanted by now."""
+        if self.is_serving and self._lacks_checksums(self.record):
+            self._end_epoch()
+
+    def _lacks_checksums(self, record: Record) -> bool:
+        return self._around.wants_checksums() and not (record.checksums or record.is_deleted)
 
     def ping(self) -> None:
         """Find out now whether all copies are still there."""
@@ -250,21 +285,41 @@ class Writer:
             self._is_ending = True
             if link.failure == FULL:
                 self._full_at = self.stream.position
-        if link.failure or self.stream.unreadable:
+        if link.failure or self.stream.damaged:
             self.changed.notify()
+
+    def _timed(self, took_s: dict[str, float]) -> None:
+        """Leave out a copy that keeps the guest waiting, if the others are a majority."""
+        store = self._slow_flushes.add(took_s)
+        if store is None or (links := self._links) is None:
+            return
+        if has_quorum([link.store for link in links.voting if link.store != store and not link.failure], self.record):
+            self._slow_flushes = SlowFlushes()
+            self._failures.slow.add(store)
+            self._around.changed()
+            self._end_epoch()
 
     async def _keep_time(self, links: Links) -> None:
         stream, idle_ticks, count = self.stream, 0, -1
+        unflushed_ticks, flushed = 0, stream.flushed
         while True:
             await trio.sleep(TICK_S)
             links.tick()
             is_busy = links is not self._links or self.is_working or any(link.waiting for link in links.alive)
             idle_ticks, count = 0 if is_busy or count != stream.request_count else idle_ticks + 1, stream.request_count
-            if idle_ticks >= _IDLE_TICKS and stream.has_unflushed:
+            unflushed_ticks = unflushed_ticks + 1 if stream.has_unflushed and flushed == stream.flushed else 0
+            flushed = stream.flushed
+            for link in self._slow_learners(links):
+                if stream.is_held_back_by(link):
+                    link.fail(SLOW)
+            if (idle_ticks >= _IDLE_TICKS or unflushed_ticks >= _UNFLUSHED_TICKS_MAX) and stream.has_unflushed:
                 stream.flush()
             elif idle_ticks >= _IDLE_TICKS:
                 stream.is_idle = True
                 await self.changed.until(lambda: not stream.is_idle or self.is_working or self._is_ending)
+
+    def _slow_learners(self, links: Links) -> list[Link]:
+        return [link for link in links.alive if link.store in self._failures.slow and link not in links.voting]
 
     async def _elect(self, links: Links) -> None:
         around, election = self._around, Election(links, self.record, self._founding)
@@ -285,18 +340,42 @@ class Writer:
             self._epoch = election.epoch
         self._require_tenure(start)
         record = self._first_record(start)
-        repair = Repair(self.stream, around.geometry, around.random, at_once, accepts_loss=start.is_forced)
+        repair = self._new_repair(record, at_once)
+        has_waited = record.checksums and trio.current_time() > self._unreadable_since_s + LOSS_PATIENCE_S
+        repair.accepts_loss = start.is_forced or has_waited
         self.is_equalizing = True
         try:
             current = await election.join(start, record, repair)
         except Unreadable:
+            self._unreadable_since_s = min(self._unreadable_since_s, trio.current_time())
             self._failures.pardon(links.spare)  # a current copy that was left out may have the block
             raise
         finally:
             self.is_equalizing = False
             self.copied_bytes += repair.copied_bytes
+        self._unreadable_since_s = math.inf
+        self._check_room(election, start, record)
         self._founding, self._links, self._is_ending = None, links, any(link.failure for link in current)
         self._adopt(record)
+
+    def _new_repair(self, record: Record, turn: Turn) -> Repair:
+        around = self._around
+        return Repair(self.stream, around.geometry, around.random, turn, self.scrubber.findings, record.checksums)
+
+    def _check_room(self, election: Election, start: Basis, record: Record) -> None:
+        """After an election: hold back writes if the ring is full. Raises Superseded if it has some already."""
+        stream = self.stream
+        if stream.has_log and not election.statuses[start.store].is_intact:
+            self._replay_until = stream.position
+        stream.is_full = is_full(election.statuses.values(), record)
+        if (
+            stream.is_full
+            and stream.has_unacknowledged
+            and stream.flushed >= self._replay_until
+            and not record.is_deleted
+        ):
+            log.warning("the ring has no room for a disk's writes", group=self.group)
+            raise Superseded("the ring is full")
 
     def _require_tenure(self, start: Basis) -> None:
         if self._has_tenure and start.record.tenure != self.tenure and start.record != self._proposed:
@@ -313,6 +392,11 @@ class Writer:
             ):
                 self._proposed = replace(record, version=start.record.version + 1)
                 return self._proposed
+        if self._lacks_checksums(start.record):
+            # The change that was on its way counts as stored if it is this record's predecessor.
+            record = replace(start.record, checksums=True)
+            self._proposed = record if start.record == self._proposed else self._proposed
+            return record
         return start.record
 
     async def _serve(self, links: Links) -> None:
@@ -321,21 +405,32 @@ class Writer:
         learners = [link for link in links.alive if link not in current and link.store in self.record.stores]
         for link in [each for each in links.all if each not in (*current, *learners)]:
             links.drop(link)
+        self._failures.slow &= {*self.record.stores} - {link.store for link in current}
+        ranks = {**dict.fromkeys(current, Rank.BEST), **dict.fromkeys(learners, Rank.OLDER)}
+        repair = self._new_repair(self.record, self._around.turn)
+        party = Party(Purpose.SCRUB, ranks, self.record.members)
+        self._scrubbing = repair, party
         if not self._is_ending:
             self.stream.resume(current, learners, self.record.layout.files)
         self._show("", **{link.store: self.progress.get(link.store, 0.0) for link in learners})
+        self._around.changed()
         self.changed.notify()
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._maintain, links, current, learners)
+                nursery.start_soon(self._in_epoch, partial(self._maintain, links, repair, party, learners))
+                nursery.start_soon(self._in_epoch, partial(self.scrubber.run, repair, party))
+                nursery.start_soon(self._in_epoch, partial(self._await_room, links))
                 nursery.start_soon(self._probe, links)
                 await self.changed.until(lambda: self._is_ending)
                 nursery.cancel_scope.cancel()
         finally:
             self.stream.pause()
+            self.copied_bytes += repair.copied_bytes
         for link in current:
             if link.failure and not link.is_refused:
                 log.warning("a copy of a disk is left out", group=self.group, store=link.store, reason=link.failure)
+        for link in self._slow_learners(links):
+            link.fail(SLOW)
         # Copies that have answered everything are equal, and the next election compares nothing.
         # Without a majority among them, a silent one would be given all the patience that a needed copy gets.
         await links.changed.until(
@@ -369,40 +464,56 @@ class Writer:
                     found[0].fail("it has answered")
                     self._end_epoch()
 
-    async def _maintain(self, links: Links, current: list[Link], learners: list[Link]) -> None:
-        around = self._around
-        repair = Repair(self.stream, around.geometry, around.random, around.turn)
+    async def _in_epoch(self, work: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await work()
+        except LinkFailed:
+            self._end_epoch()
+
+    async def _await_room(self, links: Links) -> None:
+        """Let writes go on when a majority has room again."""
+        while self.stream.is_full:
+            await trio.sleep(_ROOM_S)
+            statuses = []
+            for link in links.voting:
+                (answer,) = self._ask([link], HELLO, pack(Hello(link.store, self.group, self._around.host)))
+                statuses.append(unpack(await answer.get(), Status))
+            self.stream.is_full = is_full(statuses, self.record)
+        self.stream.changed.notify()
+
+    async def _maintain(self, links: Links, repair: Repair, party: Party, learners: list[Link]) -> None:
+        """Change the members, and bring a learner up to date for the next election."""
+        slow = self._failures.slow
         self._is_working = True
         try:
             if (record := next_members(self.record, self.current)) != self.record:
                 await self._replace_member(links)
-            for learner in sorted(learners, key=lambda link: link.store not in record.members):
-                if await self._catch_up(repair, current, learner):
+            for learner in sorted(learners, key=lambda link: (link.store in slow, link.store not in record.members)):
+                if await self._catch_up(repair, replace(party, purpose=Purpose.CATCH_UP, target=learner)):
                     self._end_epoch()
                     return
-            while True:
-                self._is_working = False
-                await self.changed.until(lambda: self._scrub or self.stream.unreadable)
-                self._is_working = True
-                await self._scrub_step(repair, current)
-        except LinkFailed:
-            self._end_epoch()
         finally:
             self._is_working = False
-            self.copied_bytes += repair.copied_bytes
 
     async def _replace_member(self, links: Links) -> None:
         """Both steps, so that the time with four members is short."""
         for _ in range(2):
             await self.change(lambda record: next_members(record, self.current) if links is self._links else record)
 
-    async def _catch_up(self, repair: Repair, current: list[Link], learner: Link) -> bool:
+    async def _catch_up(self, repair: Repair, party: Party) -> bool:
+        """Repair the party's target. False if that has failed."""
+        learner = party.target
+        assert learner is not None
         problem, others = "", {store: done for store, done in self.progress.items() if store != learner.store}
         try:
-            keys = await differing(current[0], learner, self.record.layout.files)
+            keys = await differing(party.source, learner, self.record.layout.files)
             for index, key in enumerate(keys):
                 self._show("", **others, **{learner.store: index / len(keys)})
-                await repair.region(current, learner, key)
+                await repair.region(party, key)
+                self.changed.notify()  # the scrubber reports what it has found
+            while learner.store in self._failures.slow and not await self._is_fast(party, learner):  # noqa: ASYNC110
+                await trio.sleep(_TRIAL_S)
+            self._failures.slow.discard(learner.store)
             return True
         except Unreadable as error:
             learner.fail(problem := str(error))
@@ -412,30 +523,15 @@ class Writer:
         self._show(problem, **others)
         return False
 
-    async def _scrub_step(self, repair: Repair, current: list[Link]) -> None:
-        await self._heal(repair, current)
-        if (scrub := self._scrub) is None:
-            return
-        keys = {key for key, _ in PAIR.iter_unpack(await current[0].ask(STAMPS).get())}
-        for key in sorted(keys - scrub.done):
-            await self._heal(repair, current)
-            if split_key(key)[0] in self.record.layout.files:
-                repaired, doubtful = await repair.scrub_region(current, key)
-                scrub.repaired += repaired
-                scrub.doubtful += doubtful
-            scrub.done.add(key)
-        if scrub.repaired or scrub.doubtful:
-            log.warning("a scrub has found damage", group=self.group, repaired=scrub.repaired, left=scrub.doubtful)
-        damage = f"its copies differ in {scrub.doubtful:,} blocks, and no two agree" if scrub.doubtful else ""
-        now_s = self._around.now_s()
-        await self.change(lambda record: replace(record, scrubbed_s=now_s, damage=damage))
-        self._scrub = None
-
-    async def _heal(self, repair: Repair, current: list[Link]) -> None:
-        """Write again what a copy has failed to read."""
-        size = self._around.geometry.page_bytes
-        while self.stream.unreadable:
-            file, offset, length = self.stream.unreadable.pop()
-            for page in range(offset - offset % size, offset + length, size):
-                if (await repair.scrub_page(current, file, page))[1]:
-                    await self.change(lambda record: replace(record, damage="a block cannot be read from any copy"))
+    async def _is_fast(self, party: Party, learner: Link) -> bool:
+        """Tell whether a learner keeps up with the current copies in a few flushes."""
+        links = [link for link, rank in party.ranks.items() if rank is Rank.BEST or link is learner]
+        for _ in range(SLOW_FLUSHES):
+            await trio.sleep(TICK_S)
+            sent_s = trio.current_time()
+            answers = dict(zip(links, self._ask(links, FLUSH), strict=True))
+            for answer in answers.values():
+                await answer.get()
+            if straggler({link.store: answer.arrived_s - sent_s for link, answer in answers.items()}) == learner.store:
+                return False
+        return True

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 import tempfile
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 
 import trio
@@ -21,8 +21,10 @@ class LocalHost(Host):
 
     def __init__(self, name, folder, sockets, access, nursery):
         super().__init__(name, folder, access)
-        with socket.create_server(("127.0.0.1", 0)) as probe:
-            self.address = f"127.0.0.1:{probe.getsockname()[1]}"
+        self.reservation = socket.socket()  # bound but not listening, so that nobody else is given the port
+        self.reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        self.reservation.bind(("127.0.0.1", 0))
+        self.address = f"127.0.0.1:{self.reservation.getsockname()[1]}"
         self._settings = DiskServiceSettings(name, folder, self.address, sockets / name)
         self._access, self._nursery = access, nursery
 
@@ -46,13 +48,15 @@ class LocalHost(Host):
 
 
 @asynccontextmanager
-async def services(folder: Path, names="abc", access=Access(b"key")):  # noqa: B008
+async def services(folder: Path, names="abc", access=Access(b"key"), checksums=True):  # noqa: B008
     """One host in each zone; a fourth shares the third's."""
-    with tempfile.TemporaryDirectory(dir="/tmp") as sockets:
+    with tempfile.TemporaryDirectory(dir="/tmp") as sockets, ExitStack() as stack:
         async with trio.open_nursery() as nursery:
             hosts = [LocalHost(name, folder / name, Path(sockets), access, nursery) for name in names]
+            for host in hosts:
+                stack.enter_context(host.reservation)
             stores = (ring.Store(h.sr, h.name, h.name, (1, min(at, 2)), h.address) for at, h in enumerate(hosts))
-            config = ring.RingConfig(tuple(stores))
+            config = ring.RingConfig(tuple(stores), checksums=checksums)
             for host in hosts:
                 await host.start()
             for host in hosts:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections import defaultdict
 from itertools import combinations
 
-from scheduler.libvirt.ring_disks.copy import Copy, file_name
+from scheduler.libvirt.ring_disks.checked_files import file_name
+from scheduler.libvirt.ring_disks.copy import Copy
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from scheduler.libvirt.ring_disks.messages import region_key
 from scheduler.libvirt.ring_disks.quorum import has_quorum, newest
@@ -73,4 +74,4 @@ def check_stamps(copies: list[tuple[Copy, CopyFolder]], best: Status | None) -> 
                 values = {one.get(sector, ZEROS), other.get(sector, ZEROS)}
                 has_equal_stamps = first._stamps.values.get(key, 0) == second._stamps.values.get(key, 0)
                 if has_equal_stamps and len(values) > 1 and not any(value.endswith(ROT[-4:]) for value in values):
-                    raise Violation(f"{first.store} and {second.store} differ in sector {sector} of {name}, unnoticed")
+                    raise Violation(f"{first.status.store} and {second.status.store} differ in sector {sector} of {name}, unnoticed")

@@ -170,8 +170,8 @@ class SimFiles:
             self._step()
         self._require_path()
 
-    def write_back(self, name: str, *, waits: bool) -> None:
-        pass
+    def sync_aside(self, name: str) -> None:
+        self.sync(name)
 
     def drop_cache(self) -> None:
         for file in self.folder.files.values():

@@ -13,7 +13,7 @@ import trio
 
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.ring_disks import node, peers, repair, stream, upkeep, volume
-from scheduler.libvirt.ring_disks.copy import file_name
+from scheduler.libvirt.ring_disks.checked_files import file_name
 from tests.sim.areas.disks.controller import STEPS, Controller, Managed
 from tests.sim.areas.disks.faults import KINDS, Faults
 from tests.sim.areas.disks.hosts import GEOMETRY, Ring

@@ -1,0 +1,83 @@
+"""Reading a copy from its files, and deciding whether they are still the ones that joined its epoch.
+
+A copy that was restored or truncated may have forgotten promises and flushed writes. It then has no vote, and all its
+stamps are unknown. Its checksums stay valid where they are whole, so that its damage is still seen as such.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from scheduler.libvirt.ring_disks import header, stamps
+from scheduler.libvirt.ring_disks.checked_files import SUMS_SUFFIX, file_name, file_number, sums_name
+from scheduler.libvirt.ring_disks.checksums import SUM_BYTES
+from scheduler.libvirt.ring_disks.files import Files
+from scheduler.libvirt.ring_disks.geometry import Geometry
+from scheduler.libvirt.ring_disks.header import Header
+from scheduler.libvirt.ring_disks.messages import region_key, split_key
+
+
+@dataclass(frozen=True, slots=True)
+class Loaded:
+    header: Header
+    is_doubtful: bool
+    """See `Status.is_doubtful`."""
+
+
+def region_ends(key: int, geometry: Geometry) -> dict[str, int]:
+    """Return the size that a checked region's two files have at least. A shorter one was truncated."""
+    file, region = split_key(key)
+    end = (region + 1) * geometry.region_bytes
+    return {file_name(file): end, sums_name(file): end // geometry.grain_bytes * SUM_BYTES}
+
+
+def has_same_inodes(identity: str, other: str) -> bool:
+    """Tell whether two values of `Files.identity` differ at most in the time of change."""
+    return bool(identity) and identity.partition(" ")[2] == other.partition(" ")[2]
+
+
+def distrust(files: Files) -> None:
+    """Durably note that the files are not those that joined. Raises OSError."""
+    if (stored := header.load(files)) is not None and stored.identity:
+        header.save(files, replace(stored, identity=""))
+
+
+def load(files: Files, table: stamps.Stamps, geometry: Geometry) -> Loaded:
+    """Read the header, and fill the table of stamps. Blocks. Raises OSError."""
+    stored = header.load(files) or Header()
+    identity = files.identity()
+    sizes = files.sizes()
+    has_table = table.load(sizes.get(stamps.NAME, 0))
+    cold = table.values.keys() - table.hot if has_table else set()
+    checked = cold - table.unchecked
+    short = {name for key in checked for name, end in region_ends(key, geometry).items() if sizes.get(name, 0) < end}
+    is_whole = not short and all(file_name(split_key(key)[0]) in sizes for key in cold)
+    if not is_whole:
+        distrust(files)
+    is_trusted = is_whole and stored.identity == identity
+    if not (is_trusted and has_table):
+        checked = {key for key in checked if _has_sums(key, sizes, geometry)}
+        for key in sorted(checked):
+            files.grow(file_name(split_key(key)[0]), region_ends(key, geometry)[file_name(split_key(key)[0])])
+        table.rebuild(sorted(_regions(sizes, geometry) | checked), checked)
+    if is_trusted:
+        return Loaded(stored, is_doubtful=False)
+    is_doubtful = is_whole and not stored.is_restored and has_same_inodes(stored.identity, identity)
+    return Loaded(replace(stored, identity=identity, is_restored=True, boot=""), is_doubtful)
+
+
+def _has_sums(key: int, sizes: dict[str, int], geometry: Geometry) -> bool:
+    name = sums_name(split_key(key)[0])
+    return sizes.get(name, 0) >= region_ends(key, geometry)[name]
+
+
+def _regions(sizes: dict[str, int], geometry: Geometry) -> set[int]:
+    """Return the keys of all regions that the files reach into."""
+    keys: set[int] = set()
+    for name, size_bytes in sizes.items():
+        if (file := file_number(name)) is None:
+            continue
+        covered_bytes = size_bytes // SUM_BYTES * geometry.grain_bytes if name.endswith(SUMS_SUFFIX) else size_bytes
+        count = -(-covered_bytes // geometry.region_bytes)
+        keys.update(region_key(file, region) for region in range(count))
+    return keys

@@ -1,0 +1,315 @@
+"""A writer's care for its current copies: it heals what reads have met, scrubs, adds checksums, and reports damage.
+
+Invariants:
+- A region gets its checksums only from a comparison of all members, or in an election or repair.
+- The record lists a lost range until a comparison has found it whole.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from typing import Final, Protocol
+
+import structlog
+import trio
+
+from scheduler.libvirt.ring_disks.findings import LOSSES_MAX, Findings, joined, on_the_disk
+from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES, Geometry
+from scheduler.libvirt.ring_disks.layout import Layout, data_file, map_file
+from scheduler.libvirt.ring_disks.link import Signal
+from scheduler.libvirt.ring_disks.messages import PAIR, STAMPS, UNCHECKED, split_key
+from scheduler.libvirt.ring_disks.record import Loss, Record
+from scheduler.libvirt.ring_disks.repair import Outcome, Party, Repair
+from scheduler.libvirt.ring_disks.spans import Span, Spans, bit_runs
+from scheduler.libvirt.ring_disks.stream import Lost, Stream
+
+AGAIN_S: Final = 5.0
+"""The least time between two looks at lost ranges that the guest may have written, and between two reports of counts."""
+_REST_FACTOR: Final = 10.0
+"""After such a look it rests this many times as long as it took."""
+_LOOK_PAGES_MAX: Final = 1024
+
+log = structlog.get_logger("scheduler.disks")
+
+
+class Writing(Protocol):
+    """What a scrubber needs of its writer."""
+
+    group: str
+    record: Record
+    stream: Stream
+    changed: Signal
+
+    async def change(self, change: Callable[[Record], Record]) -> Record: ...
+
+
+@dataclass
+class _Scrub:
+    done: set[int] = field(default_factory=set)
+    doubtful_count: int = 0
+
+
+class Scrubber:
+    """It outlasts elections. Coroutines raise LinkFailed and Superseded."""
+
+    def __init__(self, writer: Writing, geometry: Geometry, now_s: Callable[[], float]) -> None:
+        self._writer = writer
+        self._stream = writer.stream
+        self._geometry = geometry
+        self._now_s = now_s
+        self.findings = Findings(geometry)
+        self._scrub: _Scrub | None = None
+        self._is_active = False
+        self.is_all_checked = False
+        """Whether the current copies of this epoch are known to have no unchecked region."""
+        self._seen = 0, Layout()
+        """The stream's position and the layout at the last look at the losses."""
+        self._report: Callable[[Record], Record] | None = None
+        """A change of the record that has not been stored yet."""
+        self._reporting = trio.Lock()
+        self._counted_s = -AGAIN_S
+        self._knows_all_losses = True
+        """False if it has taken over a full list, which may have left some out."""
+        self._has_read_losses = False
+
+    @property
+    def is_scrubbing(self) -> bool:
+        """Whether a scrub has begun and not ended."""
+        return self._scrub is not None
+
+    @property
+    def is_working(self) -> bool:
+        """Whether it has work, so that its writer must stay."""
+        has_news = self.findings.has_counts or self.findings.has_new_losses or bool(self._stream.damaged)
+        return self._is_active or self.is_scrubbing or has_news or self._must_look
+
+    @property
+    def _must_look(self) -> bool:
+        return bool(self.findings.lost) and self._seen != (self._stream.position, self._writer.record.layout)
+
+    def scrub(self) -> None:
+        """Begin a scrub, unless one runs."""
+        self._scrub = self._scrub or _Scrub()
+        self._writer.changed.notify()
+
+    async def run(self, repair: Repair, party: Party) -> None:
+        """Work for one epoch, until cancelled."""
+        self._is_active = True
+        try:
+            await self._look_at_losses(repair, party)
+            await self._add_checksums(repair, party)
+            look_s = trio.current_time() + AGAIN_S
+            while True:
+                await self._heal(repair, party)
+                if self._scrub is not None:
+                    await self._finish_scrub(self._scrub, repair, party)
+                if self._must_look and (began_s := trio.current_time()) >= look_s:
+                    await self._look_at_losses(repair, party)
+                    look_s = trio.current_time() + max(AGAIN_S, _REST_FACTOR * (trio.current_time() - began_s))
+                await self._rest()
+        finally:
+            self._is_active = self.is_all_checked = False
+
+    async def _rest(self) -> None:
+        self._is_active = False
+        findings = self.findings
+        with trio.CancelScope() as waiting:
+            if findings.lost or findings.has_counts:
+                waiting.relative_deadline = AGAIN_S
+            had_counts = findings.has_counts
+            await self._writer.changed.until(
+                lambda: (
+                    self._scrub or self._stream.damaged or findings.has_new_losses or findings.has_counts > had_counts
+                )
+            )
+        self._is_active = True
+
+    async def _heal(self, repair: Repair, party: Party) -> None:
+        """Correct the pages in which requests have met damage, and report what was found."""
+        size = self._geometry.page_bytes
+        while self._stream.damaged:
+            damaged, self._stream.damaged = self._stream.damaged, []
+            pages = {
+                (file, at)
+                for file, start, length in damaged
+                for at in range(start - start % size, start + length, size)
+            }
+            for file, page in sorted(pages):
+                if file not in self._writer.record.layout.files:
+                    continue
+                if (await repair.scrub_page(party, file, page)).doubtful_count and not repair.checksums:
+                    await self._writer.change(
+                        lambda record: replace(record, damage="a block cannot be read from any copy")
+                    )
+            await self.report()
+        await self.report()
+
+    async def examine(self, repair: Repair, party: Party, file: int, page: int) -> Outcome:
+        """Correct one page now, for a caller that needs to know what it has lost."""
+        outcome = await repair.scrub_page(party, file, page)
+        self._writer.changed.notify()
+        return outcome
+
+    async def _finish_scrub(self, scrub: _Scrub, repair: Repair, party: Party) -> None:
+        for key in sorted(await self._keys(party, STAMPS) - scrub.done):
+            scrub.doubtful_count += await self._scrub_region(repair, party, key)
+            scrub.done.add(key)
+        await self.report(at_once=True)
+        count = scrub.doubtful_count
+        damage = f"its copies differ in {count:,} blocks, and no two agree" if count else ""
+        now_s = self._now_s()
+        await self._writer.change(lambda record: replace(record, scrubbed_s=now_s, damage=damage))
+        self._scrub = None
+
+    async def _add_checksums(self, repair: Repair, party: Party) -> None:
+        """Compare the regions that any copy has not checked, if all members are current."""
+        if not repair.checksums:
+            return
+        keys = await self._keys(party, UNCHECKED)
+        current = {link.store for link in party.circles()[0]}
+        while keys and current.issuperset(party.members):
+            for key in sorted(keys):
+                await self._scrub_region(repair, party, key)
+            if keys := await self._keys(party, UNCHECKED):
+                await trio.sleep(AGAIN_S)
+        self.is_all_checked = not keys
+
+    async def _keys(self, party: Party, kind: int) -> set[int]:
+        answers = [link.ask(kind) for link in party.circles()[0]]
+        bodies = [await answer.get() for answer in answers]
+        files = self._writer.record.layout.files
+        return {key for body in bodies for key, _ in PAIR.iter_unpack(body) if split_key(key)[0] in files}
+
+    async def _scrub_region(self, repair: Repair, party: Party, key: int) -> int:
+        await self._heal(repair, party)
+        if split_key(key)[0] not in self._writer.record.layout.files:
+            return 0
+        return await repair.scrub_region(party, key)
+
+    # --------------------------------------------------------------------------------------------------------- losses
+
+    def _read_losses(self) -> None:
+        """Take over what earlier writers have listed."""
+        if self._has_read_losses:
+            return
+        self._has_read_losses = True
+        record = self._writer.record
+        self._knows_all_losses = len(record.lost) < LOSSES_MAX
+        for (file, page), spans in self.findings.by_page(record.lost).items():
+            self.findings.lost.setdefault((file, page), spans)
+
+    async def _look_at_losses(self, repair: Repair, party: Party) -> None:
+        """Compare the pages with losses again. The guest may have written them, or a copy may be back that has them."""
+        self._read_losses()
+        self._seen = self._stream.position, self._writer.record.layout
+        files = self._writer.record.layout.files
+        for file, page in sorted(self.findings.lost)[:_LOOK_PAGES_MAX]:
+            self.findings.has_new_losses = True  # another layer may hide it by now
+            if file in files:
+                async with repair.turn(self._geometry.page_bytes):
+                    await repair.scrub_page(party, file, page)
+        await self.report()
+
+    async def report(self, *, at_once: bool = False) -> None:
+        """Store the findings in the record. Counts wait for AGAIN_S unless `at_once`, since each change costs syncs."""
+        findings = self.findings
+        async with self._reporting:
+            await self._store_report()
+            is_due = findings.has_counts and (at_once or trio.current_time() >= self._counted_s + AGAIN_S)
+            if is_due or findings.has_new_losses:
+                self._report = await self._new_report()
+                await self._store_report()
+
+    async def _store_report(self) -> None:
+        if self._report is not None:
+            await self._writer.change(self._report)
+            self._report = None
+
+    async def _new_report(self) -> Callable[[Record], Record]:
+        findings = self.findings
+        self._read_losses()
+        findings.has_new_losses = False
+        try:
+            losses = await self._losses()
+        except BaseException:
+            findings.has_new_losses = True
+            raise
+        if not self._knows_all_losses and len(losses) < LOSSES_MAX:
+            self._knows_all_losses = True
+            self.scrub()
+        if findings.has_counts:
+            self._counted_s = trio.current_time()
+            bad = dict(+findings.bad)
+            log.warning(
+                "a disk's copies differed", group=self._writer.group, bad=bad, unverified=findings.unverified_count
+            )
+        bad_blocks, unverified_count = findings.take_counts(self._writer.record, self._now_s())
+        misread = sorted(findings.misread)
+
+        def reported(record: Record) -> Record:
+            if misread and record.tenure is None:  # otherwise its volume adds them
+                record = replace(record, layout=record.layout.with_written(misread))
+            if not record.checksums or record.is_deleted:
+                return record
+            return replace(record, lost=losses, bad_blocks=bad_blocks, unverified_count=unverified_count)
+
+        return reported
+
+    async def _losses(self) -> tuple[Loss, ...]:
+        """Return the first lost ranges, each with the disk and the snapshots that read it."""
+        layout, lost = self._writer.record.layout, self.findings.lost
+        for key in [key for key in lost if key[0] not in layout.files]:
+            del lost[key]
+        losses: list[Loss] = []
+        for (file, page), spans in sorted(lost.items()):
+            readers = await self._readers(layout, file, page, spans)
+            losses = joined([*losses, *(Loss(file, *span, tuple(disks)) for span, disks in readers.items())])
+            if len(losses) > LOSSES_MAX:
+                break
+        return tuple(losses[:LOSSES_MAX])
+
+    async def _readers(self, layout: Layout, file: int, page: int, spans: list[Span]) -> dict[Span, list[str]]:
+        """Return the parts of a page's lost ranges that something reads, each with the uuids of those disks."""
+        layer = file // 2
+        readers: dict[Span, list[str]] = {}
+        maps: dict[int, int | None] = {}
+        for entry in (each for each in layout.entries if layer in layout.chain(each.layer)):
+            if file == data_file(layer):
+                hidden = await self._hidden(layout, layout.chain(entry.layer), layer, page, maps)
+                read = [gap for span in spans for gap in hidden.gaps(*span)]
+            else:
+                read = [on_the_disk(file, *span) for span in spans]
+            for span in read:
+                readers.setdefault(span, []).append(entry.disk.uuid)
+        return readers
+
+    async def _hidden(
+        self, layout: Layout, chain: tuple[int, ...], layer: int, page: int, maps: dict[int, int | None]
+    ) -> Spans:
+        """Return the parts of a page that a chain reads from other layers than this one. `maps` caches the page's bits."""
+        everything = (1 << self._geometry.page_bytes // SECTOR_BYTES) - 1
+        hidden = 0
+        for each in chain[: chain.index(layer) + 1]:
+            if map_file(each) not in layout.files:
+                continue
+            if each not in maps:
+                maps[each] = await self._bits(each, page)
+            if (bits := maps[each]) is not None:
+                hidden |= everything ^ bits if each == layer else bits
+        found = Spans()
+        for low, high in bit_runs(hidden):
+            found.add(page + low * SECTOR_BYTES, page + high * SECTOR_BYTES)
+        return found
+
+    async def _bits(self, layer: int, page: int) -> int | None:
+        """Return a page of a layer's map, or None if that is lost too."""
+        size = self._geometry.page_bytes // SECTOR_BYTES // 8
+        offset = page // self._geometry.page_bytes * size
+        lost = self.findings.lost.get((map_file(layer), offset - offset % self._geometry.page_bytes), [])
+        if any(start < offset + size and offset < end for start, end in lost):
+            return None  # reading it would only start another comparison
+        try:
+            return int.from_bytes(await self._stream.fetch(map_file(layer), offset, size), "little")
+        except Lost:
+            return None
