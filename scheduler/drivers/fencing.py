@@ -8,7 +8,7 @@ until it answers again.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol, cast
@@ -55,11 +55,25 @@ class HostLoss:
     """Its services were stopped in order."""
 
 
+@dataclass(frozen=True, slots=True)
+class Outlook:
+    """What the pool could still do if some hosts failed now."""
+
+    obstacle: str = ""
+    """Why they would not count as lost."""
+    unfit: frozenset[str] = frozenset()
+    """The other hosts that could then not use the ring."""
+
+
 class FailoverVerbs(Protocol):
     """The verbs of a pool whose servers on the ring restart elsewhere by themselves."""
 
     def losses(self) -> Mapping[str, HostLoss]:
         """The latest verdict on each silent host of the ring, by uuid."""
+        ...
+
+    def outlook(self, lost: Collection[str]) -> Outlook:
+        """Foresee the failure of these hosts, from the last reports."""
         ...
 
     async def fail_over(self, server_id: str, host: str) -> None:

@@ -168,6 +168,8 @@ class SrFacts:
     """Its host has chosen it for copies of disks on the ring. It says nothing about whether that host can take one now."""
     merge_faults: tuple[str, ...] = ()
     """Why the layers that backups and deleted snapshots leave are not merged, a sentence each."""
+    unlisted: str = ""
+    """Why the ring may have further disks, although `hosts` can use those that are listed."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -243,6 +243,14 @@ class SrReport:
     caches_images: bool = False
     broken_layers: tuple[str, ...] = ()
     """Damaged or missing files, because of which no layer is deleted or merged."""
+    is_usable: bool = False
+    """Only for the ring: its disk service hears most zones. A `problem` then says only that disks may be missing from the
+    list, and each listed disk works if its own copies answer. Release 0.4 never sets it."""
+
+    @property
+    def serves(self) -> bool:
+        """Whether the host can work with the disks that are listed."""
+        return not self.problem or self.is_usable
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,6 +42,7 @@ def with_last_disks(now: SrReport, last: SrReport) -> SrReport:
 
 def merged(live: Sequence[SrReport], silent: Sequence[SrReport], stores: Iterable[tuple[object, SrFacts]]) -> SrReport:
     """From the reports of hosts that answer and of those that don't, each oldest first. Each store comes with its zone."""
+    live = sorted(live, key=lambda report: report.serves)  # a host that is cut off knows only old records
     complete = [report for report in live if not report.problem]
     reports = complete or [*(replace(report, disks=tuple(unconfirmed(report.disks))) for report in silent), *live]
     latest = next((report for report in reversed(reports) if not report.problem), reports[-1])

@@ -112,8 +112,13 @@ class View:
         added = in_use(self.definitions)
         self.stores = {sr for each in self.hosts.values() for sr in stores_of(each.report, added)} - removed
         """See `SrFacts.is_store`."""
+        self.lists_ring = any(map(self.is_live, self.reach.get(RING_SR, ())))
+        """Whether a host that answers can list all disks on the ring. Only then does a missing one not exist."""
         if RING_SR in self.srs:
             self.srs[RING_SR] = self._ring()
+            if not self.lists_ring:  # each disk still works if its own copies answer
+                reports = {host: self.ring_report(host) for host in self.hosts}
+                self.reach[RING_SR] = [host for host, report in reports.items() if report and report.serves]
         self.records = [
             Placed(host, replace(report, power=PowerState.HALTED) if each.dead else report)
             for host, each in self.hosts.items()
@@ -145,6 +150,10 @@ class View:
         live = [sr for each, sr in reports if sr.facts.uuid == RING_SR and not each.problem]
         silent = [sr for each, sr in reports if sr.facts.uuid == RING_SR and each.problem]
         return merged(live, silent, stores.values())
+
+    def ring_report(self, host: str) -> SrReport | None:
+        """Return what one host has last said of the ring."""
+        return next((sr for sr in self.hosts[host].report.srs if sr.facts.uuid == RING_SR), None)
 
     def is_live(self, host: str) -> bool:
         """Whether it answered the last call for its report."""
@@ -214,11 +223,14 @@ class View:
     def _sr_facts(self, sr: str) -> SrFacts:
         problems = (
             f"host {each.report.host.name}: {found.problem}"
-            for each in self.hosts.values()
+            for host, each in self.hosts.items()
             for found in each.report.srs
-            if found.facts.uuid == sr and found.problem
+            if found.facts.uuid == sr and found.problem and host not in self.reach[sr]
         )
         facts = replace(self.srs[sr].facts, hosts=frozenset(self.reach[sr]), problems=tuple(sorted(problems)))
+        if sr == RING_SR and not self.lists_ring:
+            reports = (self.ring_report(host) for host in self.reach[sr] if self.is_live(host))
+            facts = replace(facts, unlisted=next((each.problem for each in reports if each), ""))
         seen = (found.facts for uuid in self.reach[sr] for found in self.hosts[uuid].report.srs)
         faults = {fault for each in seen if each.uuid == sr for fault in each.merge_faults}
         return replace(facts, is_store=sr in self.stores, merge_faults=tuple(sorted(faults)))

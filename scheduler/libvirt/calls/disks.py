@@ -41,6 +41,9 @@ class MakeDisk(Call[Disk | None]):
     image_id: str = ""
     upload: Upload | None = None
     copy_of: Source | None = None
+    is_new: bool = False
+    """No report has ever shown the controller a disk with this id, so none can be in use. It is then made on the ring even
+    while the list of disks is incomplete."""
 
 
 @dataclass(frozen=True)

@@ -8,6 +8,7 @@ disk has changed. After Unreachable it may still take effect. `seen` is the reco
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Container, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -23,6 +24,8 @@ CONTROL_SOCKET: Final = "control.sock"
 """In the disk service's folder."""
 CONFIG_FILE: Final = "config"
 """In the same folder: the last `Configure`. `ringstead status` learns from it that the cluster has the ring."""
+UNLISTED: Final = "UNLISTED"
+"""The code of a NextSr that means: no store that answers has the disk, but the silent ones may."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +53,7 @@ class RingConfig:
     scrub_every_s: float = 30 * 86400.0
     """0: never."""
     watched: tuple[Store, ...] = ()
-    """Hosts without a store that hold disks. The others follow them only to tell whether they live."""
+    """Hosts without a store in `stores`. The others follow them only to tell whether they live."""
     checksums: bool = field(default=False, metadata=OMITTED_IF_DEFAULT)
     """Whether disks are to get checksums. Only in data format 5: earlier releases cannot keep them. It is never turned off.
 
@@ -60,6 +63,15 @@ class RingConfig:
     @property
     def digest(self) -> str:
         return hashlib.sha256(pack(self)).hexdigest()[:16]
+
+
+def listing_problem(stores: Iterable[Store], answering: Container[str]) -> str:
+    """Say why a list from the `answering` stores may lack disks; empty if it cannot. Each disk is in two zones at least."""
+    silent = [store for store in stores if store.sr not in answering]
+    if len({store.zone for store in silent}) <= 1:
+        return ""
+    names = ", ".join(sorted({store.host_name for store in silent}))
+    return f"the disk services or directories of {names} do not answer"
 
 
 @dataclass(frozen=True)
@@ -95,6 +107,8 @@ class RingDisks:
     """Differs after each change."""
     problem: str = ""
     """Why disks may be missing from the list."""
+    is_usable: bool = False
+    """See `SrReport.is_usable`."""
 
 
 @dataclass(frozen=True)
@@ -110,7 +124,7 @@ class ListRingDisks(Call[RingDisks]):
 
 @dataclass(frozen=True)
 class FindRingDisk(Call[Disk | None]):
-    """Read now, from a majority of its copies."""
+    """Read now, from a majority of its copies. None means that no store has it; see also UNLISTED."""
 
     changes = False
 
@@ -147,6 +161,8 @@ class CreateRingDisk(Call[None]):
     """
 
     disk: Disk
+    is_new: bool = False
+    """See `MakeDisk.is_new`."""
 
 
 @dataclass(frozen=True)

@@ -11,7 +11,7 @@ Invariant: a wrong verdict costs a restart and no data. The disks' epochs shut t
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -20,13 +20,16 @@ from typing import Final, TypeVar
 import structlog
 import trio
 
-from scheduler.drivers.fencing import HostLoss
+from scheduler.drivers.fencing import HostLoss, Outlook
 from scheduler.drivers.hypervisor import HostFacts, HypervisorError
-from scheduler.libvirt.calls.ring import ListSilentHosts, SilentHosts
+from scheduler.libvirt.calls.ring import ListSilentHosts, RingConfig, SilentHosts, listing_problem
 from scheduler.libvirt.calls.takeover import Probe
 from scheduler.libvirt.controller.hosts import Hosts, Link
+from scheduler.libvirt.controller.ring_stores import wanted_stores, watched_hosts
 from scheduler.libvirt.controller.verbs.ring import Ring
 from scheduler.libvirt.probe import PROBE_S
+from scheduler.libvirt.ring_disks.witness import count_zones
+from scheduler.libvirt.view import View
 from scheduler.libvirt.wire import Call
 
 A = TypeVar("A")
@@ -80,6 +83,21 @@ def judge(evidence: Evidence, after_s: float) -> HostLoss:
     if evidence.was_stopped and evidence.machine_silent_s < after_s and silent_s < STOPPED_S_MAX:
         return verdict("its services were stopped in order, and its machine still answers")
     return verdict("")
+
+
+def outlook(view: View, members: Collection[str], lost: Collection[str]) -> Outlook:
+    """Foresee the failure of these hosts, by the rules that the disk services would then apply."""
+    stores = wanted_stores(view, (), members, ())
+    config = RingConfig(stores, watched=watched_hosts(view, stores, members))
+    reports = {host: view.ring_report(host) for host in view.hosts if view.is_live(host) and host not in lost}
+    left = {host: report for host, report in reports.items() if report is not None and report.serves}
+    _, hears_most = count_zones(config, left.keys())
+    if not hears_most and not all(map(view.is_lost, lost)):
+        return Outlook("hosts in most zones must confirm the failure, and too few would be left")
+    answering = {store.sr for store in stores if store.host in left and store.host in view.reach.get(store.sr, ())}
+    if not listing_problem(stores, answering):
+        return Outlook()
+    return Outlook(unfit=frozenset(host for host, report in left.items() if not report.is_usable))
 
 
 class LossDetector:

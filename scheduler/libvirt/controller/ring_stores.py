@@ -17,7 +17,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import replace
 
 from scheduler.drivers.replication import COPIES, CopyState, Replication
-from scheduler.libvirt.calls.ring import RING_SR, Store
+from scheduler.libvirt.calls.ring import Store
 from scheduler.libvirt.definitions import removed_srs
 from scheduler.libvirt.view import View
 
@@ -39,7 +39,6 @@ def wanted_stores(
     """`told` has the stores of the hosts' configurations. `members` has the names of the cluster's hosts, and `closed` the
     uuids of those that are disabled or being emptied."""
     removed = removed_srs(view.definitions)
-    is_complete = any(map(view.is_live, view.reach.get(RING_SR, ())))
     known = {store.sr: store for store in sorted(told, key=lambda store: (store.host, store.address))}
     listed = set(known)
     for host, seen in sorted(view.hosts.items(), key=lambda each: view.is_live(each[0])):
@@ -51,7 +50,7 @@ def wanted_stores(
     answering = {seen.report.host.name: host for host, seen in view.hosts.items() if view.is_live(host)}
     working = {sr for sr, store in known.items() if view.is_live(store.host) and store.host in view.reach.get(sr, ())}
     # With only two zones, a new disk needs the third one's store even while that is away.
-    can_drop = is_complete and len({known[sr].zone for sr in working & view.stores}) >= COPIES
+    can_drop = view.lists_ring and len({known[sr].zone for sr in working & view.stores}) >= COPIES
 
     left = {
         sr
@@ -98,9 +97,12 @@ def earlier_hosts(view: View, listed: Iterable[Store]) -> dict[str, str]:
 
 
 def watched_hosts(view: View, stores: Iterable[Store], members: Collection[str]) -> tuple[Store, ...]:
-    """See `RingConfig.watched`."""
-    holders = {disk.holder for disk in view.copies if disk.sr == RING_SR} - {store.host for store in stores}
-    reports = (view.hosts[host].report for host in sorted(holders & view.hosts.keys()))
+    """Return all other members with a disk service: see `RingConfig.watched`.
+
+    A silent host's empty store is dropped before the host is lost, and a build or a move may be waiting for that verdict.
+    """
+    others = view.hosts.keys() - {store.host for store in stores}
+    reports = (view.hosts[host].report for host in sorted(others))
     return tuple(
         Store("", each.host.uuid, each.host.name, each.host.zone, each.ring_address, accepts=False)
         for each in reports

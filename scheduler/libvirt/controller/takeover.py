@@ -17,7 +17,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -26,7 +26,7 @@ from typing import Final
 import structlog
 import trio
 
-from scheduler.drivers.fencing import HostLoss, Signs
+from scheduler.drivers.fencing import HostLoss, Outlook, Signs
 from scheduler.drivers.hypervisor import (
     HypervisorError,
     NextHost,
@@ -43,7 +43,7 @@ from scheduler.libvirt.calls.ring import RING_SR
 from scheduler.libvirt.calls.servers import DestroyVm, Detach
 from scheduler.libvirt.calls.takeover import DiscardLeftover, Forget, FreeDisk, Probe, TakeDisks, TakeOver
 from scheduler.libvirt.controller.hosts import Hosts, Link
-from scheduler.libvirt.controller.losses import LossDetector
+from scheduler.libvirt.controller.losses import LossDetector, outlook
 from scheduler.libvirt.controller.missed import Missed
 from scheduler.libvirt.controller.verbs.hardware import require_fit
 from scheduler.libvirt.controller.verbs.servers import RELEASE_S
@@ -121,6 +121,8 @@ def _discarding_host(view: View, disk: Disk) -> str:
     real = view.disks[disk.disk_id]
     if disk.sr != RING_SR or real.sr == RING_SR or real.uuid != disk.uuid or real.unfinished:
         return ""
+    if not view.lists_ring:  # its snapshots must go with it
+        return ""
     moves = (each.vm.move for each in view.records if view.is_live(each.host))
     if any(copied == disk.disk_id for move in moves if move is not None for copied, _, _ in move.copied):
         return ""
@@ -163,6 +165,9 @@ class Takeover:
 
     def losses(self) -> Mapping[str, HostLoss]:
         return self.loss_detector.verdicts()
+
+    def outlook(self, lost: Collection[str]) -> Outlook:
+        return outlook(self._hosts.view, {member.name for member in self._hosts.members()}, lost)
 
     async def signs_of_life(self, host: str) -> Signs:
         hosts, link = self._hosts, self._hosts.link(host)

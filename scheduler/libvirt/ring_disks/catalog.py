@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 
 from scheduler.drivers.hypervisor import NextSr
 from scheduler.drivers.replication import COPIES, CopyFacts, CopyState, LostRange, Replication
-from scheduler.libvirt.calls.ring import RingConfig, Store
+from scheduler.libvirt.calls.ring import UNLISTED, RingConfig, Store, listing_problem
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.ring_disks.layout import LayoutEntry
 from scheduler.libvirt.ring_disks.quorum import choose_source, newest
@@ -135,7 +135,7 @@ class Catalog:
         """Raises NextSr where a majority does not say."""
         found = self.entries.get(disk_id)
         if found is None and self.problem:
-            raise NextSr(f"storage ring: {self.problem}")
+            raise NextSr(f"storage ring: {self.problem}", UNLISTED)
         if found is not None and not found[0].has_quorum:
             raise NextSr(f"too few copies of disk {found[1].disk.name} answer; `ringstead status` says which")
         return found
@@ -211,12 +211,10 @@ def catalog_of(config: RingConfig, listings: Iterable[Listing]) -> Catalog:
     # Two creations of one id can meet. At most one of them is ever finished.
     entries = [(group, entry) for group in groups.values() for entry in group.record.layout.entries]
     entries.sort(key=lambda pair: (not pair[1].disk.unfinished, pair[1].disk.epoch, pair[0].has_quorum))
-    silent = [store for store in config.stores if store.sr not in answering]
-    names = ", ".join(sorted({store.host_name for store in silent}))
     return Catalog(
         groups,
         {entry.disk.disk_id: (group, entry) for group, entry in entries},
-        f"the disk services of {names} do not answer" if len({store.zone for store in silent}) > 1 else "",
+        listing_problem(config.stores, answering),
         {store: problem for listing in by_host.values() for store, problem in listing.problems},
         answering,
         frozenset(store for listing in by_host.values() for store in listing.full),

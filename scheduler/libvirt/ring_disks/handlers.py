@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing
 from typing import Any, Final, TypeAlias
@@ -24,6 +25,8 @@ from scheduler.libvirt.wire import Call
 Handlers: TypeAlias = Mapping[type[Call[Any]], Callable[[Node, Any], Awaitable[Any]]]
 _SETTLE_S: Final = 0.2
 """A caller that waits for a change gets the following ones with it."""
+_RETURN_S: Final = 0.3
+"""How long a list waits for hosts that are known to be silent. One that has just returned answers sooner."""
 
 
 async def configure(node: Node, call: ring.Configure) -> None:
@@ -39,11 +42,14 @@ async def list_disks(node: Node, call: ring.ListRingDisks) -> ring.RingDisks:
         catalog = node.catalog
         disks = tuple(catalog.disk(*pair) for _, pair in sorted(catalog.entries.items()))
         shown = tuple((disk, disk.replication, disk.used_bytes) for disk in disks)
-        return ring.RingDisks(disks, f"{node.run}-{hash((shown, catalog.problem))}", catalog.problem)
+        is_usable = node.witness.hears_most
+        generation = f"{node.run}-{hash((shown, catalog.problem, is_usable))}"
+        return ring.RingDisks(disks, generation, catalog.problem, is_usable)
 
     if not call.unless_generation:
         if (await node.refresh()).problem:
-            await node.refresh(silent_too=True)
+            with trio.move_on_after(_RETURN_S if node.witness.hears_most else math.inf):
+                await node.refresh(silent_too=True)
         return listed()
     with trio.move_on_after(call.wait_s):
         while listed().generation == call.unless_generation:

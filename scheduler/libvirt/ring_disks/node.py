@@ -135,9 +135,8 @@ class Node:
         self.changed.notify()
 
     def _tell_witness(self) -> None:
-        zones = {store.host: store.zone for store in (*self.config.watched, *self.config.stores)}
         heard = {host: peer.listing.run for host, peer in self.peers.items() if peer.listing}
-        self.witness.update(zones, {self.host: self.run, **heard}, trio.current_time())
+        self.witness.update(self.config, {self.host: self.run, **heard}, trio.current_time())
 
     def _peer_changed(self) -> None:
         self._tell_witness()

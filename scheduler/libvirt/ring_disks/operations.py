@@ -348,8 +348,13 @@ async def create(node: Node, call: ring.CreateRingDisk) -> None:
     Of two creations with one id, at least one sees the other afterwards, and gives up.
     """
     disk = replace(call.disk, unfinished=True)
-    if await node.find(disk.disk_id) is not None:
-        raise TryAgain(f"storage ring has a disk {disk.disk_id} already")
+    try:
+        if await node.find(disk.disk_id) is not None:
+            raise TryAgain(f"storage ring has a disk {disk.disk_id} already")
+    except NextSr as error:
+        if error.code != ring.UNLISTED or not call.is_new:
+            raise
+        disk = replace(disk, epoch=disk.epoch + 1)  # so that it beats an unused disk of an earlier attempt
     stores = (
         checked_stores(node.config, disk.copies) if disk.copies else choose_stores(node.config, node.catalog, node.host)
     )

@@ -8,15 +8,23 @@ the others. `scheduler.libvirt.controller.losses` judges what they say.
 
 Invariants:
 - Silence counts only while this host hears most zones. So the count starts again after a cut that hit all hosts.
+- A zone without a store counts only while it is heard. So dead hosts whose copies were replaced block no failover.
 - A host that may have announced its stop while this service was stopped too counts as stopped.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 
 from scheduler.drivers.replication import FAILOVER_AFTER_S_MIN
-from scheduler.libvirt.calls.ring import SilentHosts
+from scheduler.libvirt.calls.ring import RingConfig, SilentHosts
+
+
+def count_zones(config: RingConfig, heard: Set[str]) -> tuple[int, bool]:
+    """Return how many zones count, and whether the `heard` hosts are in most of them."""
+    heard_zones = {store.zone for store in (*config.watched, *config.stores) if store.host in heard}
+    zone_count = len(heard_zones | {store.zone for store in config.stores})
+    return zone_count, 2 * len(heard_zones) > zone_count
 
 
 class Witness:
@@ -28,18 +36,20 @@ class Witness:
         self._heard: tuple[str, ...] = ()
         self._silent_since_s: dict[str, float] = {}
         self._zone_count = 0
-        self._hears_most = False
+        self.hears_most = False
+        """Whether this host hears most zones, and so is not the one that is cut off."""
 
-    def update(self, zones: Mapping[str, object], heard: Mapping[str, int], now_s: float) -> None:
-        """`zones` has all hosts. `heard` has the run of each service that answers, this one's too."""
-        since_s = self._silent_since_s if self._hears_most else {}
-        self._silent_since_s = {host: since_s.get(host, now_s) for host in zones if host not in heard}
-        self._heard, self._zone_count = tuple(heard), len(set(zones.values()))
-        self._hears_most = 2 * len({zones[host] for host in heard if host in zones}) > self._zone_count
+    def update(self, config: RingConfig, heard: Mapping[str, int], now_s: float) -> None:
+        """Note who is heard now. `heard` has the run of each service that answers, this one's too."""
+        since_s = self._silent_since_s if self.hears_most else {}
+        hosts = (store.host for store in (*config.watched, *config.stores))
+        self._silent_since_s = {host: since_s.get(host, now_s) for host in hosts if host not in heard}
+        self._heard = tuple(heard)
+        self._zone_count, self.hears_most = count_zones(config, heard.keys())
         self.stopped = {host: run for host, run in self.stopped.items() if heard.get(host, run) == run}
 
     def report(self, now_s: float) -> SilentHosts:
-        silent_s = {host: now_s - since_s for host, since_s in self._silent_since_s.items() if self._hears_most}
+        silent_s = {host: now_s - since_s for host, since_s in self._silent_since_s.items() if self.hears_most}
         return SilentHosts(self._zone_count, self._heard, silent_s, tuple(sorted(self.stopped)))
 
     def stop(self, now_s: float) -> None:

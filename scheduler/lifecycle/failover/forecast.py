@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
+from scheduler.drivers.fencing import Outlook, failover_verbs
 from scheduler.drivers.replication import ring_verbs
 from scheduler.lifecycle.actions.drain import requests_on, together
 from scheduler.lifecycle.failover.plan import FailoverPlan, in_order, obstacles
@@ -28,11 +29,14 @@ async def plan_for(
     tools: Tools, servers: Sequence[ServerRecord], lost: Collection[str], avoided: Mapping[str, Collection[str]]
 ) -> FailoverPlan:
     """`avoided` has further hosts that a server does not go to."""
-    stranded = await _obstacles(tools, servers, lost)
+    outlooks = {pool_id: _outlook(tools, pool_id, lost) for pool_id in {server.pool_id for server in servers}}
+    stranded = {server.id: why for server in servers if (why := outlooks[server.pool_id].obstacle)}
+    stranded |= await _obstacles(tools, servers, lost)
     if not (able := in_order(server for server in servers if server.id not in stranded)):
         return FailoverPlan(stranded=stranded)
     found = await requests_on(tools, {server.host_id for server in able}, any_zone=False)
-    requests = {each.id: _in_place(found[each.id], avoided.get(each.id, ())) for each in able if each.id in found}
+    excluded = {each.id: outlooks[each.pool_id].unfit.union(avoided.get(each.id, ())) for each in able}
+    requests = {each.id: _in_place(found[each.id], excluded[each.id]) for each in able if each.id in found}
     plan = await tools.database.block(lambda: tools.chooser.plan_restarts(lost, requests))
     targets = {move.server.request.server_id: move.to.host_id for move in plan.moves}
     for server in (server for server in able if server.id not in targets):
@@ -45,6 +49,12 @@ async def plan_for(
         stranded[server.id] = why
     groups = [tuple(move.server.request.server_id for move in moves) for moves in together(plan.moves).values()]
     return FailoverPlan(targets, stranded, frozenset(plan.stranded), {key: group for group in groups for key in group})
+
+
+def _outlook(tools: Tools, pool_id: str, lost: Collection[str]) -> Outlook:
+    link = tools.pools.links.get(pool_id)
+    verbs = failover_verbs(link.hypervisor) if link else None
+    return verbs.outlook(lost) if verbs else Outlook()
 
 
 async def _obstacles(tools: Tools, servers: Sequence[ServerRecord], lost: Collection[str]) -> dict[str, str]:

@@ -145,8 +145,11 @@ def ring_health(
     stores = store_health(pool)
     of_stores = (*space_troubles(pool, stores, names), *_failures(disks), *slow_troubles(stores.values()))
     unusable += _away_directories(pool, copies)
+    if unlisted := pool.ring.unlisted:
+        text = f"the list of ring disks may be incomplete, so servers can't be deleted ({unlisted})"
+        unusable.append(Trouble(Safety.UNKNOWN, text, "bring one of them back", "list"))
     return RingHealth(
-        True,
+        not unlisted,
         by_state,
         (*_troubles(disks), *of_stores, *unusable),
         {host.name: 0 for host in pool.hosts.values()} | Counter(copy.host for copy in copies if copy.state == FAILED),

@@ -30,6 +30,7 @@ from scheduler.libvirt.agent.storage.ring import RingStorage
 from scheduler.libvirt.agent.vms import checked_id
 from scheduler.libvirt.blocks import opened_disk
 from scheduler.libvirt.calls.disks import DeleteDisk, GrowDisk, MakeDisk, OpenDisk
+from scheduler.libvirt.calls.ring import UNLISTED
 from scheduler.libvirt.model import Disk, local_sr
 from scheduler.libvirt.wire import Agent, relay
 
@@ -58,7 +59,7 @@ async def make_disk(host: Host, call: MakeDisk, channel: Channel) -> Disk | None
             agent = Agent(source.host_name, source.address, host.access)
             content = await copied(await stack.enter_async_context(opened_disk(agent, source.sr, source.disk_id)))
         await stack.enter_async_context(host.locks[checked_id(disk.disk_id)])
-        if (found := await storage.find(disk.disk_id)) is not None:
+        if (found := await find_earlier(storage, call)) is not None:
             if (found.owner, found.server_id) != (disk.owner, disk.server_id):
                 raise Refused(f"storage {storage.name} has a disk {disk.disk_id} that belongs to something else")
             if not found.unfinished:
@@ -72,7 +73,18 @@ async def make_disk(host: Host, call: MakeDisk, channel: Channel) -> Disk | None
         elif call.image_id:
             return None
         disk = _sized(disk, 0 if content is None else content.size_bytes)
-        return await make_filled(storage, replace(disk, unfinished=False), content, channel.progress)
+        disk = replace(disk, unfinished=False)
+        return await make_filled(storage, disk, content, channel.progress, is_new=call.is_new)
+
+
+async def find_earlier(storage: Storage, call: MakeDisk) -> Disk | None:
+    """Return the disk that an earlier attempt has made, if any. Raises NextSr."""
+    try:
+        return await storage.find(call.disk.disk_id)
+    except NextSr as error:
+        if error.code == UNLISTED and call.is_new:
+            return None
+        raise
 
 
 def _sized(disk: Disk, content_bytes: int) -> Disk:
@@ -100,8 +112,13 @@ async def _from_cache(host: Host, storage: Directory, call: MakeDisk, channel: C
         return None if copy is None else await storage.clone(copy, _sized(call.disk, copy.size_bytes))
 
 
-async def make_filled(storage: Storage, disk: Disk, content: Content | None, progress: Progress) -> Disk:
-    """Create a disk and fill it. It stays unfinished if `disk` is. After a failure it is deleted."""
+async def make_filled(
+    storage: Storage, disk: Disk, content: Content | None, progress: Progress, *, is_new: bool = False
+) -> Disk:
+    """Create a disk and fill it. It stays unfinished if `disk` is. After a failure it is deleted.
+
+    For `is_new`, see `MakeDisk`.
+    """
 
     def ours(found: Disk) -> Disk:
         if found.uuid != disk.uuid:
@@ -109,7 +126,10 @@ async def make_filled(storage: Storage, disk: Disk, content: Content | None, pro
         return found
 
     try:
-        await storage.create(replace(disk, unfinished=True))
+        if isinstance(storage, RingStorage):
+            await storage.create(disk, is_new=is_new)
+        else:
+            await storage.create(replace(disk, unfinished=True))
         if content is not None:
             async with opened(storage, disk) as image:
                 await storage.change(disk.disk_id, ours)  # another host may have made a disk with this id meanwhile

@@ -100,7 +100,7 @@ async def _destroy(host: Host, server_id: str, vm: Vm | None) -> None:
         report = await storage.report()
         if not report.problem:
             await _clear(host, storage, report.disks, server_id)
-        elif storage.uuid in used:
+        elif storage.uuid in used or any(server_id in (disk.server_id, disk.attached_to) for disk in report.disks):
             raise TryAgain(f"host {host.name} does not reach storage {storage.name}: {report.problem}")
     await host.vms.remove(server_id)
 

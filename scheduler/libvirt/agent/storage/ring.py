@@ -39,6 +39,7 @@ from scheduler.libvirt.calls.ring import (
     ReplaceRingDisk,
     RevertRingDisk,
     RingConfig,
+    RingDisks,
     SnapshotRingDisk,
 )
 from scheduler.libvirt.model import Disk, SrReport
@@ -81,12 +82,11 @@ class RingStorage:
         """See `Storage.report`. The controller derives the size and the use from those of the stores."""
         try:
             listed = await self.call(ListRingDisks())
-            disks, problem = listed.disks, listed.problem
         except HypervisorError as error:
-            disks, problem = (), str(error)
-        virtual_bytes = sum(disk.size_bytes for disk in disks if not disk.snapshot_of)
+            listed = RingDisks((), "", str(error))
+        virtual_bytes = sum(disk.size_bytes for disk in listed.disks if not disk.snapshot_of)
         facts = SrFacts(RING_SR, RING, RING, True, 0, 0, virtual_bytes, frozenset(), thin=True)
-        return SrReport(facts, disks, problem=problem)
+        return SrReport(facts, listed.disks, problem=listed.problem, is_usable=listed.is_usable)
 
     async def find(self, disk_id: str) -> Disk | None:
         return await self.call(FindRingDisk(disk_id))
@@ -109,8 +109,9 @@ class RingStorage:
                     raise
         return disk
 
-    async def create(self, disk: Disk) -> None:
-        await self.call(CreateRingDisk(replace(disk, unfinished=True, replication=None)))
+    async def create(self, disk: Disk, *, is_new: bool = False) -> None:
+        """See `Storage.create`, and `MakeDisk.is_new`."""
+        await self.call(CreateRingDisk(replace(disk, unfinished=True, replication=None), is_new))
 
     async def element(self, disk: Disk) -> Element:
         """See `Storage.element`. Without the host's cache, a live migration is safe."""

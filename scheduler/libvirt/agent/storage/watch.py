@@ -100,7 +100,8 @@ class Watch:
             reader.facts, reader.disks = reading.report.facts, reading.report.disks if reading.report.problem else ()
             self._note(storage, reader, reading.report.problem)
             took_s = trio.current_time() - (reader.deadline - ANSWER_S_MAX)
-            reader.has_timed_out = bool(reader.problem) and took_s >= SLOW_FAILURE_S
+            has_failed = bool(reader.problem) and not reading.report.is_usable
+            reader.has_timed_out = has_failed and took_s >= SLOW_FAILURE_S
             reader.ended.set()
             reader.ended = trio.Event()
         reader.is_busy, reader.deadline = False, math.inf

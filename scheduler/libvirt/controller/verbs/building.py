@@ -17,10 +17,12 @@ from scheduler.drivers.hypervisor import (
     Refused,
     ServerSpec,
     Superseded,
+    TryAgain,
     Unreachable,
     VmFacts,
 )
 from scheduler.drivers.imports import ImportState
+from scheduler.drivers.replication import RING_SR
 from scheduler.libvirt.calls.servers import BeginVm, DestroyVm, FinishVm
 from scheduler.libvirt.controller.hosts import Hosts
 from scheduler.libvirt.controller.verbs.hardware import modernized, require_fit
@@ -143,7 +145,9 @@ class Building:
         records = [each for each in view.records if (each.vm.server_id, each.vm.owner) == (server_id, hosts.owner)]
         for placed in sorted(records, key=view.is_current):
             await hosts.call(placed.host, DestroyVm(server_id))
-        left = (d for d in hosts.view.copies if d.owner == hosts.owner and server_id in (d.server_id, d.attached_to))
+        left = [d for d in hosts.view.copies if d.owner == hosts.owner and server_id in (d.server_id, d.attached_to)]
+        if not hosts.view.lists_ring and any(disk.sr == RING_SR for disk in left):
+            raise TryAgain("no host can list all disks on the ring, so some of the server's may be missed")
         for host in sorted({hosts.host_of_disk(disk) for disk in left}):
             await hosts.call(host, DestroyVm(server_id))
 

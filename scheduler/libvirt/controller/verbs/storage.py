@@ -38,7 +38,7 @@ def _require_no_copies(view: View, sr: str) -> None:
     if sr in named_stores(view):
         advice = f"`ringstead volume storage set {name} --tag ''` moves them away" if sr in view.stores else MOVING
         raise WrongState(f"storage {name} still has copies of disks on the ring; {advice}")
-    if sr in view.stores and not any(map(view.is_live, view.reach[RING_SR])):
+    if sr in view.stores and not view.lists_ring:
         raise WrongState(f"storage {name} may have copies, and no host can list the ring's disks now; try again later")
 
 

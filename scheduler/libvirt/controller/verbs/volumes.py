@@ -44,11 +44,13 @@ class Volumes:
         if server_id:
             disk = replace(disk, server_id=server_id, attached_to=server_id, holder=host)
         send: _Send = partial(self._hosts.call, host) if report else self._hosts.agent(host).call
+        is_new = all(each.disk_id != disk.disk_id for each in self._hosts.view.copies)
+        call = MakeDisk(disk, is_new=is_new)
         if spec.image is not None:
-            made = await self._from_image(MakeDisk(disk, spec.image_id), spec.image, send, progress)
+            made = await self._from_image(replace(call, image_id=spec.image_id), spec.image, send, progress)
         else:
             source = self.source(await self._hosts.disk(spec.copy_of)) if spec.copy_of else None
-            made = await send(MakeDisk(disk, copy_of=source), progress)
+            made = await send(replace(call, copy_of=source), progress)
         assert made is not None
         progress(1.0)
         return made

@@ -24,7 +24,7 @@ def _bug(name: str, seed: int, episode: str, owner: object, attribute: str, wron
 
 
 def _count_on(witness: Witness, *arguments) -> None:
-    witness._hears_most = True
+    witness.hears_most = True
     _update(witness, *arguments)
 
 

@@ -189,7 +189,7 @@ class Host:
             each.uuid: (each.run, now_s) for each in self.site.hosts if each.uuid in zones and self.hears(each)
         }
         self.witness.update(
-            zones, {k: run for k, (run, at_s) in self._heard.items() if now_s - at_s < peers.SILENCE_S}, now_s
+            self.ring.config, {k: run for k, (run, at_s) in self._heard.items() if now_s - at_s < peers.SILENCE_S}, now_s
         )
         if self.is_frozen or self.is_agent_hung:
             return

@@ -58,10 +58,11 @@ async def take_disks(host: Host, vm: Vm, move: Move) -> None:
     def taken(disk: Disk) -> Disk:
         return replace(disk, holder=host.uuid) if disk.holder == move.source else disk
 
-    copied, used = {disk_id for disk_id, _, _ in move.copied}, {slot.sr for slot in vm.media}
+    copied = {disk_id for disk_id, _, _ in move.copied}
     for storage in [each for each in host.storages.values() if each.shared]:
         report = await storage.report()
-        if report.problem and storage.uuid in used:
+        listed = {disk.disk_id for disk in report.disks} if report.serves else set()
+        if report.problem and any(slot.sr == storage.uuid and slot.disk_id not in listed for slot in vm.media):
             raise TryAgain(f"host {host.name} does not reach storage {storage.name}: {report.problem}")
         for disk in report.disks:
             if (disk.attached_to, disk.holder) == (vm.server_id, move.source) and disk.disk_id not in copied:
