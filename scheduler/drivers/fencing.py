@@ -72,14 +72,21 @@ class FailoverVerbs(Protocol):
         """The latest verdict on each silent host of the ring, by uuid."""
         ...
 
+    def stalled(self) -> Mapping[str, str]:
+        """Return the servers whose host answers, but does not reach their disks while another host does.
+
+        By server id: why it does not fail over yet; empty if it does.
+        """
+        ...
+
     def outlook(self, lost: Collection[str]) -> Outlook:
         """Foresee the failure of these hosts, from the last reports."""
         ...
 
     async def fail_over(self, server_id: str, host: str) -> None:
-        """Give a lost host's server to `host`, halted. One that is halted on a live host stays there.
+        """Give a lost host's server, or a stalled one, to `host`, halted. Any other that is halted stays where it is.
 
-        Raises TryAgain while its host is silent but not lost, WrongState if it runs, and NextHost.
+        Raises TryAgain while it is too early, WrongState if the server runs, and NextHost.
         """
         ...
 

@@ -14,12 +14,32 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
+from typing import Final
 
 from scheduler.drivers.hypervisor import SrFacts
-from scheduler.drivers.replication import CopyState, reserve_bytes
-from scheduler.libvirt.model import Disk, SrReport
+from scheduler.drivers.replication import RING_SR, CopyState, reserve_bytes
+from scheduler.drivers.stalls import StallReason
+from scheduler.libvirt.model import Disk, SrReport, Vm, VmReport
 from scheduler.placement.copies import MAJORITY
 from scheduler.placement.resources import ring_room
+
+_FOR_DISKS: Final = (StallReason.NO_MAJORITY, StallReason.NO_DISK_SERVICE, StallReason.NO_STORAGE)
+
+
+def reaches_disks(vm: Vm, ring: SrReport | None) -> bool:
+    """Whether the host that made this report reaches a majority of each of the VM's disks on the ring."""
+    if ring is None or not ring.serves:
+        return False
+    wanted = {slot.disk_id for slot in vm.media if slot.sr == RING_SR}
+    return wanted <= {disk.disk_id for disk in ring.disks if _sight(disk) == MAJORITY}
+
+
+def waits_for_ring(report: VmReport, ring: SrReport | None) -> bool:
+    """Whether a host has paused a guest, or can't start it, because it does not reach its disks on the ring."""
+    vm, stall = report.vm, report.stall
+    if stall is None or stall.reason not in _FOR_DISKS or vm.move is not None or vm.unfinished:
+        return False
+    return any(slot.sr == RING_SR for slot in vm.media) and not reaches_disks(vm, ring)
 
 
 def _sight(disk: Disk) -> int:

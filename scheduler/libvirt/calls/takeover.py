@@ -48,6 +48,9 @@ class TakeOver(Call[None]):
     """No operator has asked for it. It is refused unless this host, too, has long heard nothing of `silent_hosts`."""
     is_home: bool = False
     """`nvram` is from this host's own report, so its files are at least as new, and stay."""
+    stalled_on: tuple[str, str, str] | None = None
+    """Uuid, name and address of one of `silent_hosts` whose agent answers. In place of its silence, that agent must confirm
+    that the guest still waits for its disks. Release 0.4 ignores this, and demands the silence of its disk service."""
 
 
 @dataclass(frozen=True)

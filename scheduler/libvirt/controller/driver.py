@@ -98,6 +98,7 @@ class LibvirtPool:
             await nursery.start(self.hosts.run)
             nursery.start_soon(self.storages.run)
             nursery.start_soon(self.fencing.run)
+            nursery.start_soon(self.failover.stall_detector.run)
             task_status.started()
 
     async def close(self) -> None:

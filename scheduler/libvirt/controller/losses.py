@@ -40,6 +40,7 @@ SETTLED_POLL_S: Final = 5.0
 ANSWER_S_MAX: Final = 4.0
 STOPPED_S_MAX: Final = 1800.0
 """How long guests wait for a disk service that was stopped in order."""
+TURNED_OFF: Final = "failover is turned off; see `ringstead volume ring show`"
 
 log = structlog.get_logger("scheduler.libvirt")
 
@@ -73,7 +74,7 @@ def judge(evidence: Evidence, after_s: float) -> HostLoss:
     """Whether the host is lost. `after_s` is `RingSettings.failover_after_s`."""
     verdict = partial(HostLoss, was_stopped=evidence.was_stopped)
     if not after_s:
-        return verdict("failover is turned off; see `ringstead volume ring show`")
+        return verdict(TURNED_OFF)
     if hearing := [facts.name for facts, report in evidence.reports if evidence.host in report.heard]:
         return verdict(f"host {min(hearing)} still hears its disk service, so its guests may be well")
     if (silent_s := evidence.silent_s) is None:
@@ -136,7 +137,7 @@ class LossDetector:
             for host, link in silent.items():
                 if host in self._verdicts and self._verdicts[host].was_stopped:
                     nursery.start_soon(self._probe, link, before.get(host, trio.current_time()))
-        reports = await self._ask(ListSilentHosts(), ANSWER_S_MAX)
+        reports = await ask_ring_hosts(self._hosts, ListSilentHosts(), ANSWER_S_MAX)
         now_s, self._verdicts = trio.current_time(), {}
         for host, link in self._silent().items():
             evidence = Evidence(host, reports, now_s - self._machine_silent_since_s.get(host, now_s))
@@ -147,20 +148,21 @@ class LossDetector:
 
     async def _probe(self, link: Link, since_s: float) -> None:
         if (report := link.report) is not None:
-            answers = await self._ask(Probe(report.ring_address), PROBE_S + ANSWER_S_MAX)
+            answers = await ask_ring_hosts(self._hosts, Probe(report.ring_address), PROBE_S + ANSWER_S_MAX)
             if answers and not any(is_there for _, is_there in answers):
                 self._machine_silent_since_s[report.host.uuid] = since_s
 
-    async def _ask(self, call: Call[A], within_s: float) -> list[tuple[HostFacts, A]]:
-        """The answers of the ring's hosts that come in time."""
-        found = []
 
-        async def ask(link: Link, facts: HostFacts) -> None:
-            with suppress(HypervisorError), trio.move_on_after(within_s):
-                found.append((facts, await link.agent.call(call)))
+async def ask_ring_hosts(hosts: Hosts, call: Call[A], within_s: float) -> list[tuple[HostFacts, A]]:
+    """Call the ring's hosts, and return the answers that come in time."""
+    found = []
 
-        async with trio.open_nursery() as nursery:
-            for link in self._hosts.links.values():
-                if link.answers and link.report and link.report.ring_config:
-                    nursery.start_soon(ask, link, link.report.host)
-        return found
+    async def ask(link: Link, facts: HostFacts) -> None:
+        with suppress(HypervisorError), trio.move_on_after(within_s):
+            found.append((facts, await link.agent.call(call)))
+
+    async with trio.open_nursery() as nursery:
+        for link in hosts.links.values():
+            if link.answers and link.report and link.report.ring_config:
+                nursery.start_soon(ask, link, link.report.host)
+    return found

@@ -7,10 +7,12 @@ again with a higher epoch. Whatever a crash or a returning host leaves between t
 
 A disk on the ring refuses its last holder's writes. So a server with all its disks there is also taken from a host that
 is only silent. That host does not count as dead by this, and its guest may run on without disks until it is forgotten.
+The same goes for a server that is stalled on a host that answers: see `scheduler.libvirt.controller.stalled`.
 
 Invariants:
 - A disk is taken only from a host that was declared dead, or that has just reported that it does not have the server. A
   disk on the ring is also taken from a silent host, on request from the server's last known home, or from a lost host.
+  It is also taken from a host that has long reported that it can't reach the disk.
 - A returning host deletes no shared disk that another host holds, and local disks only for a server that was deleted.
 - The notes guard no data. Without them a stale record still loses by its epoch, and its disks name another holder.
 """
@@ -45,6 +47,7 @@ from scheduler.libvirt.calls.takeover import DiscardLeftover, Forget, FreeDisk, 
 from scheduler.libvirt.controller.hosts import Hosts, Link
 from scheduler.libvirt.controller.losses import LossDetector, outlook
 from scheduler.libvirt.controller.missed import Missed
+from scheduler.libvirt.controller.stalled import StallDetector, is_stalled
 from scheduler.libvirt.controller.verbs.hardware import require_fit
 from scheduler.libvirt.controller.verbs.servers import RELEASE_S
 from scheduler.libvirt.model import Disk, Vm
@@ -59,6 +62,8 @@ DETACH_AFTER_S: Final = 30.0
 """How long a host must be silent before a volume is taken from a guest that may still use it. An agent restarts sooner."""
 TAKE_OVER_AFTER_S: Final = 10.0
 """How long a host must be silent before its servers restart elsewhere without a fence. Its agent may only be restarting."""
+FORGET_S_MAX: Final = 20.0
+"""How long other repairs wait for a host to end an old guest. Work that waits for a disk may hold its lock."""
 _UP: Final = (PowerState.RUNNING, PowerState.PAUSED)
 
 Repair = Callable[[], Awaitable[object]]
@@ -158,6 +163,7 @@ class Takeover:
     def __init__(self, hosts: Hosts) -> None:
         self._hosts = hosts
         self.loss_detector = LossDetector(hosts)
+        self.stall_detector = StallDetector(hosts)
         self._lock = trio.Lock()
         """Keeps `tidy` from undoing half a takeover."""
 
@@ -165,6 +171,9 @@ class Takeover:
 
     def losses(self) -> Mapping[str, HostLoss]:
         return self.loss_detector.verdicts()
+
+    def stalled(self) -> Mapping[str, str]:
+        return self.stall_detector.verdicts
 
     def outlook(self, lost: Collection[str]) -> Outlook:
         return outlook(self._hosts.view, {member.name for member in self._hosts.members()}, lost)
@@ -223,7 +232,9 @@ class Takeover:
             if hosts.view.is_lost(placed.host) and is_on_ring(hosts.view, server_id):
                 placed = await self._end_arrivals(placed)
             view, name = hosts.view, hosts.agent(placed.host).name
-            if view.is_live(placed.host):
+            if placed.host != host and is_stalled(view, placed):
+                await self._take_stalled(placed, host)
+            elif view.is_live(placed.host):
                 if placed.host != host and placed.report.power is not PowerState.HALTED:
                     raise WrongState(f"host {name} answers, and server {placed.vm.name} runs there")
             elif not view.is_lost(placed.host):
@@ -232,6 +243,15 @@ class Takeover:
                 raise Refused(f"not all disks of server {placed.vm.name} are on the ring")
             else:
                 await self._take_over(placed, host, is_unasked=True)
+
+    async def _take_stalled(self, placed: Placed, host: str) -> None:
+        """Take the disks first, and then end the old guest. If the takeover fails, that guest can still resume."""
+        if obstacle := self.stalled().get(placed.vm.server_id, "it has only just begun to wait for its disks"):
+            raise TryAgain(f"server {placed.vm.name} stays for now: {obstacle}")
+        if not is_on_ring(self._hosts.view, placed.vm.server_id):
+            raise Refused(f"not all disks of server {placed.vm.name} are on the ring")
+        await self._take_over(placed, host, is_unasked=True, has_stalled=True)
+        await self._catch_up()
 
     async def _await_silence(self, server_id: str) -> None:
         """Wait until the server's silent host has been so for long enough. Raises WrongState if it answers meanwhile."""
@@ -264,7 +284,9 @@ class Takeover:
                 await hosts.call(target, EndMove(vm.server_id, move_id, commit=False))
         return await hosts.vm(vm.server_id)
 
-    async def _take_over(self, placed: Placed, host: str, *, is_unasked: bool = False) -> None:
+    async def _take_over(
+        self, placed: Placed, host: str, *, is_unasked: bool = False, has_stalled: bool = False
+    ) -> None:
         hosts, view, vm = self._hosts, self._hosts.view, placed.vm
         if vm.unfinished:
             raise WrongState(f"the VM of server {vm.name} is not finished")
@@ -281,8 +303,11 @@ class Takeover:
         silent = (ends & self._silent_hosts(vm.server_id)) | lost_holders(hosts.view, vm.server_id)
         if is_unasked:
             silent = set(filter(hosts.view.is_lost, silent))
+        home = hosts.agent(placed.host)
+        if has_stalled:
+            silent.add(placed.host)
         if placed.host not in from_hosts | silent:
-            raise TryAgain(f"host {hosts.agent(placed.host).name} has just answered")
+            raise TryAgain(f"host {home.name} has just answered")
         if unsure := (ends & view.hosts.keys()) - from_hosts - silent:
             raise TryAgain(f"server {vm.name} was moving, and host {hosts.agent(min(unsure)).name} may still run it")
         if silent:
@@ -296,6 +321,7 @@ class Takeover:
             ring_disks_of(hosts.view, vm.server_id),
             is_unasked,
             is_home=placed.host == host,
+            stalled_on=(placed.host, home.name, home.address) if has_stalled else None,
         )
         await hosts.call(host, call)
         for end in sorted(((ends | silent) & view.hosts.keys()) - {host}):
@@ -489,7 +515,10 @@ class Takeover:
         elif vm is not None and vm.epoch <= missed.epoch_max:
             if vm.move is not None and vm.move.copied:
                 raise TryAgain(f"host {link.agent.name} has not ended the move of server {vm.name} yet")
-            await hosts.call(host, Forget(missed.server_id, vm_uuid, missed.epoch_max))
+            with trio.move_on_after(FORGET_S_MAX) as waiting:
+                await hosts.call(host, Forget(missed.server_id, vm_uuid, missed.epoch_max))
+            if waiting.cancelled_caught:
+                raise TryAgain(f"host {link.agent.name} has not ended the old guest of server {vm.name} yet")
         elif vm is not None:
             # A note from a restored database may name a volume that has been attached again since.
             held = {(d.sr, d.disk_id) for d in hosts.view.copies if (d.holder, d.attached_to) == (host, vm.server_id)}

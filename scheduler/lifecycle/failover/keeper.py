@@ -1,11 +1,12 @@
-"""The loop that begins failovers and lets hosts rejoin. The driver says which hosts are lost, and `plan` decides.
+"""The loop that begins failovers and lets hosts rejoin. The driver says which hosts are lost and which servers are
+stalled, and `plan` decides.
 
 Every controller may run this. A task is submitted only if its server is still as the plan saw it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -41,9 +42,10 @@ class FailoverKeeper:
     def __init__(self, tools: Tools, refresher: Refresher, executor: Executor) -> None:
         self._tools, self._refresher, self._executor = tools, refresher, executor
         self.stranded: Mapping[str, str] = {}
-        """By server id: why a server of a lost host is not restarted now."""
+        """By server id: why a stalled server, or one of a lost host, is not restarted now."""
         self._live_since_s: dict[str, float] = {}
         self._lost: dict[str, HostLoss] = {}
+        self._stalled: dict[str, str] = {}
         self._due_s = 0.0
 
     def losses(self) -> dict[str, HostLoss]:
@@ -57,16 +59,22 @@ class FailoverKeeper:
     def _confirmed_losses(self) -> dict[str, HostLoss]:
         return {host: loss for host, loss in self.losses().items() if not loss.obstacle}
 
+    def _stalled_servers(self) -> dict[str, str]:
+        pools = filter(None, (failover_verbs(link.hypervisor) for link in self._tools.pools.links.values()))
+        return {key: obstacle for verbs in pools for key, obstacle in verbs.stalled().items()}
+
     def _is_due(self) -> bool:
-        return self._confirmed_losses() != self._lost or trio.current_time() >= self._due_s
+        has_changed = self._confirmed_losses() != self._lost or self._stalled_servers() != self._stalled
+        return has_changed or trio.current_time() >= self._due_s
 
     async def _run_once(self) -> None:
         before, lost = self._lost, self._confirmed_losses()
         self._lost, self._due_s = lost, trio.current_time() + CALM_POLL_S
-        if lost.keys() - before.keys():
+        stalled_before, self._stalled = self._stalled, self._stalled_servers()
+        if lost.keys() - before.keys() or self._stalled != stalled_before:
             await self._refresher.poll()
         await self._follow_hosts(lost)
-        if await self._restart_servers(lost):
+        if await self._restart_servers(lost, self._stalled):
             self._due_s = 0.0
 
     async def _follow_hosts(self, lost: Mapping[str, HostLoss]) -> None:
@@ -82,31 +90,34 @@ class FailoverKeeper:
                 await tools.database.transact(partial(rejoining.end_failure, host))
                 log.info("a host is back", host=back[host])
 
-    async def _restart_servers(self, lost: Mapping[str, HostLoss]) -> bool:
-        """Returns whether servers wait for tasks."""
+    async def _restart_servers(self, lost: Collection[str], stalled: Mapping[str, str]) -> bool:
+        """Begin the failovers that are due, and return whether servers wait for tasks."""
         tools = self._tools
-        recorded, at_work = await tools.database.read_cached(_servers_and_tasks) if lost else ([], [])
+        waiting = {key: why for key, why in stalled.items() if why}
+        due = stalled.keys() - waiting.keys()
+        recorded, at_work = await tools.database.read_cached(_servers_and_tasks) if lost or due else ([], [])
         if any((task.kind, task.stage) == (FAILOVER, "claim") for task in at_work):
             return True  # a plan would give their room away
-        pools = [link.inventory for link in tools.pools.links.values() if link.inventory and lost]
-        servers = {each.id: each for pool in pools for each in plan.affected(recorded, pool, lost)}
-        stranded = {
-            key: why
-            for pool in pools
-            for key, why in plan.obstacles(plan.affected(servers.values(), pool, lost), pool, lost).items()
-        }
+        pools = [link.inventory for link in tools.pools.links.values() if link.inventory and recorded]
+        sources = {*lost, *(server.host_id for server in recorded if server.id in due)}
+        servers: dict[str, ServerRecord] = {}
+        stranded: dict[str, str] = {}
+        for pool in pools:
+            down = plan.affected(recorded, pool, lost, due)
+            servers |= {each.id: each for each in down}
+            stranded |= plan.obstacles(down, pool, sources)
         able = {key: server for key, server in servers.items() if key not in stranded}
         busy = {task.subject: task for task in at_work if task.subject in able and plan.must_end_first(task)}
         stranded |= {key: f"it waits for task {t.id} ({verb_of(t)})" for key, t in busy.items() if t.kind != FAILOVER}
         if len(busy) < len(able):
-            stranded |= await self._begin(list(able.values()), lost, busy)
+            stranded |= await self._begin(list(able.values()), sources, busy)
         for key in sorted(stranded.keys() - self.stranded.keys()):
-            log.warning("a server of a lost host is not restarted", server=servers[key].name, reason=stranded[key])
-        self.stranded = stranded
+            log.warning("a server is not restarted elsewhere", server=servers[key].name, reason=stranded[key])
+        self.stranded = waiting | stranded
         return not all(map(holds.is_held, busy.values()))
 
     async def _begin(
-        self, servers: Sequence[ServerRecord], lost: Mapping[str, HostLoss], busy: Mapping[str, TaskRecord]
+        self, servers: Sequence[ServerRecord], lost: Collection[str], busy: Mapping[str, TaskRecord]
     ) -> dict[str, str]:
         """Submit the failovers that are due. Returns why the others wait."""
         tools, now_s = self._tools, self._tools.now_s()

@@ -41,14 +41,19 @@ def _vms(inventory: PoolInventory) -> dict[str, VmFacts]:
     return {vm.server_id: vm for vm in inventory.vms if vm.server_id and not vm.snapshot_id and not vm.unfinished}
 
 
-def affected(servers: Iterable[ServerRecord], inventory: PoolInventory, lost: Collection[str]) -> list[ServerRecord]:
-    """The servers that are down with these hosts. After an interrupted move, record and VM can name different hosts."""
+def affected(
+    servers: Iterable[ServerRecord], inventory: PoolInventory, lost: Collection[str], stalled: Collection[str] = ()
+) -> list[ServerRecord]:
+    """Return the pool's servers that are down with these hosts, or whose ids are in `stalled`.
+
+    After an interrupted move, record and VM can name different hosts.
+    """
     vms = _vms(inventory)
     return [
         server
         for server in servers
         if (vm := vms.get(server.id))
-        and (vm.home in lost or (server.host_id in lost and vm.power is PowerState.HALTED))
+        and (vm.home in lost or server.id in stalled or (server.host_id in lost and vm.power is PowerState.HALTED))
     ]
 
 

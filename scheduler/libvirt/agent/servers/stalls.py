@@ -135,7 +135,7 @@ async def _follow(host: Host, server_id: str) -> None:
             if action is GuestAction.DESTROY:
                 await cut_dispossessed(host, vm)
             elif action is GuestAction.PAUSE:
-                await _pause(host, vm, domain)
+                await _pause(host, vm, domain, _STALLS[access])
             await trio.sleep(POLL_S)
 
 
@@ -167,8 +167,11 @@ async def _lost_sectors(host: Host, vm: Vm) -> Stall | None:
     return None
 
 
-async def _pause(host: Host, vm: Vm, domain: Domain) -> None:
-    """QEMU answers a pause only when no request waits, and a few unanswered calls block all others to libvirt."""
+async def _pause(host: Host, vm: Vm, domain: Domain, stall: Stall) -> None:
+    """Pause a running guest, and report that first: while the disk service is frozen, the call does not return.
+
+    QEMU answers a pause only when no request waits, and a few unanswered calls block all others to libvirt.
+    """
 
     async def fail_requests() -> None:
         while (ring := ring_of(host)) is not None:
@@ -177,6 +180,7 @@ async def _pause(host: Host, vm: Vm, domain: Domain) -> None:
             await trio.sleep(POLL_S)
 
     if (await host.libvirt.call(domain.state))[0] == libvirt.VIR_DOMAIN_RUNNING:
+        _show(host, vm, stall)
         with first_error():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(fail_requests)

@@ -29,10 +29,13 @@ from scheduler.libvirt.agent.servers.changes import require_firmware
 from scheduler.libvirt.agent.servers.power import cut, require_bridges
 from scheduler.libvirt.agent.storage.base import evict
 from scheduler.libvirt.agent.vms import FOLDER_MODE
+from scheduler.libvirt.calls.host import Describe
 from scheduler.libvirt.calls.ring import RING_SR, ListSilentHosts
 from scheduler.libvirt.calls.takeover import Forget, FreeDisk, Probe, TakeDisks, TakeOver
 from scheduler.libvirt.model import Disk, Vm
 from scheduler.libvirt.probe import machine_answers
+from scheduler.libvirt.ring_report import waits_for_ring
+from scheduler.libvirt.wire import Agent
 
 GUARD_S: Final = 5.0
 
@@ -99,6 +102,7 @@ async def take_over(host: Host, call: TakeOver, channel: Channel) -> None:
                 _taken(host, call, disk)
         if call.is_unasked and call.silent_hosts:
             await _require_silence(host, call)
+        await _require_stall(host, call)
         await _fence_ring_disks(host, call)
         await _take_disks(host, vm.server_id, call)
         vm = await _with_held_disks(host, vm)
@@ -117,8 +121,23 @@ async def take_over(host: Host, call: TakeOver, channel: Channel) -> None:
 async def _require_silence(host: Host, call: TakeOver) -> None:
     """The call may be served late, when the server's host is back. Raises TryAgain."""
     silent_s = (await ring.call(ListSilentHosts())).silent_s if (ring := ring_of(host)) else {}
-    if any(silent_s.get(each, 0.0) < FAILOVER_AFTER_S_MIN for each in call.silent_hosts):
+    stalled_host = call.stalled_on[0] if call.stalled_on else ""
+    if any(silent_s.get(each, 0.0) < FAILOVER_AFTER_S_MIN for each in call.silent_hosts if each != stalled_host):
         raise TryAgain(f"host {host.name} does not confirm that the host of server {call.vm.name} is silent")
+
+
+async def _require_stall(host: Host, call: TakeOver) -> None:
+    """Ask the server's host whether the guest still waits. It may have resumed since the call was sent. Raises TryAgain."""
+    if call.stalled_on is None:
+        return
+    _, name, address = call.stalled_on
+    try:
+        report = await Agent(name, address, host.access).call(Describe())
+    except HypervisorError as error:
+        raise TryAgain(f"host {host.name} cannot ask host {name} about server {call.vm.name}: {error}") from error
+    ring = next((sr for sr in report.srs if sr.facts.uuid == RING_SR), None)
+    if not any(each.vm.uuid == call.vm.uuid and waits_for_ring(each, ring) for each in report.vms):
+        raise TryAgain(f"server {call.vm.name} no longer waits for its disks on host {name}")
 
 
 def _taken(host: Host, call: TakeOver, disk: Disk) -> Disk:
@@ -164,6 +183,8 @@ async def free_disk(host: Host, call: FreeDisk, channel: Channel) -> None:
 
 
 async def forget(host: Host, call: Forget, channel: Channel) -> None:
+    if (stale := host.vms.find(call.server_id)) is not None and stale.epoch <= call.epoch_max:
+        host.interrupt(call.server_id)
     async with host.locks[call.server_id]:
         vm = host.vms.find(call.server_id)
         if vm is not None and vm.uuid == call.uuid and vm.epoch <= call.epoch_max:
