@@ -6,8 +6,21 @@ from types import SimpleNamespace
 
 import pytest
 
-from scheduler.libvirt.calls.ring import ListSilentHosts, SilentHosts
+from scheduler.drivers.hypervisor import NextSr, TryAgain
+from scheduler.libvirt.calls.ring import (
+    RING_SR,
+    UNLISTED,
+    CreateRingDisk,
+    FindRingDisk,
+    ListRingDisks,
+    ListSilentHosts,
+    RingConfig,
+    SilentHosts,
+    Store,
+)
 from scheduler.libvirt.controller.losses import STOPPED_S_MAX, Evidence, judge
+from scheduler.libvirt.model import Disk
+from scheduler.libvirt.ring_disks.witness import count_zones
 from tests.scheduler.libvirt.ring_disks.services import services
 
 
@@ -50,3 +63,30 @@ async def test_an_orderly_stop_is_remembered_until_the_host_is_heard_again(tmp_p
         await a.start()
         await b.service.node.refresh(silent_too=True)
         assert await b.call(ListSilentHosts()) == SilentHosts(3, ("b", "a", "c"), {}, ())
+
+
+@pytest.mark.parametrize(("heard", "counted"), [("ab", (3, True)), ("a", (3, False)), ("ad", (4, False))])
+def test_a_zone_without_a_store_counts_only_while_it_is_heard(heard, counted):
+    """Two hosts that died long ago don't keep a third one from being lost."""
+    a, b, c, d, e = (Store(name, name, name, (1, zone), "") for zone, name in enumerate("abcde"))
+    assert count_zones(RingConfig((a, b, c), watched=(d, e)), set(heard)) == counted
+
+
+@pytest.mark.slow
+async def test_disks_are_listed_and_made_while_two_zones_have_a_silent_store(tmp_path):
+    """A missing disk is not called deleted, and only an id that the controller calls new can be used."""
+    async with services(tmp_path, "abcd") as (a, b, _, d):
+        await b.create()
+        await a.stop()
+        await d.stop()
+        listed = await b.call(ListRingDisks())
+        assert (bool(listed.problem), listed.is_usable, len(listed.disks)) == (True, True, 1)
+        new = Disk("new", "owner", "uuid", RING_SR, "new", 1 << 20, copies=("sr-a", "sr-b", "sr-c"))
+        for call in (FindRingDisk("new"), CreateRingDisk(new)):
+            with pytest.raises(NextSr) as refusal:
+                await b.call(call)
+            assert refusal.value.code == UNLISTED
+        await b.call(CreateRingDisk(new, is_new=True))
+        assert (await b.find("new")).epoch == 1
+        with pytest.raises(TryAgain, match="already"):
+            await b.call(CreateRingDisk(new, is_new=True))

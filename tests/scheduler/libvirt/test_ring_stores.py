@@ -10,7 +10,7 @@ from ringstead.node.compute import holdings
 from scheduler.drivers.hypervisor import HostFacts, SrFacts
 from scheduler.drivers.replication import RING_SR, CopyFacts, CopyState, Replication
 from scheduler.drivers.storage import StorageKind, StorageSpec
-from scheduler.libvirt.controller.ring_stores import can_begin, wanted_stores
+from scheduler.libvirt.controller.ring_stores import can_begin, wanted_stores, watched_hosts
 from scheduler.libvirt.definitions import Definition
 from scheduler.libvirt.model import Disk, Report, SrReport, local_sr
 from scheduler.libvirt.view import Seen, View
@@ -148,3 +148,38 @@ def test_the_ring_is_as_large_as_what_fits_three_times():
 
     assert room(host(1, used_gib=4), host(2, used_gib=1), host(3, size_gib=500)) == (10, 4)
     assert room(*(host(number, size_gib=9, used_gib=3) for number in (1, 2, 3, 4))) == (12, 4)
+
+
+def incomplete(number, *disks, is_usable=True, order=0):
+    seen = host(number, *disks, ring_problem="two zones are silent", order=order)
+    local, ring = seen.report.srs
+    return replace(seen, report=replace(seen.report, srs=(local, replace(ring, is_usable=is_usable))))
+
+
+def ring_facts(*hosts):
+    return next(sr for sr in View("us", hosts).inventory("pool").srs if sr.uuid == RING_SR)
+
+
+def test_hosts_with_an_incomplete_list_use_the_ring_unless_another_has_a_complete_one():
+    """A host that is cut off, or runs release 0.4, does not."""
+    facts = ring_facts(incomplete(1), incomplete(2, is_usable=False))
+    assert (facts.hosts, facts.unlisted) == ({uuid_of(1)}, "two zones are silent")
+    assert facts.problems == ("host h2: two zones are silent",)
+    facts = ring_facts(incomplete(1), host(2))
+    assert (facts.hosts, facts.unlisted) == ({uuid_of(2)}, "")
+
+
+def test_an_incomplete_list_drops_no_disk_and_no_store():
+    """The silent host's store may have a disk that nobody lists."""
+    hosts = [*map(incomplete, (1, 2, 3)), host(4, disk("hidden", 4, 5, 6), silent=True), host(5, silent=True)]
+    assert View("us", hosts).disks.keys() == {"hidden"}
+    hosts[3] = host(4, silent=True)
+    assert store(4) in accepting(told_by(*hosts, before=ALL))
+
+
+def test_a_silent_host_stays_watched_when_its_empty_store_is_dropped():
+    """Otherwise nobody would count its silence."""
+    view = View("us", [*map(host, (1, 2, 3)), host(4, silent=True)])
+    stores = wanted_stores(view, ALL, MEMBERS, ())
+    assert store(4) not in accepting(stores)
+    assert [each.host for each in watched_hosts(view, stores, MEMBERS)] == [uuid_of(4)]

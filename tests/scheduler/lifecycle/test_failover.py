@@ -183,3 +183,31 @@ async def test_a_server_that_never_restarts_is_named_until_it_runs(cloud, host):
     await cloud.ask(servers.SwitchServer("web", "demo", PowerAction.START))
     await cloud.until_none(30, cloud.open_tasks)
     assert not await kinds()
+
+
+@simulated
+async def test_a_stalled_server_says_why_it_stays_and_its_host_does_not_count_as_failed(cloud, host):
+    """An affinity group leaves as one, and the host takes servers again after its repair."""
+    await cloud.ask(CreateGroup("close", "demo", "affinity"))
+    for name in "ab":
+        await cloud.create(name, host, group="close")
+    await cloud.until_none(30, cloud.open_tasks)
+    host.cut_ring_network()
+    await trio.sleep(30)
+    assert (await shown(cloud, "a")).not_restarted == "its host has 60 s to reach its disks again"
+    await cloud.until_running(60, "a", "b")
+    assert (len(set(cloud.site.running().values())), host.vms) == (1, {})
+    await trio.sleep(120)
+    assert await state_after_repair(cloud, host) == "up"
+
+
+@simulated
+async def test_a_stalled_server_stays_for_half_an_hour_after_an_orderly_stop(cloud, host):
+    """The disk service may have failed to start again."""
+    await cloud.create("web", host)
+    await cloud.until_none(30, cloud.open_tasks)
+    await cloud.ask(SetRingUpkeep(replace_after_s=0))
+    host.stop_disk_service(in_order=True)
+    await trio.sleep(1800)
+    assert (await shown(cloud, "web")).not_restarted == "its host's disk service was stopped in order"
+    await cloud.until_running(60, "web")

@@ -1,4 +1,4 @@
-"""Failover of servers: a whole controller with the libvirt driver, over models of three to five hosts."""
+"""Failover of servers: a whole controller with the libvirt driver, over models of three to six hosts."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """Hosts in memory. Their witnesses, their rule for pausing, and their handlers of builds and takeovers are the real ones.
 
-The ring is one table of records, each of which a host can use while it hears most of its copies.
+The ring is one table of records, each of which a host can use while it hears most of its copies. Each host has
+one directory. The disk services have a network of their own, which can fail in one direction.
 """
 
 from __future__ import annotations
@@ -28,10 +29,11 @@ from scheduler.drivers.hypervisor import (
     Unreachable,
 )
 from scheduler.drivers.replication import RING_SR, CopyFacts, CopyState, Replication
-from scheduler.drivers.stalls import Ending
+from scheduler.drivers.stalls import Ending, Stall
 from scheduler.libvirt import pausing
+from scheduler.libvirt.agent.disks.volumes import find_earlier
 from scheduler.libvirt.agent.reports.report import missing_storage
-from scheduler.libvirt.agent.servers import building, takeover
+from scheduler.libvirt.agent.servers import building, stalls, takeover
 from scheduler.libvirt.agent.storage.ring import RingStorage
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.calls.disks import MakeDisk
@@ -39,7 +41,7 @@ from scheduler.libvirt.calls.host import AwaitChange, Describe, SetEnabled
 from scheduler.libvirt.calls.marks import ReadMarks, WriteMarks
 from scheduler.libvirt.calls.moves import EndMove, MoveVm
 from scheduler.libvirt.calls.servers import Power
-from scheduler.libvirt.calls.takeover import Probe
+from scheduler.libvirt.calls.takeover import Probe, TakeOver
 from scheduler.libvirt.locks import Locks
 from scheduler.libvirt.model import Disk, Move, Report, SrReport, Vm, VmReport, local_sr
 from scheduler.libvirt.pausing import DiskAccess, GuestAction
@@ -96,6 +98,8 @@ class ModelRing(RingStorage):
             case ring.ListRingDisks():
                 return host.list_disks()
         disk = disks.get(call.seen.disk_id if isinstance(call, ring.ChangeRingDisk) else call.disk_id)
+        if disk is None and (problem := host.list_disks().problem):
+            raise NextSr(problem, ring.UNLISTED)
         if disk is not None and not host.copies_of(disk).has_majority:
             raise NextSr(f"too few copies of disk {disk.name} answer")
         match call:
@@ -120,6 +124,11 @@ class Host:
         self.has_power = self.has_agent = self.has_service = True
         self.is_frozen = self.is_agent_hung = self.is_hidden = False
         """`is_hidden`: only the controller cannot reach it."""
+        self.is_mounted = self.calls_out = self.takes_calls = True
+        """The last two are about its disk service."""
+        self.is_old = False
+        """It reports and takes servers over as release 0.4 does."""
+        self.access = None
         self.was_frozen = False
         """At its last tick. So its guests may run for a second after it thaws."""
         self.side, self.boot, self.run, self.digest = 0, 1, 1, ""
@@ -138,13 +147,20 @@ class Host:
 
     def stop_services(self, *, in_order: bool = False) -> None:
         """Guests stay."""
+        self.stop_disk_service(in_order=in_order)
+        self.has_agent = False
+        for scope in self._work:
+            scope.cancel()
+
+    def stop_disk_service(self, *, in_order: bool = False) -> None:
         if in_order:
             for other in filter(self.hears, self.site.hosts):
                 other.witness.stopped[self.uuid] = self.run
             self.witness.stop(trio.current_time())
-        self.has_agent = self.has_service = False
-        for scope in self._work:
-            scope.cancel()
+        self.has_service = False
+
+    def cut_ring_network(self) -> None:
+        self.calls_out = self.takes_calls = False
 
     def kill(self, *, power_too: bool) -> None:
         """End all processes."""
@@ -160,6 +176,7 @@ class Host:
             self.witness.stopped, self.run = stopped, self.run + 1
         self.has_power = self.has_agent = self.has_service = True
         self.is_frozen = self.is_agent_hung = self.is_hidden = False
+        self.is_mounted = self.calls_out = self.takes_calls = True
         self.side = 0
 
     async def step(self, call: Call) -> None:
@@ -173,25 +190,19 @@ class Host:
         return self.has_power and other.has_power and self.side == other.side
 
     def hears(self, other: Host) -> bool:
-        return (
-            self.reaches(other) and self.has_service and other.has_service and not (self.is_frozen or other.is_frozen)
-        )
+        """Whether its disk service gets answers from the other's."""
+        is_linked = self is other or (self.calls_out and other.takes_calls)
+        are_up = self.has_service and other.has_service and not (self.is_frozen or other.is_frozen)
+        return self.reaches(other) and is_linked and are_up
 
     # ------------------------------------------------------------------------------------------------------ background
 
     def tick(self, now_s: float) -> None:
         """What its services do each second. A frozen one finds its heartbeats timed out when it wakes."""
         self.was_frozen = self.is_frozen
-        if not self.has_service:
-            return
-        zones = {store.host: store.zone for store in (*self.ring.config.watched, *self.ring.config.stores)}
-        self._heard |= {
-            each.uuid: (each.run, now_s) for each in self.site.hosts if each.uuid in zones and self.hears(each)
-        }
-        self.witness.update(
-            self.ring.config, {k: run for k, (run, at_s) in self._heard.items() if now_s - at_s < peers.SILENCE_S}, now_s
-        )
-        if self.is_frozen or self.is_agent_hung:
+        if self.has_service:
+            self._listen(now_s)
+        if self.is_frozen or self.is_agent_hung or not self.has_agent:
             return
         for vm in [vm for vm in self.vms.values() if vm.move and not self.locks[vm.server_id].locked()]:
             with suppress(HypervisorError):
@@ -205,8 +216,18 @@ class Host:
             elif action is not GuestAction.NONE:
                 guest.is_paused = action is GuestAction.PAUSE
 
+    def _listen(self, now_s: float) -> None:
+        config = self.ring.config
+        followed = {store.host for store in (*config.watched, *config.stores)}
+        for other in (each for each in self.site.hosts if each.uuid in followed and self.hears(each)):
+            self._heard[other.uuid] = other.run, now_s
+        heard = {key: run for key, (run, at_s) in self._heard.items() if now_s - at_s < peers.SILENCE_S}
+        self.witness.update(config, heard, now_s)
+
     def access_to(self, server_id: str) -> DiskAccess:
         def access(disk: Disk | None) -> DiskAccess:
+            if not self.has_service:
+                return DiskAccess.NO_SERVICE
             if disk and not self.copies_of(disk).has_majority:
                 return DiskAccess.NO_MAJORITY
             return DiskAccess.HELD if disk and disk.holder == self.uuid else DiskAccess.TAKEN
@@ -220,24 +241,32 @@ class Host:
 
     # --------------------------------------------------------------------------------------------------------- reports
 
+    def _answering(self) -> set[str]:
+        return {each.sr for each in self.site.hosts if self.hears(each) and each.is_mounted}
+
     def copies_of(self, disk: Disk) -> Replication:
-        heard = {each.sr for each in self.site.hosts if self.hears(each)}
+        heard = self._answering()
         states = (CopyFacts(sr, CopyState.CURRENT if sr in heard else CopyState.AWAY) for sr in disk.copies)
         return Replication(disk.uuid, tuple(states))
 
     def list_disks(self) -> ring.RingDisks:
-        listed = {store.host for store in self.ring.config.stores}
-        silent = {each.zone for each in self.site.hosts if each.uuid in listed and not self.hears(each)}
+        problem = ring.listing_problem(self.ring.config.stores, self._answering())
         disks = (replace(disk, replication=self.copies_of(disk)) for disk in self.site.disks.values())
-        return ring.RingDisks(
-            tuple(d for d in disks if d.replication.has_majority), "", "zones are silent" * (len(silent) > 1)
-        )
+        listed = tuple(disk for disk in disks if disk.replication.answering)
+        return ring.RingDisks(listed, "", problem, self.witness.hears_most and not self.is_old)
 
     def _state(self) -> object:
-        return [*self.vms.values()], [*self.guests], [*self.site.disks.values()], [*map(self.hears, self.site.hosts)]
+        guests = {key: self._stall(guest) for key, guest in self.guests.items()}
+        ring_state = [*self.site.disks.values()], self._answering(), self.witness.hears_most
+        return [*self.vms.values()], guests, ring_state, self.is_mounted, self.has_service
+
+    @staticmethod
+    def _stall(guest: Guest) -> Stall | None:
+        return stalls._STALLS.get(guest.access) if guest.is_paused else None
 
     async def _describe(self) -> Report:
-        srs = [SrReport(SrFacts(self.sr, self.name, "dir", False, 500 * GIB, 0, 0, frozenset(), thin=True))]
+        directory = SrFacts(self.sr, self.name, "dir", False, 500 * GIB, 0, 0, frozenset(), thin=True)
+        srs = [SrReport(directory, problem="" if self.is_mounted else "it is not mounted")]
         srs += [await self.ring.report()] if self.digest else []
         free_bytes = self.memory_bytes - sum(self.vms[key].memory_bytes for key in self.guests)
         facts = HostFacts(
@@ -245,7 +274,7 @@ class Host:
         )
         facts = replace(facts, zone=self.zone, booted_s=float(self.boot), hypervisor="kvm")
         vms = tuple(
-            VmReport(vm, PowerState.RUNNING)
+            VmReport(vm, PowerState.RUNNING, stall=self._stall(self.guests[key]))
             if key in self.guests
             else VmReport(
                 vm,
@@ -327,7 +356,9 @@ class Host:
                 await trio.sleep(0 if is_there else PROBE_S)
                 return is_there
             case MakeDisk():
-                return self.site.disks.setdefault(call.disk.disk_id, call.disk)
+                return await find_earlier(self.ring, call) or self.site.disks.setdefault(call.disk.disk_id, call.disk)
+            case TakeOver() if self.is_old:
+                return await takeover.take_over(self, replace(call, stalled_on=None), None)
             case Power():
                 await self._switch(call)
             case MoveVm():

@@ -20,13 +20,15 @@ class Slow:
     problem: str = ""
     name: str = "slow"
     shared: bool = True
+    is_usable: bool = False
     began: list[float] = field(default_factory=list)
 
     async def report(self) -> SrReport:
         self.began.append(trio.current_time())
         with trio.CancelScope(shield=True):
             await trio.sleep(self.delay_s)
-        return SrReport(SrFacts(self.uuid, self.name, "nfs", True, 1, 0, 0, frozenset()), problem=self.problem)
+        facts = SrFacts(self.uuid, self.name, "nfs", True, 1, 0, 0, frozenset())
+        return SrReport(facts, problem=self.problem, is_usable=self.is_usable)
 
 
 async def timed(watch: Watch, *storages: Slow) -> tuple[float, list[bool]]:
@@ -68,3 +70,10 @@ async def test_a_report_is_never_older_than_the_question(autojump_clock: object)
             nursery.start_soon(watch.reports, [storage])
             await trio.sleep(0.5)
     assert (storage.began, trio.current_time()) == ([0, 2], 4)
+
+
+async def test_a_slow_list_that_is_only_incomplete_does_not_close_the_ring(autojump_clock: object) -> None:
+    """The list is slow at the very moment when another host falls silent, and its servers need the ring."""
+    watch = Watch(lambda: None)
+    assert await timed(watch, Slow("ring", 4, "two zones are silent", is_usable=True)) == (4, [True])
+    assert not watch.hangs("ring")
