@@ -6,7 +6,8 @@ knows how much room the ring has.
 Idea: the latest complete list says which disks exist. Each disk is taken from a host that reaches a majority of its copies.
 The size is that of the data that the stores could hold three times, in three zones, beside their reserves.
 
-Invariant: while no host that answers has a complete list, no disk that any host has reported disappears.
+Invariant: while no host that answers has a complete list, no disk that any host has reported disappears,
+unless the controller has deleted it.
 """
 
 from __future__ import annotations
@@ -58,6 +59,12 @@ def unconfirmed(disks: Iterable[Disk]) -> Iterator[Disk]:
 def with_last_disks(now: SrReport, last: SrReport) -> SrReport:
     """One host's incomplete list, with the disks that only its last one has."""
     return replace(now, disks=tuple({disk.disk_id: disk for disk in (*unconfirmed(last.disks), *now.disks)}.values()))
+
+
+def without_disk(report: SrReport, deleted: Disk) -> SrReport:
+    """Return a storage's report without a disk that is known to be deleted."""
+    key = deleted.sr, deleted.disk_id, deleted.uuid
+    return replace(report, disks=tuple(disk for disk in report.disks if (disk.sr, disk.disk_id, disk.uuid) != key))
 
 
 def merged(live: Sequence[SrReport], silent: Sequence[SrReport], stores: Iterable[tuple[object, SrFacts]]) -> SrReport:

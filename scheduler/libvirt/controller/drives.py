@@ -145,7 +145,7 @@ def _ring_disks(view: View, stores: set[str]) -> list[tuple[str, Replication]]:
 
 
 def _why_unknown(view: View) -> str:
-    if RING_SR in view.srs and not is_usable(view, RING_SR):
+    if RING_SR in view.srs and not view.lists_ring:
         return "no host can list all disks on the ring"
     return ""
 

@@ -28,11 +28,12 @@ import trio
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextHost, NextSr, PowerState, Progress, Unreachable
 from scheduler.drivers.notes import Notes
 from scheduler.drivers.replication import RING_SR
+from scheduler.libvirt.calls.disks import DeleteDisk
 from scheduler.libvirt.calls.host import AwaitChange, Describe
 from scheduler.libvirt.controller.missed import Missed, caught_up
 from scheduler.libvirt.model import Disk, Report, SrReport, Vm, VmReport
 from scheduler.libvirt.probe import machine_answers
-from scheduler.libvirt.ring_report import with_last_disks
+from scheduler.libvirt.ring_report import with_last_disks, without_disk
 from scheduler.libvirt.view import Placed, Seen, View
 from scheduler.libvirt.wire import NO_ANSWER, UNIX, Access, Agent, Call, pack, unpack
 
@@ -429,6 +430,18 @@ class Hosts:
         if call.changes:
             await self._read(link)
         return answer
+
+    async def delete_disk(self, disk: Disk) -> None:
+        """Delete a disk through the host that may work on it.
+
+        A disk on the ring leaves all reports at once. An incomplete list would keep it, as one that may be on silent hosts.
+        """
+        await self.call(self.host_of_disk(disk), DeleteDisk(disk.sr, disk.disk_id, disk.uuid))
+        if disk.sr == RING_SR:
+            for link in self.links.values():
+                if link.report is not None:
+                    link.report = replace(link.report, srs=tuple(without_disk(sr, disk) for sr in link.report.srs))
+            self.changed()
 
     # --------------------------------------------------------------------------------------------------------- finding
 

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 import trio
 
-from scheduler.drivers.hypervisor import PowerAction
+from scheduler.drivers.hypervisor import DiskSpec, PowerAction
+from scheduler.drivers.replication import RING_SR
 from scheduler.drivers.stalls import Ending
 from scheduler.errors import ServiceError
+from scheduler.libvirt.calls.ring import Store
 from scheduler.libvirt.calls.servers import Power
 from scheduler.lifecycle.failover.forecast import forecast
 from scheduler.lifecycle.servers.labels import Labels
@@ -211,3 +215,17 @@ async def test_a_stalled_server_stays_for_half_an_hour_after_an_orderly_stop(clo
     await trio.sleep(1800)
     assert (await shown(cloud, "web")).not_restarted == "its host's disk service was stopped in order"
     await cloud.until_running(60, "web")
+
+
+@simulated
+async def test_a_disk_that_is_deleted_while_no_list_is_complete_leaves_the_inventory(cloud, host):
+    """Otherwise it would count as a disk without a majority."""
+    pool = cloud.controller.tools.pools.hypervisor("hosts")
+    spec = DiskSpec("data", "data", 1 << 20, RING_SR, copies=tuple(each.sr for each in cloud.site.hosts))
+    await pool.volumes.create(spec, lambda done: None)
+    for each in cloud.site.hosts:
+        further = (Store(f"away{zone}", "gone", "h9", (1, zone), "") for zone in (1, 2))
+        each.ring.config = replace(each.ring.config, stores=(*each.ring.config.stores, *further))
+    await pool.volumes.delete("data")
+    view = await pool.hosts.refresh_all()
+    assert (view.lists_ring, view.disks) == (False, {})

@@ -22,7 +22,6 @@ from scheduler.drivers.boot_settings import (
 from scheduler.drivers.capabilities import Consistency, ReadAt
 from scheduler.drivers.hypervisor import Gone, WrongState
 from scheduler.libvirt.calls.backups import ChangedBlocks, SnapshotTogether, TrackChanges, WantedSnapshot
-from scheduler.libvirt.calls.disks import DeleteDisk
 from scheduler.libvirt.calls.servers import ReplaceDisk, SetFirmware
 from scheduler.libvirt.controller.hosts import Hosts
 from scheduler.libvirt.controller.verbs.hardware import HardwareChanges
@@ -92,7 +91,7 @@ class Backups:
             return
         for copy in hosts.view.copies:
             if (copy.disk_id, copy.owner) == (disk_id, current.owner) and copy.epoch < current.epoch:
-                await hosts.call(hosts.host_of_disk(copy), DeleteDisk(copy.sr, disk_id, copy.uuid))
+                await hosts.delete_disk(copy)
 
     async def boot_settings(self, server_id: str, snapshot_id: str = "") -> dict[str, Any]:
         placed = await self._hosts.vm(server_id)

@@ -13,7 +13,7 @@ from scheduler.backups.vhd import BLOCK_BYTES, ZEROS, VhdImage
 from scheduler.drivers.hypervisor import DiskFacts, DiskSpec, ImageFormat, ImageSource, Progress, Refused, TryAgain
 from scheduler.drivers.nbd import NbdClient
 from scheduler.libvirt.blocks import allocated_blocks, data_blocks, opened_disk, read_block, read_blocks
-from scheduler.libvirt.calls.disks import DeleteDisk, GrowDisk, MakeDisk, Source, Upload
+from scheduler.libvirt.calls.disks import GrowDisk, MakeDisk, Source, Upload
 from scheduler.libvirt.controller.hosts import Hosts
 from scheduler.libvirt.locks import Locks
 from scheduler.libvirt.model import Disk
@@ -90,7 +90,7 @@ class Volumes:
         if found is not None and not found.unfinished:
             return self.facts(found)
         if found is not None and found.sr != spec.sr:
-            await self._delete(found)
+            await self._hosts.delete_disk(found)
         return self.facts(await self.make(spec, self._hosts.host_of_sr(spec.sr), progress=progress))
 
     async def resize(self, disk_id: str, size_bytes: int) -> DiskFacts:
@@ -101,7 +101,7 @@ class Volumes:
 
     async def delete(self, disk_id: str) -> None:
         if (disk := await self._hosts.find_disk(disk_id)) is not None:
-            await self._delete(disk)
+            await self._hosts.delete_disk(disk)
 
     async def remove(self, disk_uuid: str) -> None:
         """See `Hypervisor.remove_disk`."""
@@ -112,10 +112,7 @@ class Volumes:
             raise Refused(f"disk {foreign[0]!r} is not this cluster's")
         # A move keeps a disk's uuid, so only the copies that are not the disk are left over.
         for disk in [each for each in found if view.disks[each.disk_id] is not each] or found:
-            await self._delete(disk)
-
-    async def _delete(self, disk: Disk) -> None:
-        await self._hosts.call(self._hosts.host_of_disk(disk), DeleteDisk(disk.sr, disk.disk_id, disk.uuid))
+            await self._hosts.delete_disk(disk)
 
     @asynccontextmanager
     async def open(self, disk_id: str) -> AsyncIterator[NbdClient]:

@@ -36,7 +36,7 @@ from scheduler.libvirt.agent.reports.report import missing_storage
 from scheduler.libvirt.agent.servers import building, stalls, takeover
 from scheduler.libvirt.agent.storage.ring import RingStorage
 from scheduler.libvirt.calls import ring
-from scheduler.libvirt.calls.disks import MakeDisk
+from scheduler.libvirt.calls.disks import DeleteDisk, MakeDisk
 from scheduler.libvirt.calls.host import AwaitChange, Describe, SetEnabled
 from scheduler.libvirt.calls.marks import ReadMarks, WriteMarks
 from scheduler.libvirt.calls.moves import EndMove, MoveVm
@@ -359,6 +359,8 @@ class Host:
                 return await find_earlier(self.ring, call) or self.site.disks.setdefault(call.disk.disk_id, call.disk)
             case TakeOver() if self.is_old:
                 return await takeover.take_over(self, replace(call, stalled_on=None), None)
+            case DeleteDisk():
+                await self.ring.delete(call.disk_id)
             case Power():
                 await self._switch(call)
             case MoveVm():
