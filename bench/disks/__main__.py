@@ -2,6 +2,7 @@
 
     python -m bench.disks
     python -m bench.disks --systems ring --cases flush --rounds 1 --seconds 10
+    python -m bench.disks --systems ring ring-tls --beside ../last-release
 
 `make bench-disks` installs what it needs, and runs it. `catch-up` needs root. Exits with 1 if a target is missed.
 """
@@ -17,11 +18,12 @@ import sys
 import tempfile
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from bench.disks import rates, upkeep
-from bench.disks.stores import STORES, DiskStore, Ring
+from bench.disks.stores import STORES, DiskStore, Ring, ring_store
 from bench.disks.upkeep import Figure
 from bench.endings import SIGNALS
 from bench.measure import say
@@ -31,11 +33,18 @@ from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.libvirt.wire import first_error
 
 CASES: Final = (*rates.CASES, *upkeep.CASES)
+BESIDE_TARGET: Final = 0.85
+"""The least share of another version's rate."""
 
 
 def ratios(case: rates.Case, found: Mapping[str, Sequence[float]]) -> list[Figure]:
-    """Our median over Ceph's, for each pair that was measured."""
-    pairs = ("ring", "ceph", case.target), ("ring-tls", "ceph-secure", case.encrypted_target)
+    """Our median over Ceph's and over another version's, for each pair that was measured."""
+    pairs = (
+        ("ring", "ceph", case.target),
+        ("ring-tls", "ceph-secure", case.encrypted_target),
+        ("ring", "other", BESIDE_TARGET),
+        ("ring-tls", "other-tls", BESIDE_TARGET),
+    )
     medians = {name: statistics.median(each) for name, each in found.items()}
     return [
         Figure(f"{case.title}, {ours}", medians[ours] / medians[theirs], f"times {theirs}", at_least=target)
@@ -47,10 +56,15 @@ def ratios(case: rates.Case, found: Mapping[str, Sequence[float]]) -> list[Figur
 def compare(folder: Path, cases: Sequence[rates.Case], arguments: argparse.Namespace) -> list[Figure]:
     """Print the table of rates, and return the ratios."""
     stores: dict[str, DiskStore] = {}
+    systems = {name: start for name, start in STORES.items() if name in arguments.systems}
+    if arguments.beside and "ring" in systems:
+        systems["other"] = partial(ring_store, tls=False, checkout=arguments.beside)
+    if arguments.beside and "ring-tls" in systems:
+        systems["other-tls"] = partial(ring_store, tls=True, checkout=arguments.beside)
     with ExitStack() as stack:
-        for name in (each for each in STORES if each in arguments.systems):
+        for name, start in systems.items():
             say(f"starting {name}")
-            store = stores[name] = stack.enter_context(STORES[name](folder / name))
+            store = stores[name] = stack.enter_context(start(folder / name))
             if isinstance(store, Ring):
                 say(
                     "  pids: "
@@ -75,7 +89,10 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=3, help="default: %(default)s")
     parser.add_argument("--seconds", type=float, default=1.5, help="of each run; default: %(default)s")
     parser.add_argument("--folder", type=Path, help="where the data goes; it needs 25 GB")
+    parser.add_argument("--beside", type=Path, metavar="CHECKOUT", help="also measure the ring of that version")
     arguments = parser.parse_args()
+    if arguments.beside and not (arguments.beside / "ringstead").is_dir():
+        parser.error(f"{arguments.beside} is no checkout of Ringstead")
     if arguments.rounds < 1 or not 0.1 <= arguments.seconds <= 3600:
         parser.error("give at least one round, and 0.1 to 3600 seconds")
     if arguments.folder and not arguments.folder.is_dir():

@@ -101,11 +101,12 @@ class Host:
 
 
 class ProcessHost(Host):
-    """It runs `ringstead serve ring-disks`."""
+    """It runs `ringstead serve ring-disks`, from the source in `checkout`."""
 
     def __init__(self, name: str, key_file: Path, address: str, namespaces: Namespaces | None) -> None:
         super().__init__(name, key_file.parent / name, Access(load_wire_key(key_file)))
         self.address, self.namespaces = address, namespaces
+        self.checkout = _CHECKOUT
         self.log = self.folder / "service.log"
         self._process: subprocess.Popen[bytes] | None = None
         self._settings = self.folder / "compute.toml"
@@ -136,7 +137,7 @@ class ProcessHost(Host):
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                cwd=_CHECKOUT,
+                cwd=self.checkout,
                 env={**os.environ, READY_VARIABLE: str(ready)},
                 pass_fds=(ready,),
             )
@@ -158,13 +159,13 @@ class Hosts:
     def __init__(self, hosts: list[ProcessHost], switch: Namespaces | None) -> None:
         self.all, self._switch = hosts, switch
 
-    async def start(self) -> None:
+    async def start(self, *, checksums: bool = True) -> None:
         """Start them, and configure the ring with its default settings."""
         async with trio.open_nursery() as nursery:
             for host in self.all:
                 nursery.start_soon(host.start)
         stores = (ring.Store(h.sr, h.name, h.name, (1, zone), h.address) for zone, h in enumerate(self.all))
-        config = ring.RingConfig(tuple(stores), RingSettings().repair_bytes_per_s, checksums=True)
+        config = ring.RingConfig(tuple(stores), RingSettings().repair_bytes_per_s, checksums=checksums)
         for host in self.all:
             await host.call(ring.Configure(host.name, config, ((host.sr, str(host.directory)),)))
         await trio.sleep(1.5)  # a host asks again after a second if another was not configured yet

@@ -163,9 +163,11 @@ class Rbd(_ThroughQemu):
 
 
 @contextmanager
-def ring_store(folder: Path, *, tls: bool, apart: bool = False) -> Iterator[Ring]:
-    """Three running disk services."""
+def ring_store(folder: Path, *, tls: bool, apart: bool = False, checkout: Path | None = None) -> Iterator[Ring]:
+    """Run three disk services, of this version or of the one in `checkout`."""
     with three_hosts(folder, tls=tls, apart=apart) as hosts:
+        for host in hosts.all:
+            host.checkout = checkout or host.checkout
         trio.run(hosts.start)
         yield Ring(hosts)
 

@@ -272,9 +272,9 @@ async def test_a_copy_is_replaced_and_the_old_one_goes_when_it_returns(tmp_path)
         assert await c.find() is None
 
 
-async def test_a_scrub_repairs_by_two_against_one(tmp_path):
+async def test_without_checksums_a_scrub_repairs_by_two_against_one(tmp_path):
     """Where all three differ it reports that, and changes nothing."""
-    async with services(tmp_path) as (a, b, c):
+    async with services(tmp_path, checksums=False) as (a, b, c):
         await a.create()
         async with a.open() as disk:
             await disk.write(0, DATA)
