@@ -42,6 +42,11 @@ _MERGE_PAGES_AT_ONCE = 8
 """A merge holds the guest's requests once for so many pages. On a full ring it frees each page at once."""
 
 
+def _tell_all(callbacks: list[Done], is_done: bool) -> None:
+    for done in callbacks:
+        done(is_done)
+
+
 class Volume:
     """Offsets and lengths are whole sectors. Requests may be made only while `is_ready`. Coroutines raise Superseded."""
 
@@ -171,16 +176,24 @@ class Volume:
 
     def _allocate(self, batch: list[tuple[int, int, int, Done, bool]]) -> None:
         def flushed(is_done: bool) -> None:
-            for layer, start, end, done, syncs in batch:
-                self._set_bits(layer, dict(self._masks(start, end)), ignore if syncs else done)
-                if syncs:
-                    self.stream.flush(done)
+            for layer in {each[0] for each in batch}:
+                self._mark_written(layer, [each[1:] for each in batch if each[0] == layer])
             following, self._allocating = self._allocating, None
             if following:
                 self._allocate(following)
 
         self._allocating = []
         self.stream.flush(flushed)
+
+    def _mark_written(self, layer: int, writes: list[tuple[int, int, Done, bool]]) -> None:
+        """Set the bits of first writes whose data is durable, and then acknowledge them."""
+        added: Map = {}
+        for start, end, _, _ in writes:
+            for page, bits in self._masks(start, end):
+                added[page] = added.get(page, 0) | bits
+        self._set_bits(layer, added, partial(_tell_all, [done for _, _, done, syncs in writes if not syncs]))
+        if syncing := [done for _, _, done, syncs in writes if syncs]:
+            self.stream.flush(partial(_tell_all, syncing))
 
     def _set_bits(self, layer: int, added: Map, done: Done = ignore) -> None:
         held = self._maps[layer]
@@ -190,13 +203,16 @@ class Volume:
         self._write_map(layer, added, done)
 
     def _write_map(self, layer: int, pages: Iterable[int], done: Done = ignore) -> None:
-        """Store these pages of a map, with one write for each run."""
+        """Store these pages of a map. It writes whole blocks, so that no copy must read one to get its checksum."""
         held, size, runs = self._maps[layer], self._page_sectors // 8, Spans()
+        count = self._geometry.grain_bytes // size
         for page in pages:
-            runs.add(page, page + 1)
+            runs.add(page - page % count, page - page % count + count)
         spans = list(runs)
         for low, high in spans:
-            data = b"".join(held.get(page, 0).to_bytes(size, "little") for page in range(low, high))
+            data = bytearray((high - low) * size)
+            for page in held.keys() & range(low, high):
+                data[(page - low) * size : (page - low + 1) * size] = held[page].to_bytes(size, "little")
             self.stream.write(map_file(layer), low * size, len(data), data, done if high == spans[-1][1] else ignore)
 
     async def _load(self, layer: int) -> None:
@@ -215,20 +231,21 @@ class Volume:
                     if bits := int.from_bytes(data[at : at + size], "little"):
                         held[first + at // size] = self._full if bits == self._full else bits
         self._maps[layer] = held
-        for span in lost:
-            await self._replace_lost_map(layer, *on_the_disk(map_file(layer), *span))
+        if lost:
+            await self._replace_lost_map(layer, [on_the_disk(map_file(layer), *span) for span in lost])
 
-    async def _replace_lost_map(self, layer: int, start: int, end: int) -> None:
-        """Nobody knows which layer has these sectors, so none may be read until it is written again."""
-        size = self._geometry.page_bytes
+    async def _replace_lost_map(self, layer: int, spans: list[Span]) -> None:
+        """Mark the disk's ranges that a lost map covered as lost. Nobody knows which layer has them."""
         disk_bytes = max(entry.disk.size_bytes for entry in self.layout.entries)
-        used_end = min(end, disk_bytes)
-        if start < used_end:
-            self.stream.lose(data_file(layer), start, used_end - start)
-            await self.flush()
-            self._maps[layer].update(self._masks(start, used_end))
-            self.stream.note_damage(data_file(layer), start, used_end - start)
-        self._write_map(layer, range(start // size, end // size))
+        used = [(start, min(end, disk_bytes)) for start, end in spans if start < disk_bytes]
+        for start, end in used:
+            self.stream.lose(data_file(layer), start, end - start)
+        await self.flush()
+        for start, end in used:
+            self._maps[layer].update(self._masks(start, end))
+            self.stream.note_damage(data_file(layer), start, end - start)
+        size = self._geometry.page_bytes
+        self._write_map(layer, [page for start, end in spans for page in range(start // size, end // size)])
         await self.flush()
 
     def restore_lost_maps(self) -> None:
