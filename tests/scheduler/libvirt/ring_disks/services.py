@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import tempfile
 from contextlib import ExitStack, asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import trio
@@ -37,6 +38,10 @@ class LocalHost(Host):
         self._scope, self._ended = trio.CancelScope(), trio.Event()
         self.service = await self._nursery.start(run)
 
+    async def configure(self, **changes):
+        self.config = replace(self.config, **changes)
+        await self.call(ring.Configure(self.name, self.config, ((self.sr, str(self.directory)),)))
+
     async def stop(self):
         self._scope.cancel()
         await self._ended.wait()
@@ -60,7 +65,8 @@ async def services(folder: Path, names="abc", access=Access(b"key"), checksums=T
             for host in hosts:
                 await host.start()
             for host in hosts:
-                await host.call(ring.Configure(host.name, config, ((host.sr, str(host.directory)),)))
+                host.config = config
+                await host.configure()
             for host in hosts:
                 await host.service.node.refresh(silent_too=True)
             yield hosts

@@ -16,19 +16,12 @@ from scheduler.drivers.nbd import NbdClient
 from scheduler.drivers.replication import CopyState
 from scheduler.libvirt.blocks import allocated_blocks
 from scheduler.libvirt.calls import ring
-from scheduler.libvirt.ring_disks import nbd, service, upkeep, writer
+from scheduler.libvirt.ring_disks import nbd, service, upkeep
 from tests.scheduler.libvirt.ring_disks.services import services
 
 DATA = random.Random(1).randbytes(MIB)
 OTHER = random.Random(2).randbytes(MIB)
-
-
-@pytest.fixture(autouse=True)
-def _short_waits(monkeypatch):
-    monkeypatch.setattr(upkeep, "EVERY_S", (0.05, 0.5))
-    monkeypatch.setattr(upkeep, "LINGER_S", 0.2)
-    monkeypatch.setattr(writer, "PROBE_S", 0.1)
-    monkeypatch.setattr(service, "PEERS_STOP_S", 0.0)
+pytestmark = pytest.mark.usefixtures("short_waits")
 
 
 def assert_equal_copies(*hosts):
