@@ -126,8 +126,8 @@ async def make_filled(
         return found
 
     try:
-        if isinstance(storage, RingStorage):
-            await storage.create(disk, is_new=is_new)
+        if is_new and isinstance(storage, RingStorage):
+            await storage.create(disk, is_new=True)
         else:
             await storage.create(replace(disk, unfinished=True))
         if content is not None:
