@@ -74,7 +74,7 @@ CANARIES = (
     _bug("a lost target keeps the disks", 3, SECOND, takeover, "lost_holders", lambda *_: set()),
     _bug("room ignores the start order", 1, "room is short", plan, "rank", lambda _: (False, 0)),
     _bug("starts ignore the start order", 4, "a host is lost", actions, "TURN_S_MAX", 0.0),
-    _bug("only holders of disks are watched", 1, EMPTY, ring_verbs, "watched_hosts", _watch_only_holders, zones=(3, 3)),
+    _bug("only holders of disks are watched", 2, EMPTY, ring_verbs, "watched_hosts", _watch_only_holders, zones=(3, 3)),
     _bug(
         "an incomplete list stops all failover",
         1,
