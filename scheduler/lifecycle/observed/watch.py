@@ -89,7 +89,7 @@ class Watcher:
         await self._follow(records, known.pools)
         await self._follow_volumes(records, known.pools)
         await self._follow_offloaded(records)
-        await self._follow_copies(known.pools)
+        await self.follow_copies(known.pools)
         await self._follow_imports(records, known.pools)
 
     async def _follow_imports(self, records: Records, pools: Mapping[str, PoolInventory]) -> None:
@@ -101,7 +101,7 @@ class Watcher:
                     partial(import_operations.finish, server_id=vm.server_id, state=state)
                 )
 
-    async def _follow_copies(self, pools: Mapping[str, PoolInventory]) -> None:
+    async def follow_copies(self, pools: Mapping[str, PoolInventory]) -> None:
         """Claim the stores in which the copies of disks on the ring are, and an incoming one's."""
         claimed = self._tools.chooser.claimed_copies()
         for disk in (disk for inventory in pools.values() for disk in inventory.disks) if claimed else ():

@@ -75,8 +75,10 @@ async def set_storage(request: SetStorage, context: Context) -> StorageOutcome:
 async def remove_storage(request: RemoveStorage, context: Context) -> StorageOutcome:
     tools = context.tools
     sr, verbs = await _find(context, request.name)
+    inventory = tools.pools.seen(sr.pool_id)
+    await context.controller.watcher.follow_copies({sr.pool_id: inventory})  # its last copy may just have moved
     _, usage = await tools.database.block(tools.claims.usage)
-    disks = tools.pools.seen(sr.pool_id).disks
+    disks = inventory.disks
     has_copies = any(disk.replication and sr.id in disk.replication.stores for disk in disks)  # the pool says more
     if not has_copies and any(each.limit.sr_id == sr.id and each.size_bytes for each in usage):
         raise InUse(f"storage {sr.name} still has volumes or servers' disks; move or delete them first")
