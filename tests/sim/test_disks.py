@@ -54,7 +54,7 @@ async def test_a_copy_that_has_failed_lately_stands_in_for_an_unreadable_source(
         b.drive.failing_share = 1.0
         hosts.world.timeline.at(hosts.world.now_s + 0.2, setattr, b.drive, "failing_share", 0.0)
         await disk.guest.write(range(16, 20))
-    a.drive.copies[disk.group].files["1.data"].bad.add(3)
+    hosts.damage.strike(a.drive.copies[disk.group], "1.data", 3, "is unreadable", is_protected=True)
 
     c.start()
     for _ in range(20):
@@ -62,3 +62,4 @@ async def test_a_copy_that_has_failed_lately_stands_in_for_an_unreadable_source(
             await disk.guest.write(range(16, 20))
         await trio.sleep(0.5)
     await disk.guest.read_all()
+    assert not disk.guest.unreadable

@@ -11,7 +11,7 @@ from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from scheduler.libvirt.ring_disks.messages import region_key
 from scheduler.libvirt.ring_disks.quorum import has_quorum, newest
 from scheduler.libvirt.ring_disks.record import Record, Status
-from tests.sim.areas.disks.model import ROT
+from tests.sim.areas.disks.damage import Damage
 from tests.sim.areas.disks.storage import ZEROS, CopyFolder
 from tests.sim.world import Violation
 
@@ -20,21 +20,26 @@ class Audit:
     """Methods raise Violation."""
 
     def __init__(self) -> None:
-        self._last: dict[str, Status] = {}
-        """By the identity of a copy's folder."""
+        self._last: dict[object, Status] = {}
+        """By the `life` of a copy's folder."""
         self._joined: defaultdict[tuple[str, int], set[str]] = defaultdict(set)
         """By replica set and epoch: the stores."""
         self._promised: defaultdict[tuple[str, int], dict[str, Status]] = defaultdict(dict)
         """The same, each with its status at the promise."""
         self.newest: dict[str, Status | None] = {}
         """By replica set, of all that any copy has ever shown."""
+        self.recovering: set[str] = set()
+        """The replica sets that an operator lets go on without a majority."""
 
-    def see(self, identity: str, status: Status) -> None:
+    def see(self, life: object, status: Status) -> None:
         """A copy has answered requests."""
-        last, self._last[identity] = self._last.get(identity, status), status
+        if self._last.get(life) is status:
+            return
+        last = self._last.get(life, status)
+        self._last[life] = status
         self.newest[status.group] = newest(filter(None, (self.newest.get(status.group), status)))
         joined = self._joined[status.group, status.joined]
-        if status.record is not None and status.joined and not joined:
+        if status.record is not None and status.joined and not joined and status.group not in self.recovering:
             _check_votes(self._promised[status.group, status.joined], status.record)
         joined.add(status.store)
         self._promised[status.group, status.promised].setdefault(status.store, status)
@@ -56,8 +61,8 @@ def _check_votes(promised: dict[str, Status], record: Record) -> None:
         raise Violation(f"an epoch begins with the votes of {voters}, among the members {record.members}")
 
 
-def check_stamps(copies: list[tuple[Copy, CopyFolder]], best: Status | None) -> None:
-    """Where two copies of a set have equal stamps, they have equal data. Raises Violation.
+def check_stamps(copies: list[tuple[Copy, CopyFolder]], best: Status | None, damage: Damage) -> None:
+    """Where two copies of a set have equal stamps, they have equal data, unless it was damaged. Raises Violation.
 
     Files that the `best` record has dropped do not count: a repair may have been in one when its source deleted it.
     """
@@ -73,5 +78,5 @@ def check_stamps(copies: list[tuple[Copy, CopyFolder]], best: Status | None) -> 
                 key = region_key(file, sector * SECTOR_BYTES // first._geometry.region_bytes)
                 values = {one.get(sector, ZEROS), other.get(sector, ZEROS)}
                 has_equal_stamps = first._stamps.values.get(key, 0) == second._stamps.values.get(key, 0)
-                if has_equal_stamps and len(values) > 1 and not any(value.endswith(ROT[-4:]) for value in values):
-                    raise Violation(f"{first.status.store} and {second.status.store} differ in sector {sector} of {name}, unnoticed")
+                if has_equal_stamps and len(values) > 1 and damage.touched.isdisjoint(damage.reach(name, [sector])):
+                    raise Violation(f"{first.store} and {second.store} differ in sector {sector} of {name}, unnoticed")

@@ -242,8 +242,8 @@ class Managed:
 
     # ------------------------------------------------------------------------------------------------------ snapshots
 
-    async def snapshot(self) -> None:
-        """As a backup does: take it, read it, and ask what has changed since the last one."""
+    async def snapshot(self, *, is_read: bool = True) -> None:
+        """Take a snapshot. With `is_read`, go on as a backup does: read it, and ask what has changed since the last one."""
         controller, name = self._controller, f"{BACKUP_DISK}{self._controller.world.next_number()}"
         made = Disk(name, "owner", name, ring.RING_SR, name, self.disk.size_bytes, snapshot_of=self.disk.disk_id)
         await controller.insist(ring.TrackRingDisk(self.disk))
@@ -252,7 +252,8 @@ class Managed:
         older, newer = self._last_snapshot, Snapshot(made, Content(name, reading.values()), [])
         self.snapshots.append(newer)
         self._last_snapshot = newer
-        controller.ring.nursery.start_soon(self._back_up, older, newer)
+        if is_read:
+            controller.ring.nursery.start_soon(self._back_up, older, newer)
 
     async def read(self, snapshot: Snapshot) -> bool:
         """Through any host. False if the tool was stopped."""
@@ -314,6 +315,12 @@ class Managed:
         self.disk = replace(self.disk, uuid=other.disk.uuid, size_bytes=other.disk.size_bytes)
         self.content = Content(self.disk.disk_id, reading.values())
         await self.start()
+
+    async def begin_anew(self) -> None:
+        """Delete the snapshots, and have the guest write the whole disk."""
+        while self.snapshots:
+            await self.delete_snapshot()
+        await self.guest.write(range(self.disk.size_bytes // SECTOR_BYTES))
 
     async def delete(self) -> None:
         """With its snapshots."""

@@ -1,20 +1,24 @@
 """What breaks at random times. Faults overlap, and each ends by itself.
 
-A fault that destroys data strikes only while every disk can afford it: its other copies vote, and have no bad sectors.
+A fault that destroys data strikes only where the disk can afford it: its other copies vote, and have these sectors intact.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 
 import trio
 
+from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from scheduler.libvirt.ring_disks.quorum import newest
+from tests.sim.areas.disks import directories
+from tests.sim.areas.disks.damage import EVERY_SECTOR, sectors_from
 from tests.sim.areas.disks.hosts import Host, Ring
-from tests.sim.areas.disks.storage import CopyFolder
+from tests.sim.areas.disks.model import SECTORS_MAX
+from tests.sim.areas.disks.storage import RESERVE_BYTES, CopyFolder
 
 
 @contextmanager
@@ -42,7 +46,8 @@ class Faults:
             while (due_s := trio.current_time() + self._random.expovariate(1 / gap_s)) < until_s:
                 await trio.sleep_until(due_s)
                 host = self._random.choice(hosts)
-                self._backups.setdefault(host.name, host.drive.backup())
+                if host.name not in self._backups:
+                    self._backups[host.name] = host.drive.backup()
                 nursery.start_soon(self._strike, self._random.choice(kinds), self._random.choice(hosts))
 
     async def _strike(self, kind: str, host: Host) -> None:
@@ -142,11 +147,16 @@ class Faults:
 
     async def fill(self, host: Host) -> None:
         """Other services take all the room that is left on its drive. What the disk service frees is room again."""
-        with _counted(self._ring.ailing, [host.name]):
-            taken_bytes = host.drive.free_bytes
-            host.drive.others_bytes += taken_bytes
+        with _counted(self._ring.ailing, [host.name]), host.drive.filled(0):
             await self._last()
-            host.drive.others_bytes -= taken_bytes
+
+    async def fill_up(self, host: Host) -> None:
+        """Its drive, or every drive, has little more than the reserve left. The guests use that up."""
+        hosts = self._random.choice(([host], list(self._ring.hosts.values())))
+        with _counted(self._ring.ailing, (each.name for each in hosts)), ExitStack() as stack:
+            for each in hosts:
+                stack.enter_context(each.drive.filled(RESERVE_BYTES + self._random.choice((0, 1024, 4096))))
+            await self._last()
 
     async def fail_syncs(self, host: Host) -> None:
         with _counted(self._ring.ailing, [host.name]):
@@ -154,49 +164,101 @@ class Faults:
             await self._last()
             host.drive.failing_share = 0.0
 
+    async def slow_syncs(self, host: Host) -> None:
+        """Its drive, or every drive, needs time for each sync or for each write in it."""
+        hosts = self._random.choice(([host], [host], list(self._ring.hosts.values())))
+        names = [each.name for each in hosts]
+        times_s = self._random.choice(((0.01, 0.04), (0.3, 0.0)))
+        with _counted(self._ring.ailing, names), _counted(self._ring.slow, names):
+            for each in hosts:
+                each.drive.sync_s, each.drive.seek_s = times_s
+            await self._last()
+            for each in hosts:
+                each.drive.sync_s = each.drive.seek_s = 0.0
+            await trio.sleep_until(max(each.drive.busy_until_s for each in hosts))
+
+    # ---------------------------------------------------------------------------------------------------- directories
+
     async def unmount(self, host: Host) -> None:
-        """It starts without its directory."""
+        """Its directory is away for a while. The service may start without it."""
         with _counted(self._ring.ailing, [host.name]):
-            host.kill()
             host.drive.is_mounted = False
-            await self._stay_down(host)
+            await self._restart_or_not(host)
             await self._last()
             host.drive.is_mounted = True
 
-    def _may_destroy(self, host: Host) -> bool:
-        others = [each for each in self._ring.hosts.values() if each is not host]
-        files = (file for each in others for copy in each.drive.copies.values() for file in copy.files.values())
-        if any(file.bad for file in files):
-            return False
-        for group in host.drive.copies:
-            statuses = self._ring.statuses(group)
-            voters = {host.name, *(each.store for each in statuses if each.votes)}
-            best = newest(statuses)
-            if best is None or best.record is None or not voters.issuperset(best.record.members):
-                return False
-        return True
+    async def _restart_or_not(self, host: Host) -> None:
+        if self._world.choice("service", self._random.choice(("runs", "runs", "stops"))) == "stops":
+            self._world.note(f"     {host.name}: down")
+            host.kill()
+            await self._stay_down(host)
 
-    async def bad_sectors(self, host: Host) -> None:
-        if self._may_destroy(host):
-            for copy in host.drive.copies.values():
-                for file in copy.layers.values():
-                    file.bad.update(
-                        each for each in file.cached if each not in file.dirty and self._random.random() < 0.1
-                    )
-
-    async def swap(self, host: Host, *, restores: bool) -> None:
-        """For an empty directory or a backup. A backup lacks deleted disks, whose copies only an operator could remove."""
+    async def change_directory(self, host: Host, way: str) -> None:
+        """Its directory is emptied, copied to a new drive, restored or chowned."""
         if not self._may_destroy(host):
             return
-        self._world.counts["operator: empties or restores a directory"] += 1
-        backup = self._backups.pop(host.name, {}) if restores else {}
-        records = {group: self._ring.current(group)[0] for group in backup}
-        host.kill()
-        host.drive.copies = {group: backup[group] for group, each in records.items() if each and not each.is_deleted}
-        host.drive.lost_cache()
-        await self._stay_down(host)
+        self._world.note(f"     the directory of {host.name} is {way}")
+        self._world.counts[f"operator: a directory is {way}"] += 1
+        with _counted(self._ring.ailing, [host.name]):
+            if way == "chowned":
+                directories.chown(host)
+            elif way == "restored in place":
+                directories.restore_in_place(host, self._backups.pop(host.name, {}))
+            elif way == "restored":
+                directories.replace(host, self._backups.pop(host.name, {}))
+            else:
+                directories.replace(host, host.drive.backup() if way == "copied" else {})
+            await self._restart_or_not(host)
+            while host.drive.is_unchecked:
+                await trio.sleep(0.5)
+
+    # --------------------------------------------------------------------------------------------------------- damage
+
+    def _harm_elsewhere(self, host: Host, group: str) -> set[int]:
+        """Return the sectors of a disk that the other hosts cannot be relied on for."""
+        others = [each.drive for each in self._ring.hosts.values() if each is not host]
+        statuses = self._ring.statuses(group)
+        voters = {host.name, *(each.store for each in statuses if each.votes)}
+        best = newest(statuses)
+        if best is None or best.record is None or not voters.issuperset(best.record.members):
+            return set(EVERY_SECTOR)
+        if any(drive.is_unchecked for drive in others):
+            return set(EVERY_SECTOR)
+        folders = [drive.copies[group] for drive in others if group in drive.copies]
+        return {sector for folder in folders for sector in self._ring.damage.harm_in(folder)}
+
+    def _may_destroy(self, host: Host) -> bool:
+        groups = {*host.drive.copies, *self._backups.get(host.name, {})}
+        living = [group for group in groups if any(group in each.drive.copies for each in self._ring.hosts.values())]
+        return not any(self._harm_elsewhere(host, group) for group in living)
+
+    async def damage(self, host: Host, ways: tuple[str, ...]) -> None:
+        """Some sectors of its copies are damaged in one of these ways, or a file is truncated."""
+        random, damage = self._random, self._ring.damage
+        for group, folder in host.drive.copies.items():
+            harm = self._harm_elsewhere(host, group)
+            is_protected = self._ring.has_checksums(group)
+            kind = self._world.choice("damaged file", random.choice(_FILE_KINDS if is_protected else _PLAIN_KINDS))
+            names = [name for name, file in folder.files.items() if name.endswith(kind) and file.cached]
+            if not names:
+                continue
+            name, way = random.choice(names), random.choice(ways)
+            file = folder.files[name]
+            count = min(-(-file.size // SECTOR_BYTES), SECTORS_MAX)
+            if way == "truncated":
+                kept = random.randrange(count)
+                if harm.isdisjoint(damage.reach(name, sectors_from(file, kept))):
+                    damage.truncate(folder, name, kept, is_protected=is_protected)
+                continue
+            places = range(count if kind == ".data" else min(count, 2))  # the other files have nothing further on
+            for sector in random.sample(places, min(len(places), random.choice((1, 2, 5)))):
+                if harm.isdisjoint(damage.reach(name, [sector])):
+                    damage.strike(folder, name, sector, way, is_protected=is_protected)
 
 
+_PLAIN_KINDS = (".data", ".data", ".data", "stamps", "header.0", "header.1")
+"""The endings of the files that may be damaged. Nothing protects a map before it has checksums."""
+_FILE_KINDS = (*_PLAIN_KINDS, ".data", ".data", ".data", ".map", ".map", ".data.sums", ".data.sums", ".map.sums")
 KINDS: dict[str, Callable[[Faults, Host], Awaitable[None]]] = {
     "a process is killed": Faults.crash,
     "a machine loses power": partial(Faults.crash, power_too=True),
@@ -210,9 +272,16 @@ KINDS: dict[str, Callable[[Faults, Host], Awaitable[None]]] = {
     "a machine is frozen": Faults.freeze,
     "a clock jumps": Faults.wrong_clock,
     "a disk is full": Faults.fill,
+    "stores fill up": Faults.fill_up,
     "syncs fail": Faults.fail_syncs,
-    "sectors become unreadable": Faults.bad_sectors,
+    "syncs are slow": Faults.slow_syncs,
+    "sectors become unreadable": partial(Faults.damage, ways=("is unreadable",)),
+    "sectors rot": partial(Faults.damage, ways=("rots", "rots", "vanishes")),
+    "a file is truncated": partial(Faults.damage, ways=("truncated",)),
     "a directory is not mounted": Faults.unmount,
-    "a directory is emptied": partial(Faults.swap, restores=False),
-    "a directory is restored": partial(Faults.swap, restores=True),
+    "a directory is emptied": partial(Faults.change_directory, way="emptied"),
+    "a directory is copied": partial(Faults.change_directory, way="copied"),
+    "a directory is restored": partial(Faults.change_directory, way="restored"),
+    "a directory is restored in place": partial(Faults.change_directory, way="restored in place"),
+    "a directory is chowned": partial(Faults.change_directory, way="chowned"),
 }

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from scheduler.libvirt.ring_disks import header, stamps
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from scheduler.libvirt.ring_disks.spans import Buffer, Span, Spans
-from tests.sim.areas.disks.storage import DRIVE_BYTES, ZEROS, CopyFolder, Drive, File, failure
+from tests.sim.areas.disks.storage import DRIVE_BYTES, ROT, ZEROS, CopyFolder, Drive, File, failure
 
 
 class SimFolder:
@@ -26,7 +26,10 @@ class SimFolder:
             raise failure(errno.ENOENT)
 
     def groups(self) -> list[str]:
-        return list(self._drive.copies) if self._drive.is_mounted else []
+        if not self._drive.is_mounted:
+            return []
+        self._drive.is_unchecked = False
+        return list(self._drive.copies)
 
     def open(self, group: str) -> SimFiles:
         drive = self._drive
@@ -79,8 +82,11 @@ class SimFiles:
             raise failure(errno.ENOENT)
         return self._drive.copies[self._group]
 
+    def _is_at_path(self) -> bool:
+        return self._drive.is_mounted and self._drive.copies.get(self._group) is self.folder
+
     def _require_path(self) -> None:
-        if not self._drive.is_mounted or self._drive.copies.get(self._group) is not self.folder:
+        if not self._is_at_path():
             raise failure(errno.ESTALE)
 
     def _files(self) -> dict[str, File]:
@@ -117,6 +123,12 @@ class SimFiles:
         self._step()
         file = self._created(name)
         data = bytes(data)
+        if not self._is_at_path():
+            self._drive.lost_cache()
+        if name.endswith(".data"):
+            file.seek_count += 1
+        if ROT in data and name.endswith((".data", ".map")):
+            self._drive.got_rot(name, (offset + data.index(ROT)) // SECTOR_BYTES)
         at = 0
         while at < len(data):
             sector, start = divmod(offset + at, SECTOR_BYTES)
@@ -137,12 +149,14 @@ class SimFiles:
         self._step()
         if (file := self._files().get(name)) is None:
             return
-        for sector in sorted(file.cached):
+        if not self._is_at_path():
+            self._drive.lost_cache()
+        for sector in sorted(file.cached.keys() | file.damaged):
             start = max(offset - sector * SECTOR_BYTES, 0)
             end = min(offset + length - sector * SECTOR_BYTES, SECTOR_BYTES)
             if end - start == SECTOR_BYTES:
                 file.put(sector, None)
-            elif start < end:
+            elif start < end and sector in file.cached:
                 file.patch(sector, start, bytes(end - start))
 
     def grow(self, name: str, size_bytes: int) -> None:
@@ -166,6 +180,7 @@ class SimFiles:
                 file.write_back(drive.random.choice)
                 drive.lost_cache()
                 raise failure(errno.EIO)
+            drive.take_time(file)
             file.sync()
             self._step()
         self._require_path()

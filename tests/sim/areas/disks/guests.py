@@ -1,4 +1,7 @@
-"""NBD clients. A guest has several requests in flight. As QEMU does, it sends them again after a reconnect or an error."""
+"""NBD clients. A guest has several requests in flight. As QEMU does, it sends them again after a reconnect or an error.
+
+A read that fails on damaged sectors is given up instead, as if an operator had resumed the guest.
+"""
 
 from __future__ import annotations
 
@@ -59,6 +62,10 @@ class Client:
         """Whether it makes no requests by itself."""
         self.is_checked = True
         """False once the disk may be gone, or another host's."""
+        self.unreadable: set[int] = set()
+        """The sectors of the reads that it has given up."""
+        self.waited_s_max = 0.0
+        """The longest time that one of its requests has taken."""
         self._replaced = math.inf
         self._move_count = 0
         self._cookies = count(1)
@@ -114,19 +121,33 @@ class Client:
             self._make(nbd._FLUSH, range(0))
         return await self._drain()
 
-    async def write(self, sectors: range) -> bool:
-        """Pause, write these sectors, and flush. False if it has stopped instead."""
+    async def write(self, sectors: range, *, trims: bool = False) -> bool:
+        """Pause, write or trim these sectors, and flush. False if it has stopped instead."""
         self.is_paused = True
         if await self._drain():
-            self._make(nbd._WRITE, sectors)
+            self._make(nbd._TRIM if trims else nbd._WRITE, sectors)
         return await self.flush()
 
-    async def read_all(self) -> bool:
-        """False if it has stopped instead."""
+    def begin_write(self, sectors: range) -> None:
+        """Send a write, and wait for nothing."""
+        self._make(nbd._WRITE, sectors)
+
+    async def scatter(self, count: int) -> bool:
+        """Pause, write so many random sectors as fast as it can, and flush. False if it has stopped instead."""
+        self.is_paused = True
+        for _ in range(count // DEPTH_MAX):
+            if not await self._drain():
+                return False
+            for sector in self._random.sample(range(self.sector_count), DEPTH_MAX):
+                self._make(nbd._WRITE, range(sector, sector + 1))
+        return await self.flush()
+
+    async def read_all(self, step: int = 24) -> bool:
+        """Read everything, so many sectors at a time. Writes may still wait afterwards. False if it has stopped instead."""
         if await self._until(lambda: self.sector_count):
-            for start in range(0, self.sector_count, 24):
-                self._make(nbd._READ, range(start, min(start + 24, self.sector_count)))
-        return await self._drain()
+            for start in range(0, self.sector_count, step):
+                self._make(nbd._READ, range(start, min(start + step, self.sector_count)))
+        return await self._until(lambda: all(each.kind != nbd._READ for each in (*self._sent.values(), *self._unsent)))
 
     # ------------------------------------------------------------------------------------------------------- requests
 
@@ -235,7 +256,14 @@ class Client:
         world.counts[f"guests: {_NAMES[request.kind]}{' fails' * bool(error)}"] += 1
         if write is not None:
             write.end()
-        if error:
+        self.waited_s_max = max(self.waited_s_max, world.now_s - request.made_s)
+        if (
+            error == errno.EIO
+            and request.kind == nbd._READ
+            and not self._ring.damage.touched.isdisjoint(request.sectors)
+        ):
+            self.unreadable.update(request.sectors)
+        elif error:
             self._unsent.append(request)
             world.timeline.at(world.now_s + 2.0, self._send)
         elif write is not None:
@@ -249,7 +277,7 @@ class Client:
                 self.content.flushed([write] * request.syncs)
         elif request.reading is not None:
             if self.is_checked:
-                request.reading.check(data, self.name)
+                request.reading.check(data, self.name, self._ring.damage.is_wrong)
         elif self._replaced == math.inf:
             self.content.flushed(request.covered)
             self._unflushed = [each for each in self._unflushed if each not in request.covered]

@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import errno
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import trio
 
 from scheduler.drivers.hypervisor import HypervisorError, Progress, Unreachable
+from scheduler.drivers.replication import COPIES, Replication
 from scheduler.libvirt import wire
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.ring_disks import handlers, messages, nbd, session
 from scheduler.libvirt.ring_disks.calls import Opening
+from scheduler.libvirt.ring_disks.catalog import catalog_of
+from scheduler.libvirt.ring_disks.copy import Copy
 from scheduler.libvirt.ring_disks.exports import Export
 from scheduler.libvirt.ring_disks.geometry import Geometry
 from scheduler.libvirt.ring_disks.node import Machine, Node
@@ -24,13 +27,15 @@ from scheduler.libvirt.ring_disks.quorum import newest
 from scheduler.libvirt.ring_disks.record import Record, Status
 from scheduler.libvirt.ring_disks.upkeep import Upkeep
 from tests.sim.areas.disks.audit import Audit, check_stamps
-from tests.sim.areas.disks.folder import SimFolder
+from tests.sim.areas.disks.damage import Damage
+from tests.sim.areas.disks.folder import SimFiles, SimFolder
 from tests.sim.areas.disks.network import OUTSIDE, End, Wires
 from tests.sim.areas.disks.storage import Drive, failure
 from tests.sim.timeline import GRID_S
 from tests.sim.world import BASE_US, Killed, Process, World
 
 GEOMETRY = Geometry(grain_bytes=512, block_bytes=1024, page_bytes=4096, region_bytes=8192)
+"""Some runs have a grain of two sectors instead."""
 ZONES = {"a": 0, "b": 1, "c": 2, "d": 2, "e": 0}
 HEARTBEAT_S = 1.0
 
@@ -38,9 +43,14 @@ HEARTBEAT_S = 1.0
 class Ring:
     """All hosts. A host's name is also its uuid, its address and the uuid of its store."""
 
-    def __init__(self, world: World, nursery: trio.Nursery, names: str, settings: ring.RingConfig) -> None:
+    def __init__(
+        self, world: World, nursery: trio.Nursery, names: str, settings: ring.RingConfig, geometry: Geometry = GEOMETRY
+    ) -> None:
         """`nursery` is for guests and controllers. `settings` lacks the stores."""
         self.world, self.nursery, self.wires = world, nursery, Wires(world)
+        self.geometry = geometry
+        self.damage = Damage(world, geometry)
+        self._began_with_checksums = settings.checksums
         stores = tuple(ring.Store(name, name, name, (1, ZONES[name]), name) for name in names)
         self.config = replace(settings, stores=stores)
         self.cache_losses: list[str] = []
@@ -52,7 +62,7 @@ class Ring:
         self.slow: Counter[str] = Counter()
         """The same for faults that let it answer late. A write is as slow as the slowest current copy."""
         self.comparisons: Counter[str] = Counter()
-        """By replica set: how often a copy was asked for checksums."""
+        """By replica set: how often a copy was asked to read its data for a comparison."""
         self.audit = Audit()
         self.hosts = {name: Host(self, name) for name in names}
 
@@ -78,28 +88,49 @@ class Ring:
             return None, []
         return best.record, [each.store for each in statuses if each.joined == best.joined and not each.problem]
 
+    def reports(self) -> dict[str, Replication]:
+        """Return what `status` would say now about the copies of each disk and snapshot, by its id."""
+        listings = [host.service.node.listing for host in self.hosts.values() if host.service.alive]
+        catalog = catalog_of(self.config, listings)
+        disks = [catalog.disk(*pair) for pair in catalog.entries.values()]
+        return {disk.disk_id: disk.replication for disk in disks if disk.replication is not None}
+
+    def has_checksums(self, group: str) -> bool:
+        """Whether rot in any copy of that set must be caught from now on."""
+        if self._began_with_checksums:
+            return True
+        reports = [each for each in self.reports().values() if each.group == group]
+        return any(each.has_checksums and len(each.current) == COPIES and not each.incoming for each in reports)
+
     async def watch_stamps(self) -> None:
         """Until cancelled. Raises Violation."""
         while True:
             await trio.sleep(0.5)
             by_group = defaultdict(list)
-            for host in (each for each in self.hosts.values() if each.service.alive):
-                for store in host.service.node.stores.values():
-                    for group, copy in store._copies.items():
-                        by_group[group].append((copy, host.drive.copies[group]))
+            for host in self.hosts.values():
+                if host.service.alive and host.drive.is_mounted and not host.drive.is_unchecked:
+                    for group, copy in host.service.copies.items():
+                        if group in host.drive.copies:
+                            by_group[group].append((copy, host.drive.copies[group]))
             for group, copies in by_group.items():
-                check_stamps(copies, self.audit.newest.get(group))
+                check_stamps(copies, self.audit.newest.get(group), self.damage)
 
     async def connect(self, source: str, target: str) -> tuple[End, End, Service]:
         """Both ends, and the service at the second. Raises OSError."""
         wires = self.wires
-        with trio.move_on_after(wire.CONNECT_S):
-            await wires.changed.until(lambda: wires.passes(source, target) and wires.passes(target, source))
-            await trio.sleep(wires.delay_s(source, target))
-            if not (service := self.hosts[target].service).is_listening:
-                raise failure(errno.ECONNREFUSED)
-            return *wires.pair(source, target), service
-        raise failure(errno.ETIMEDOUT)
+
+        def passes() -> bool:
+            return wires.passes(source, target) and wires.passes(target, source)
+
+        if not passes():
+            with trio.move_on_after(wire.CONNECT_S):
+                await wires.changed.until(passes)
+            if not passes():
+                raise failure(errno.ETIMEDOUT)
+        await trio.sleep(wires.delay_s(source, target))
+        if not (service := self.hosts[target].service).is_listening:
+            raise failure(errno.ECONNREFUSED)
+        return *wires.pair(source, target), service
 
     async def call(
         self, source: str, target: str, call: wire.Call[Any], heartbeat: Progress = lambda done: None
@@ -130,13 +161,21 @@ class Host:
 
     def __init__(self, ring_: Ring, name: str) -> None:
         self.ring, self.name, self.world = ring_, name, ring_.world
-        self.drive = Drive(self.world.stream(f"storage {name}"), partial(ring_.cache_losses.append, name))
+        random = self.world.stream(f"storage {name}")
+        self.drive = Drive(random, lambda: self.world.now_s, partial(ring_.cache_losses.append, name))
+        self.drive.got_rot = self._got_rot
         self.boot = 0
         self.has_power = True
         self.clock_error_s = self.disk_delay_s = self.frozen_until_s = 0.0
         self.fuse: tuple[int, Callable[[], None]] | None = None
         """After so many steps of file operations, this function is called."""
         self.service = Service(self)
+
+    def _got_rot(self, name: str, sector: int) -> None:
+        damage = self.ring.damage
+        damage.is_wrong(
+            min(damage.reach(name, [sector])), f"rot is written to sector {sector} of {name} on {self.name}"
+        )
 
     def start(self) -> None:
         """Whatever is not running."""
@@ -177,7 +216,7 @@ class Service(Process):
             f"boot {host.boot}",
             self.random,
             lambda: BASE_US / 1e6 + self.world.now_s + host.clock_error_s,
-            GEOMETRY,
+            host.ring.geometry,
         )
         self.node = Node(host.name, machine, self.world.nursery)
         self.world.start(self, self._run)
@@ -186,6 +225,17 @@ class Service(Process):
     def is_listening(self) -> bool:
         """Whether it takes connections."""
         return self.alive and self._nursery is not None
+
+    @property
+    def copies(self) -> dict[str, Copy]:
+        """The copies that it has loaded, by replica set."""
+        store = self.node.stores.get(self.name)
+        return {} if store is None else store._copies
+
+    def check_store(self) -> None:
+        """Have it check its store now, if it runs."""
+        if (store := self.node.stores.get(self.name)) is not None:
+            self._unless_dead(store.check)
 
     async def _run(self) -> None:
         async with trio.open_nursery() as self._nursery:
@@ -216,7 +266,7 @@ class Service(Process):
 
     def _disk_due_s(self) -> float:
         wait_s = self.random.random() * self.host.disk_delay_s + GRID_S * (self.random.random() < 0.2)
-        return max(self.world.now_s + wait_s, self.host.frozen_until_s)
+        return max(self.world.now_s + wait_s, self.host.frozen_until_s, self.host.drive.busy_until_s)
 
     async def _blocking(self, function: Callable[[], Any]) -> Any:
         await trio.sleep_until(self._disk_due_s())
@@ -259,8 +309,18 @@ class Service(Process):
         return ours
 
     def _serve_copy(self, end: End) -> None:
-        served = session.Session(lambda sr: self.node.stores.get(sr), end.send)
         rest, is_due = b"", False
+        waiting: deque[Callable[[], None]] = deque()
+
+        def after_syncs(action: Callable[[], None]) -> None:
+            """Act when the drive has done what it was given so far."""
+            if not waiting and self.host.drive.busy_until_s <= self.world.now_s:
+                action()
+                return
+            waiting.append(action)
+            self.world.timeline.at(self.host.drive.busy_until_s, self._unless_dead, lambda: waiting.popleft()())
+
+        served = session.Session(lambda sr: self.node.stores.get(sr), lambda data: after_syncs(partial(end.send, data)))
 
         def arrived() -> None:
             nonlocal is_due
@@ -281,15 +341,15 @@ class Service(Process):
             if goes_on and count < len(data):
                 arrived()
             elif not goes_on or end.has_ended:
+                end.on_arrival = lambda: None
                 served.close()
-                end.finish()
+                after_syncs(end.finish)
 
         end.on_arrival = arrived
 
     def _audit(self, group: str) -> None:
-        store, folder = self.node.stores.get(self.name), self.host.drive.copies.get(group)
-        if store is not None and folder is not None and (status := store.status(group)).promised:
-            self._ring.audit.see(folder.identity, status)
+        if (copy := self.copies.get(group)) is not None and copy.status.promised:
+            self._ring.audit.see(cast("SimFiles", copy.files).folder.life, copy.status)
 
     # --------------------------------------------------------------------------------------------------------- guests
 

@@ -14,10 +14,8 @@ from dataclasses import dataclass
 from itertools import count
 
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
-from tests.sim.world import Violation
 
 SECTORS_MAX = 80
-ROT = b"rot!" * (SECTOR_BYTES // 4)
 _LABEL = struct.Struct("<II")
 now = count(1).__next__
 """Orders events, also those of one instant."""
@@ -64,7 +62,6 @@ class Content:
         self.name = name
         self.sectors = [tuple(map(_settled, sorted(each))) for each in values]
         self.writes: list[Write] = []
-        self.may_rot = False
 
     def begin(self, write: Write) -> None:
         """Before it is sent."""
@@ -87,7 +84,7 @@ class Reading:
 
     def __init__(self, content: Content, sectors: range = range(SECTORS_MAX)) -> None:
         self._content, self._sectors = content, sectors
-        self._begun, self._write_count, self._may_rot = now(), len(content.writes), content.may_rot
+        self._begun, self._write_count = now(), len(content.writes)
         self._before = [content.sectors[sector] for sector in sectors]
         self._is_decided = [all(each.is_durable or each.is_decided() for each in found) for found in self._before]
 
@@ -100,15 +97,13 @@ class Reading:
             found.append({write.value for write in possible})
         return found
 
-    def check(self, data: bytes, reader: str) -> None:
-        """Raises Violation."""
+    def check(self, data: bytes, reader: str, is_wrong: Callable[[int, str], None]) -> None:
+        """Call `is_wrong` with each sector that has no possible value, and with a sentence about it."""
         content = self._content
         for index, (sector, values) in enumerate(zip(self._sectors, self.values(), strict=True)):
             found = data[index * SECTOR_BYTES : (index + 1) * SECTOR_BYTES]
-            if found == ROT and (self._may_rot or content.may_rot):
-                continue
             value = _LABEL.unpack_from(found)[0]
             if value not in values or found != sector_data(value, sector):
-                raise Violation(f"{reader} reads {value} in sector {sector} of {content.name}, not {sorted(values)}")
-            if len(values) > 1 and self._is_decided[index] and content.sectors[sector] is self._before[index]:
+                is_wrong(sector, f"{reader} reads {value} in sector {sector} of {content.name}, not {sorted(values)}")
+            elif len(values) > 1 and self._is_decided[index] and content.sectors[sector] is self._before[index]:
                 content.sectors[sector] = (_settled(value),)
