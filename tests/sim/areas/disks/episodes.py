@@ -216,6 +216,8 @@ class Episode:
             if self._draw("the reserve", "is free", "is taken") == "is taken":
                 for host in self._members:
                     stack.enter_context(host.drive.filled(0))
+            disk.guest.begin_write(self._sectors[-2:])
+            await trio.sleep(1.0)
             then = self._draw("when it is full", "nothing", "takeover", "power cut")
             with within(6 * WAIT_S_MAX, f"a full ring does not get over a {then}"):
                 if then == "takeover":

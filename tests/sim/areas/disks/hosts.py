@@ -17,7 +17,7 @@ from scheduler.drivers.replication import COPIES, Replication
 from scheduler.libvirt import wire
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.ring_disks import handlers, messages, nbd, session
-from scheduler.libvirt.ring_disks.calls import Opening
+from scheduler.libvirt.ring_disks.calls import ListCopies, Opening
 from scheduler.libvirt.ring_disks.catalog import catalog_of
 from scheduler.libvirt.ring_disks.copy import Copy
 from scheduler.libvirt.ring_disks.exports import Export
@@ -135,17 +135,14 @@ class Ring:
     async def call(
         self, source: str, target: str, call: wire.Call[Any], heartbeat: Progress = lambda done: None
     ) -> Any:
-        """As `wire.Agent.call`."""
+        """As `wire.Agent.call`. Listings are most of all calls, so they are not encoded."""
         kind, table = type(call), handlers.FOR_AGENT if source == OUTSIDE else handlers.FOR_PEERS
         try:
             ours, theirs, service = await self.connect(source, target)
             try:
                 service.node.nursery.start_soon(service.answer, theirs, kind, table[kind])
-                ours.send(wire.pack(call))
-                with trio.fail_after(wire.SILENCE_S) as scope:
-                    while (message := await ours.next()) == "heartbeat":
-                        scope.relative_deadline = wire.SILENCE_S
-                        heartbeat(0.0)
+                ours.send(call if kind is ListCopies else wire.pack(call))
+                message = await self._answer_on(ours, heartbeat)
             finally:
                 ours.close()
         except (OSError, trio.TooSlowError) as error:
@@ -153,7 +150,23 @@ class Ring:
         is_answer, body = message
         if not is_answer:
             raise wire._unpack_error(body)
-        return wire.unpack(body, wire.answer_type(kind))
+        return body if kind is ListCopies else wire.unpack(body, wire.answer_type(kind))
+
+    async def _answer_on(self, end: End, heartbeat: Progress) -> Any:
+        """Return the first message that is no heartbeat. Heartbeats wake no task, which would cost a tenth of a run."""
+        wake = end.on_arrival
+
+        def arrived() -> None:
+            while end.inbox and end.inbox[0] == "heartbeat":
+                del end.inbox[0]
+                scope.relative_deadline = wire.SILENCE_S
+                heartbeat(0.0)
+            if end.inbox or end.has_ended:
+                wake()
+
+        end.on_arrival = arrived
+        with trio.fail_after(wire.SILENCE_S) as scope:
+            return await end.next()
 
 
 class Host:
@@ -288,14 +301,17 @@ class Service(Process):
                 self.world.timeline.at(self.world.now_s + HEARTBEAT_S, beat)
 
         with suppress(OSError), trio.CancelScope() as scope:
-            call = wire.unpack(await end.next(), kind)
+            message = await end.next()
+            call = message if kind is ListCopies else wire.unpack(message, kind)
             if kind.cancellable:
                 end.on_arrival = scope.cancel
             self.world.timeline.at(self.world.now_s + HEARTBEAT_S, beat)
             try:
                 with wire.first_error():
                     result = await handler(self.node, call)
-                end.send((True, wire.pack(result, None if result is None else wire.answer_type(kind))))
+                if kind is not ListCopies:
+                    result = wire.pack(result, None if result is None else wire.answer_type(kind))
+                end.send((True, result))
             except HypervisorError as error:
                 end.send((False, wire.pack_error(error)))
         end.finish()

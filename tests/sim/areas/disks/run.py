@@ -12,7 +12,7 @@ from unittest.mock import patch
 import trio
 
 from scheduler.libvirt.calls import ring
-from scheduler.libvirt.ring_disks import node, peers, repair, stream, upkeep, volume
+from scheduler.libvirt.ring_disks import header, node, peers, repair, stream, upkeep, volume
 from tests.sim.areas.disks.calm import Calm, until, within
 from tests.sim.areas.disks.controller import STEPS, Controller, Managed
 from tests.sim.areas.disks.episodes import EPISODES, Episode
@@ -69,7 +69,7 @@ def small_limits(world: World, flush_bytes: int, check_every_s: float) -> Iterat
     async def sleep(seconds: float) -> None:
         await world.timeline.sleep(seconds)
         while (process := current.get()) is not None and process.machine.frozen_until_s > world.now_s:
-            await world.timeline.sleepuntil(process.machine.frozen_until_s)
+            await world.timeline.sleep_until(process.machine.frozen_until_s)
 
     def fail(event: str, **fields: object) -> None:
         if (process := current.get()) is not None and process.alive:
@@ -81,6 +81,7 @@ def small_limits(world: World, flush_bytes: int, check_every_s: float) -> Iterat
             (node, "log", SimpleNamespace(exception=fail, info=lambda event, **fields: None)),
             (stream, "FLUSH_BYTES", flush_bytes),
             (stream, "LOG_BYTES_MAX", 2 * flush_bytes),
+            (header, "_RESERVED_BYTES", 2 << 10),
             (peers, "_AGAIN_S", 1.0),  # listings cost most of a run
             (repair, "_PAGES_PER_SYNC", 2),
             (upkeep, "CHECK_EVERY_S", check_every_s),
