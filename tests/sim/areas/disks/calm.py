@@ -9,7 +9,7 @@ import trio
 
 from scheduler.drivers.replication import COPIES
 from scheduler.libvirt.calls import ring
-from scheduler.libvirt.ring_disks.copy import file_name
+from scheduler.libvirt.ring_disks.checked_files import file_name
 from tests.sim.areas.disks.controller import Controller, Managed
 from tests.sim.areas.disks.hosts import Host, Ring
 from tests.sim.areas.disks.storage import ZEROS

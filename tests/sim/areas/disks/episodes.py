@@ -13,7 +13,7 @@ import trio
 
 from scheduler.drivers.replication import COPIES, CopyFacts, Replication
 from scheduler.libvirt.calls import ring
-from scheduler.libvirt.ring_disks.copy import file_name
+from scheduler.libvirt.ring_disks.checked_files import file_name
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from scheduler.libvirt.ring_disks.layout import data_file
 from tests.sim.areas.disks import directories
@@ -240,8 +240,9 @@ class Episode:
 
     async def use_hard_disks(self) -> None:
         """A guest writes scattered sectors to hard disks. No request waits long, and no copy is left out."""
+        await self._take_over()  # the new writer has not seen these drives fast
+        await self._calm.settle()
         guest = self._disk.guest
-        await guest.read_all()
         epochs = {each.joined for each in self._ring.statuses(self._disk.group)}
         for host in self._members:
             host.drive.sync_s = 0.01

@@ -104,7 +104,7 @@ class SimFiles:
         return files[name]
 
     def sizes(self) -> dict[str, int]:
-        return {name: file.size for name, file in self._files().items()}
+        return {name: file.size for name, file in self._at_path().files.items()}
 
     def read(self, name: str, offset: int, length: int) -> bytes:
         if (file := self._files().get(name)) is None:
@@ -174,19 +174,25 @@ class SimFiles:
 
     def sync(self, name: str) -> None:
         self._step()
-        drive = self._drive
         if (file := self._files().get(name)) is not None:
-            if drive.failing_share and file.dirty and drive.random.random() < drive.failing_share:
-                file.write_back(drive.random.choice)
-                drive.lost_cache()
-                raise failure(errno.EIO)
-            drive.take_time(file)
-            file.sync()
-            self._step()
+            self._sync(file)
         self._require_path()
 
+    def _sync(self, file: File) -> None:
+        drive = self._drive
+        if drive.failing_share and file.dirty and drive.random.random() < drive.failing_share:
+            file.write_back(drive.random.choice)
+            drive.lost_cache()
+            raise failure(errno.EIO)
+        drive.take_time(file)
+        file.sync()
+        self._step()
+
     def sync_aside(self, name: str) -> None:
-        self.sync(name)
+        self._step()
+        if (file := self._at_path().files.get(name)) is None:
+            raise failure(errno.ENOENT)
+        self._sync(file)
 
     def drop_cache(self) -> None:
         for file in self.folder.files.values():
@@ -199,10 +205,11 @@ class SimFiles:
         self._step()
 
     def identity(self) -> str:
-        return self._at_path().identity
+        self._require_path()
+        return self.folder.identity
 
     def used_bytes(self) -> int:
-        return self.folder.used_bytes
+        return self._at_path().used_bytes
 
     def close(self) -> None:
         self._is_open = False

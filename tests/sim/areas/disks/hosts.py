@@ -38,6 +38,7 @@ GEOMETRY = Geometry(grain_bytes=512, block_bytes=1024, page_bytes=4096, region_b
 """Some runs have a grain of two sectors instead."""
 ZONES = {"a": 0, "b": 1, "c": 2, "d": 2, "e": 0}
 HEARTBEAT_S = 1.0
+_COMPARING = (messages.DIGESTS, messages.CHECK)
 
 
 class Ring:
@@ -350,7 +351,7 @@ class Service(Process):
             count = self.random.randint(0, len(data)) if self.random.random() < 0.1 else len(data)
             requests, used, _ = session.parse(memoryview(data)[:count])
             rest = data[used:]
-            self._ring.comparisons[served._hello.group] += sum(each[0] == messages.DIGESTS for each in requests)
+            self._ring.comparisons[served._hello.group] += sum(each[0] in _COMPARING for each in requests)
             self._audit(served._hello.group)
             goes_on = served.handle(requests)
             self._audit(served._hello.group)

@@ -12,7 +12,8 @@ from unittest.mock import patch
 import trio
 
 from scheduler.libvirt.calls import ring
-from scheduler.libvirt.ring_disks import header, node, peers, repair, stream, upkeep, volume
+from scheduler.libvirt.ring_disks import header, node, peers, repair, room, speed, stream, upkeep, volume
+from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from tests.sim.areas.disks.calm import Calm, until, within
 from tests.sim.areas.disks.controller import STEPS, Controller, Managed
 from tests.sim.areas.disks.episodes import EPISODES, Episode
@@ -35,7 +36,9 @@ async def run(world: World, busy_s: float, kinds: tuple[str, ...] | None, heal_s
     world.note(f"seed {world.seed}: hosts {names}, checksums {checksums}, grain {grain_bytes}")
     world.note(f"{list(steps)}, {drawn} every {gap_s} s")
     flush_bytes = world.choice("flush bytes", random.choice((8 << 10, 64 << 10, stream.FLUSH_BYTES)))
-    with small_limits(world, flush_bytes, random.choice((1.0, 3.0))):
+    episode = world.choice("episode", random.choice(list(EPISODES)))
+    cell_bytes = SECTOR_BYTES if episode == "hard disks" or random.random() < 0.1 else speed.CELL_BYTES
+    with small_limits(world, flush_bytes, random.choice((1.0, 3.0)), cell_bytes):
         async with trio.open_nursery() as nursery:
             settings = ring.RingConfig(
                 repair_bytes_per_s=random.choice((0, 0, 16 << 10)),
@@ -57,13 +60,15 @@ async def run(world: World, busy_s: float, kinds: tuple[str, ...] | None, heal_s
             controller.repeats = 0.0
             await until(heal_s, lambda: "a stale call has not ended" * bool(controller.stale_count))
             with within(3 * heal_s, "a request of the last checks has not ended"):
-                await _check_calm(Calm(controller, heal_s))
+                await _check_calm(Calm(controller, heal_s), episode)
                 await _check_deletion(controller, controller.disks, heal_s)
             nursery.cancel_scope.cancel()
 
 
 @contextmanager
-def small_limits(world: World, flush_bytes: int, check_every_s: float) -> Iterator[None]:
+def small_limits(
+    world: World, flush_bytes: int, check_every_s: float, cell_bytes: int = speed.CELL_BYTES
+) -> Iterator[None]:
     """Small limits, sleeps that a frozen host prolongs, and an end of the run where the product only logs a defect."""
 
     async def sleep(seconds: float) -> None:
@@ -84,7 +89,13 @@ def small_limits(world: World, flush_bytes: int, check_every_s: float) -> Iterat
             (header, "_RESERVED_BYTES", 2 << 10),
             (peers, "_AGAIN_S", 1.0),  # listings cost most of a run
             (repair, "_PAGES_PER_SYNC", 2),
+            (room, "_MARGIN_PAGES", 1),
+            (room, "_MEASURE_PAGES", 1),
+            (speed, "CELL_BYTES", cell_bytes),
+            (speed, "CELLS_AT_FIRST", 8),
+            (speed, "_CELLS", (4, 64)),
             (upkeep, "CHECK_EVERY_S", check_every_s),
+            (volume, "_MERGE_PAGES_AT_ONCE", 3),
             (volume, "BLOCK_BYTES", GEOMETRY.page_bytes),
         ):
             stack.enter_context(patch.object(owner, name, value))
@@ -147,7 +158,7 @@ async def _check_power_cut(calm: Calm) -> None:
     await calm.settle()
 
 
-async def _check_calm(calm: Calm) -> None:
+async def _check_calm(calm: Calm, name: str) -> None:
     """Run one episode of the operator, between the checks that every run has."""
     hosts, world = calm.ring, calm.world
     hosts.config = replace(hosts.config, scrub_every_s=0.0)
@@ -159,7 +170,6 @@ async def _check_calm(calm: Calm) -> None:
     disk = random.choice(calm.controller.disks)
     if hosts.config.checksums:
         await calm.wait(lambda: "" if hosts.has_checksums(disk.group) else "a disk gets no checksums")
-    name = world.choice("episode", random.choice(list(EPISODES)))
     world.note(f"EPISODE with {disk.disk.disk_id}: {name}")
     world.counts[f"episode: {name}"] += 1
     await EPISODES[name](Episode(calm, disk, random))
