@@ -79,6 +79,5 @@ def check_stamps(copies: list[tuple[Copy, CopyFolder]], best: Status | None, dam
                 values = {one.get(sector, ZEROS), other.get(sector, ZEROS)}
                 has_equal_stamps = first._stamps.values.get(key, 0) == second._stamps.values.get(key, 0)
                 if has_equal_stamps and len(values) > 1 and damage.touched.isdisjoint(damage.reach(name, [sector])):
-                    raise Violation(
-                        f"{first.status.store} and {second.status.store} differ in sector {sector} of {name}, unnoticed"
-                    )
+                    stores = f"{first.status.store} and {second.status.store}"
+                    raise Violation(f"{stores} differ in sector {sector} of {name}, unnoticed")

@@ -114,6 +114,8 @@ class Episode:
 
     async def lose_a_block(self) -> None:
         """A block is damaged in every copy. Only it fails, it is listed, and the operator writes it anew."""
+        if not self._has_checksums:  # only they can mark a block as lost
+            return
         disk = self._disk
         await disk.guest.write(self._sectors)
         await self._calm.cool(disk)
@@ -122,7 +124,7 @@ class Episode:
         if self._draw("a snapshot has it", "yes", "no") == "yes":
             await disk.snapshot(is_read=False)
         for host in self._members:
-            self._strike(host, name, sector, self._random.choice(WAYS) if self._has_checksums else "is unreadable")
+            self._strike(host, name, sector, self._random.choice(WAYS))
         block = self._ring.damage.reach(name, [sector])
         if self._draw("found by", "a scrub", "the guest") == "a scrub":
             await self._calm.scrub(disk)
