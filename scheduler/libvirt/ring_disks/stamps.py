@@ -8,6 +8,7 @@ hot region gets a random stamp when the table is loaded. It is also *unchecked* 
 
 from __future__ import annotations
 
+import errno
 import struct
 from collections.abc import Collection, Iterable
 from random import Random
@@ -23,6 +24,8 @@ _FIELDS: Final = struct.Struct("<QQQ")
 """Kind, key and stamp; a checksum follows. No slot crosses a sector. A free slot is zeros."""
 _SLOT_BYTES: Final = 32
 _FREE: Final = bytes(_SLOT_BYTES)
+_BLOCK_BYTES: Final = 4 << 10
+"""A block of the file system. One that cannot be read can only be written whole."""
 _HEAD, _HOT, _COLD, _CHECKED = 1, 2, 3, 4
 """The first slot is the head, without which the table does not count. It has an epoch and a count of writes.
 
@@ -48,6 +51,8 @@ class Stamps:
         self.head = (0, 0)
         self._slots: dict[int, int] = {}
         self._free: list[int] = []
+        self._table = bytearray()
+        """The file, as it was read and written."""
 
     def load(self, size_bytes: int) -> bool:
         """False if the table is missing or damaged."""
@@ -56,6 +61,7 @@ class Stamps:
             table = self._files.read(NAME, 0, size_bytes)
         except OSError:
             return False
+        self._table = bytearray(table)
         slots = [table[at : at + _SLOT_BYTES] for at in range(0, size_bytes - _SLOT_BYTES + 1, _SLOT_BYTES)]
         if not slots or _FIELDS.unpack_from(slots[0])[0] != _HEAD:
             return False
@@ -78,9 +84,10 @@ class Stamps:
 
     def rebuild(self, keys: Collection[int], checked: Collection[int]) -> None:
         """Begin a table in which these regions are unknown. They must cover all data. All but `checked` are hot."""
-        self._files.write(NAME, 0, _FREE)
+        self._files.zero(NAME, 0, _BLOCK_BYTES)
         self._files.sync(NAME)
-        self._files.zero(NAME, 0, self._files.sizes()[NAME])
+        self._files.zero(NAME, 0, self._files.sizes()[NAME] + _BLOCK_BYTES)
+        self._table = bytearray()
         self._slots = {key: index for index, key in enumerate(keys, 1)}
         self._free = []
         self.values = {}
@@ -88,10 +95,25 @@ class Stamps:
         self.unchecked.clear()
         self.unchecked.update(self.hot)
         self.doubt(keys)
-        self._files.write(NAME, 0, _FREE + b"".join(map(self._slot_of, keys)))
+        self._write(0, _FREE + b"".join(map(self._slot_of, keys)))
         self._files.sync(NAME)
         self.set_head(0, 0)
         self._files.sync(NAME)
+
+    def _write(self, index: int, slots: bytes) -> None:
+        """Store slots from that one on. If their block cannot be read, all of it is written again."""
+        start = index * _SLOT_BYTES
+        end = start + len(slots)
+        self._table += bytes(max(0, end - len(self._table)))
+        self._table[start:end] = slots
+        try:
+            self._files.write(NAME, start, slots)
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            start -= start % _BLOCK_BYTES
+            end += -end % _BLOCK_BYTES
+            self._files.write(NAME, start, self._table[start:end].ljust(end - start, b"\0"))
 
     def doubt(self, keys: Iterable[int] | None = None) -> None:
         """Give random stamps to these regions, or to all hot ones."""
@@ -100,7 +122,7 @@ class Stamps:
 
     def set_head(self, epoch: int, write_count: int) -> None:
         """It is not synced."""
-        self._files.write(NAME, 0, _slot(_HEAD, epoch, write_count))
+        self._write(0, _slot(_HEAD, epoch, write_count))
         self.head = epoch, write_count
 
     def heat(self, keys: Collection[int]) -> None:
@@ -108,7 +130,7 @@ class Stamps:
         for key in keys:
             if key not in self._slots:
                 self._slots[key] = self._free.pop() if self._free else len(self._slots) + 1
-            self._files.write(NAME, self._slots[key] * _SLOT_BYTES, _slot(_HOT, key))
+            self._write(self._slots[key], _slot(_HOT, key))
         self._files.sync(NAME)
         self.hot.update(keys)
         self.values.update({key: self.values.get(key, 0) for key in keys})
@@ -117,7 +139,7 @@ class Stamps:
         """Store the stamps of regions whose data and checksums are durable. If this is lost, the old slots count."""
         for key in sorted(keys):
             self.hot.discard(key)
-            self._files.write(NAME, self._slots[key] * _SLOT_BYTES, self._slot_of(key))
+            self._write(self._slots[key], self._slot_of(key))
 
     def _slot_of(self, key: int) -> bytes:
         if key in self.hot:
@@ -147,7 +169,7 @@ class Stamps:
     def forget(self, keys: Collection[int]) -> None:
         """Free the slots of a file that is durably gone."""
         for key in keys:
-            self._files.write(NAME, self._slots[key] * _SLOT_BYTES, _FREE)
+            self._write(self._slots[key], _FREE)
             self._free.append(self._slots.pop(key))
             self.values.pop(key, None)
             self.hot.discard(key)
