@@ -193,6 +193,7 @@ class Copy:
         known = self._file_numbers() | {split_key(key)[0] for key in self._stamps.values}
         for file in sorted(known - needed):
             self._remove(file)
+            self._has_refused = False  # after a merge, the refused writes may need no new blocks
         self._publish()
 
     def _remove(self, file: int) -> None:
