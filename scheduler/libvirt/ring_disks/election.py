@@ -165,6 +165,8 @@ class Election:
         async with trio.open_nursery() as nursery:
             for link in links.all:
                 nursery.start_soon(ask, link)
+        for link in links.alive:
+            links.failures.note_promise(link.store, is_late=link.store not in self.statuses)
         for link in [each for each in links.all if each.store not in self.statuses]:
             link.fail("it has not promised in time")
             links.drop(link)

@@ -49,6 +49,8 @@ class Failures:
         self._patience_s, self._ran_out_s = _PATIENCE_S[0], 0.0
         self.slow: set[str] = set()
         """The stores that stay learners until they are fast again, or are needed."""
+        self._late: set[str] = set()
+        """The stores that were too late for the last election that asked them."""
 
     @property
     def patience_s(self) -> float:
@@ -65,6 +67,15 @@ class Failures:
         is_repeated = last is not None and now_s < last.until_s + _REST_S[1]
         rest_s = min(2 * last.rest_s, _REST_S[1]) if last is not None and is_repeated else _REST_S[0]
         self._by_store[store] = _Failure(reason, rest_s, now_s + rest_s)
+
+    def note_promise(self, store: str, *, is_late: bool) -> None:
+        """Count a copy as slow if it is too late for two elections in a row. It then gets no flush that could show that."""
+        if not is_late:
+            self._late.discard(store)
+        elif store in self._late:
+            self.slow.add(store)
+        else:
+            self._late.add(store)
 
     def pardon(self, stores: Iterable[str]) -> None:
         """End the rest of these copies, because an election cannot do without them."""
