@@ -60,6 +60,6 @@ async def test_a_copy_that_has_failed_lately_stands_in_for_an_unreadable_source(
     for _ in range(20):
         with trio.fail_after(5.0):
             await disk.guest.write(range(16, 20))
+            await disk.guest.read_all()
         await trio.sleep(0.5)
-    await disk.guest.read_all()
     assert not disk.guest.unreadable

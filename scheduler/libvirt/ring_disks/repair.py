@@ -132,6 +132,8 @@ class Repair:
     checksums: bool
     accepts_loss: bool = False
     """Whether an election gives up a block that only a member that is away may still have."""
+    has_spare: bool = False
+    """Whether an election has left out a current copy that answers."""
     copied_bytes: int = 0
     _unsynced_pages: int = 0
     _is_source_checked: bool = True
@@ -274,9 +276,10 @@ class Repair:
                 await page.links[at].ask(FLUSH).get()
 
     def _require_checksums_of_lost(self, page: _Page, plan: Plan) -> None:
-        """Wait for the missing member, unless its block could still be recognized when it is back."""
+        """Wait for the missing member, unless it is really away and its block could be recognized when it is back."""
         source = page.views[0]
-        if self.checksums and not all(source.is_checked or source.lost_sectors(index) for index in plan.lost):
+        can_go_on = source.is_checked and not self.has_spare
+        if self.checksums and not all(can_go_on or source.lost_sectors(index) for index in plan.lost):
             start = page.span(plan.lost[0])[0]
             raise Unreadable(f"only a copy that is away may have byte {start:,} of layer {page.file // 2}")
 

@@ -343,6 +343,7 @@ class Writer:
         repair = self._new_repair(record, at_once)
         has_waited = record.checksums and trio.current_time() > self._unreadable_since_s + LOSS_PATIENCE_S
         repair.accepts_loss = start.is_forced or has_waited
+        repair.has_spare = bool(links.spare)
         self.is_equalizing = True
         try:
             current = await election.join(start, record, repair)
