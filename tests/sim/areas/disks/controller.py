@@ -14,6 +14,7 @@ import trio
 
 from scheduler.drivers.capabilities import BACKUP_DISK
 from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.drivers.replication import Replication
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.ring_disks.calls import Opening
@@ -92,6 +93,14 @@ class Controller:
             with suppress(HypervisorError):
                 return await attempt()
             await trio.sleep(self.random.uniform(0.2, 1.5))
+
+    async def recover(self, disk_id: str, report: Replication) -> None:
+        """Go on from a disk's last copy, if it has only one."""
+        if len(report.current) == 1:
+            stores = sorted(report.stores, key=lambda store: store != report.current[0].sr)
+            self.ring.audit.recovering.add(report.group)
+            await self.insist(ring.RecoverRingDisk(disk_id, tuple(stores)))
+            self.ring.audit.recovering.remove(report.group)
 
     async def work(self, steps: dict[str, int], gap_s: float, until_s: float) -> None:
         """Create a disk, and take random steps with it."""

@@ -10,9 +10,12 @@ replacements move them between files and disks.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
+from scheduler.libvirt.ring_disks.checked_files import SUMS_SUFFIX, file_number
+from scheduler.libvirt.ring_disks.checksums import SUM_BYTES
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES, Geometry
+from scheduler.libvirt.ring_disks.messages import region_key
 from tests.sim.areas.disks.model import SECTORS_MAX
 from tests.sim.areas.disks.storage import ROT, CopyFolder, File
 from tests.sim.world import Violation, World
@@ -28,6 +31,7 @@ class Damage:
     def __init__(self, world: World, geometry: Geometry) -> None:
         self._world = world
         self._random = world.stream("damage")
+        self._geometry = geometry
         self._block_sectors = geometry.grain_bytes // SECTOR_BYTES
         self.touched: set[int] = set()
         """The sectors of disks that any damage may affect."""
@@ -93,6 +97,26 @@ class Damage:
         if self._suspicions:
             self._world.counts["damage: runs in which rot was read from unverified blocks"] += 1
         self._suspicions = []
+
+    def remove_unscrubbed(self, folder: CopyFolder, stamped: Collection[int]) -> None:
+        """Undo the damage in regions that were never written. Reads catch it, but a scrub skips such regions."""
+        for name, file in folder.files.items():
+            if (number := file_number(name)) is None:
+                continue
+            region_bytes = self._geometry.region_bytes
+            if name.endswith(SUMS_SUFFIX):
+                region_bytes = region_bytes // self._geometry.grain_bytes * SUM_BYTES
+            for sector in sorted(file.damaged):
+                starts = range(sector * SECTOR_BYTES, (sector + 1) * SECTOR_BYTES, min(region_bytes, SECTOR_BYTES))
+                unwritten = [start for start in starts if region_key(number, start // region_bytes) not in stamped]
+                if len(unwritten) == len(starts):
+                    file.spoil(sector, None)
+                    file.bad.discard(sector)
+                elif unwritten:
+                    value = bytearray(file.cached.get(sector, bytes(SECTOR_BYTES)))
+                    for start in unwritten:
+                        value[start % SECTOR_BYTES : start % SECTOR_BYTES + region_bytes] = bytes(region_bytes)
+                    file.spoil(sector, bytes(value))
 
     def forget(self) -> None:
         """Forgive nothing from now on. Call it once all damage has been overwritten."""

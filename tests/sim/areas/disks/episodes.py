@@ -93,6 +93,8 @@ class Episode:
         disk = self._disk
         for host in self._members:
             then = self._draw("after the rot", "scrub", "merge", "repair")
+            if then == "repair" and not self._has_checksums:
+                await self._take_over()  # the old writer may leave out a copy that has failed, and two cannot vote
             if then == "merge":
                 await disk.snapshot(is_read=False)
             await disk.guest.write(self._sectors)
@@ -342,13 +344,8 @@ class Episode:
             host.start()
         await self._calm.hear_all()
         await self._calm.wait(lambda: "a store is not checked" * any(host.drive.is_unchecked for host in lost))
-        for disk_id, report in self._ring.reports().items():
-            stores = [each.sr for each in self._ring.reports()[disk_id].current]
-            if len(stores) == 1:
-                stores += [each.sr for each in report.copies if each.sr not in stores]
-                self._ring.audit.recovering.add(report.group)
-                await self._controller.insist(ring.RecoverRingDisk(disk_id, tuple(stores)))
-        self._ring.audit.recovering.clear()
+        for disk_id in self._ring.reports():
+            await self._controller.recover(disk_id, self._ring.reports()[disk_id])
 
 
 EPISODES: dict[str, Callable[[Episode], Awaitable[None]]] = {

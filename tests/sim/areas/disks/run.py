@@ -12,7 +12,7 @@ from unittest.mock import patch
 import trio
 
 from scheduler.libvirt.calls import ring
-from scheduler.libvirt.ring_disks import header, node, peers, repair, room, speed, stream, upkeep, volume
+from scheduler.libvirt.ring_disks import header, node, peers, repair, room, speed, stamps, stream, upkeep, volume
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from tests.sim.areas.disks.calm import Calm, until, within
 from tests.sim.areas.disks.controller import STEPS, Controller, Managed
@@ -126,6 +126,12 @@ async def _undo_damage(calm: Calm) -> None:
             )
         if is_doubtful:
             await disk.begin_anew()
+    for host in hosts.hosts.values():
+        for group, copy in host.service.copies.items():
+            hosts.damage.remove_unscrubbed(host.drive.copies[group], copy._stamps.values)
+        if any(folder.files[stamps.NAME].damaged for folder in host.drive.copies.values()):
+            host.kill()  # only a service that starts reads its stamps
+            host.start()
     await calm.settle()
     hosts.damage.forget()
 
@@ -194,6 +200,8 @@ async def _check_deletion(controller: Controller, disks: list[Managed], heal_s: 
     async def delete_leftovers() -> None:
         while True:
             for each in (await controller.insist(ring.ListRingDisks())).disks:
+                if each.replication is not None:  # a disk with the same id may have hidden it from an earlier recovery
+                    await controller.recover(each.disk_id, each.replication)
                 await controller.insist(ring.DeleteRingDisk(each.disk_id))
             await trio.sleep(10.0)
 
