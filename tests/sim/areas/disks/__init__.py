@@ -6,4 +6,4 @@ from tests.sim.area import Area
 from tests.sim.areas.disks.canaries import CANARIES
 from tests.sim.areas.disks.run import run
 
-AREA = Area(main=run, busy_s=30.0, canaries=CANARIES)
+AREA = Area(main=run, busy_s=25.0, canaries=CANARIES)

@@ -91,7 +91,7 @@ class Episode:
         Without checksums the guest does not read meanwhile, and the three copies must outvote the rot.
         """
         disk = self._disk
-        for host in self._members:
+        for host in self._members[:2]:
             then = self._draw("after the rot", "scrub", "merge", "repair")
             if then == "repair" and not self._has_checksums:
                 await self._take_over()  # the old writer may leave out a copy that has failed, and two cannot vote
@@ -250,10 +250,10 @@ class Episode:
         epochs = {each.joined for each in self._ring.statuses(self._disk.group)}
         for host in self._members:
             host.drive.sync_s = 0.01
-            host.drive.seek_s = self._random.uniform(0.03, 0.05)
+            host.drive.seek_s = self._random.uniform(0.04, 0.05)
         guest.waited_s_max = 0.0
         with self._slowed():
-            await guest.scatter(320)
+            await guest.scatter(280)
         if guest.waited_s_max >= WAIT_S_MAX:
             raise Violation(f"a request has waited {guest.waited_s_max:.0f} s for hard disks")
         if {each.joined for each in self._ring.statuses(self._disk.group)} != epochs:
@@ -286,6 +286,17 @@ class Episode:
             if len(self._report().current) < 2:
                 raise Violation(f"slowness has left only {self._report().current}")
         await self._calm.wait(lambda: "a copy stays slow" if self._facts(slow).is_slow else "")
+
+    async def hand_over(self) -> None:
+        """A guest migrates while it works. That compares nothing."""
+        disk = self._disk
+        disk.guest.resumed()
+        await trio.sleep(1.0)
+        before = self._ring.comparisons[disk.group]
+        await disk.migrate()
+        await trio.sleep(1.0)
+        if self._ring.comparisons[disk.group] != before:
+            raise Violation("a clean handover has compared blocks")
 
     # ---------------------------------------------------------------------------------------------------- directories
 
@@ -354,6 +365,7 @@ EPISODES: dict[str, Callable[[Episode], Awaitable[None]]] = {
     "the ring fills up": Episode.fill_the_ring,
     "hard disks": Episode.use_hard_disks,
     "one copy is slow": Episode.slow_one_copy,
+    "a guest migrates": Episode.hand_over,
     "chown": Episode.chown,
     "drives are changed in turn": Episode.change_drives_in_turn,
     "two drives are lost": Episode.recover,

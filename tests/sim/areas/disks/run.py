@@ -25,7 +25,7 @@ from tests.sim.world import Violation, World, current
 async def run(world: World, busy_s: float, kinds: tuple[str, ...] | None, heal_s: float) -> None:
     """See `Area.main`."""
     random = world.stream("shape")
-    names = world.choice("hosts", random.choice(("abc", "abcd", "abcd", "abcde")))
+    names = world.choice("hosts", random.choice(("abc", "abc", "abcd", "abcd", "abcd", "abcde")))
     drawn = list(kinds or random.sample(list(KINDS), random.choice((2, 4, 8, len(KINDS)))))
     steps = world.choice(
         "steps", {step: STEPS[step] for step in random.sample(list(STEPS), random.randint(3, len(STEPS)))}
@@ -88,6 +88,8 @@ def small_limits(
             (stream, "LOG_BYTES_MAX", 2 * flush_bytes),
             (header, "_RESERVED_BYTES", 2 << 10),
             (peers, "_AGAIN_S", 1.0),  # listings cost most of a run
+            (peers, "_TICK_COUNT", 3),
+            (peers, "_TICK_S", 0.125),
             (repair, "_PAGES_PER_SYNC", 2),
             (room, "_MARGIN_PAGES", 1),
             (room, "_MEASURE_PAGES", 1),
@@ -136,19 +138,6 @@ async def _undo_damage(calm: Calm) -> None:
     hosts.damage.forget()
 
 
-async def _check_handover(calm: Calm, disk: Managed) -> None:
-    """A migration compares nothing."""
-    await calm.hear_all()
-    disk.guest.resumed()
-    await trio.sleep(1.0)
-    before = calm.ring.comparisons[disk.group]
-    await disk.migrate()
-    await trio.sleep(1.0)
-    if calm.ring.comparisons[disk.group] != before:
-        raise Violation("a clean handover has compared blocks")
-    await calm.settle()
-
-
 async def _check_power_cut(calm: Calm) -> None:
     """Every disk and snapshot survives a power cut on all hosts."""
     for host in calm.ring.hosts.values():
@@ -172,6 +161,7 @@ async def _check_calm(calm: Calm, name: str) -> None:
         host.service.node.config = hosts.config
     await calm.hear_all()
     await _undo_damage(calm)
+    await calm.hear_all()
     random = world.stream("episode")
     disk = random.choice(calm.controller.disks)
     if hosts.config.checksums:
@@ -183,7 +173,6 @@ async def _check_calm(calm: Calm, name: str) -> None:
     await calm.settle()
     hosts.damage.check(0)
     hosts.damage.forget()
-    await _check_handover(calm, disk)
     await _check_power_cut(calm)
 
 
