@@ -290,10 +290,11 @@ class Managed:
         for tool in snapshot.readers:
             tool.stop()
 
-    async def delete_snapshot(self) -> None:
-        """Any. A merge follows."""
+    async def delete_snapshot(self, index: int | None = None) -> None:
+        """Delete that snapshot, or any. A merge follows."""
         if self.snapshots:
-            self._forget(snapshot := self._random.choice(self.snapshots))
+            snapshot = self._random.choice(self.snapshots) if index is None else self.snapshots[index]
+            self._forget(snapshot)
             await self._controller.insist(ring.DeleteRingDisk(snapshot.disk.disk_id))
 
     async def revert(self) -> None:

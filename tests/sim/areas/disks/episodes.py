@@ -103,8 +103,11 @@ class Episode:
             if then == "repair":
                 away.kill()
                 await disk.guest.write(range(2))
-            for sector in self._random.sample(self._sectors[2:16], 2):
-                self._strike(host, self._top_file(), sector, self._random.choice(WAYS))
+            if self._draw("the damage", "sectors", "sectors", "truncation") == "truncation":
+                self._truncate(host)
+            else:
+                for sector in self._random.sample(self._sectors[2:16], 2):
+                    self._strike(host, self._top_file(), sector, self._random.choice(WAYS))
             if self._has_checksums:
                 disk.guest.resumed()
             away.start()
@@ -114,11 +117,19 @@ class Episode:
             await self._calm.settle()
             await self._read_all()
 
+    def _truncate(self, host: Host) -> None:
+        """Empty the top layer's file and its checksums. Only a check of the store can notice that, so one follows."""
+        folder = host.drive.copies[self._disk.group]
+        for name in [each for each in folder.files if each.startswith(self._top_file())]:
+            self._ring.damage.truncate(folder, name, 0, is_protected=True)
+        host.service.check_store()
+
     async def lose_a_block(self) -> None:
         """A block is damaged in every copy. Only it fails, it is listed, and the operator writes it anew."""
         if not self._has_checksums:  # only they can mark a block as lost
             return
         disk = self._disk
+        await disk.snapshot(is_read=False)
         await disk.guest.write(self._sectors)
         await self._calm.cool(disk)
         sector = self._random.choice(self._sectors)
@@ -147,6 +158,25 @@ class Episode:
         await until(WAIT_S_MAX, lambda: f"{self._report().lost} stays lost" if self._report().lost else "")
         await self._read_all()
         await self._delete_snapshots()
+
+    async def lose_a_map(self) -> None:
+        """The top layer's map is damaged in every copy. No sector is read from the wrong layer, and a rewrite helps."""
+        if not self._has_checksums:
+            return
+        disk = self._disk
+        await disk.snapshot(is_read=False)
+        await disk.guest.write(self._sectors[3:12])
+        await self._calm.cool(disk)
+        for host in self._members:
+            self._strike(host, self._top_file().replace(".data", ".map"), 0, self._random.choice(WAYS))
+        if self._draw("found by", "a scrub", "the guest") == "a scrub":
+            await self._calm.scrub(disk)  # the writer still has the map in memory
+        else:
+            await self._take_over()
+            await self._rewrite(await self._require_lost(3, set(self._sectors)))
+        await until(WAIT_S_MAX, lambda: f"{self._report().lost} stays lost" if self._report().lost else "")
+        await self._take_over()
+        await self._read_all()
 
     async def _cut_power(self) -> None:
         for host in self._ring.hosts.values():
@@ -232,8 +262,9 @@ class Episode:
                 await disk.guest.read_all()
                 await disk.read(disk.snapshots[-1])
             with within(self._calm.heal_s, "a full ring cannot delete a snapshot"):
+                is_oldest_first = self._draw("deleted first", "the oldest", "the newest") == "the oldest"
                 while disk.snapshots:
-                    await disk.delete_snapshot()
+                    await disk.delete_snapshot(0 if is_oldest_first else -1)
                     await self._calm.wait(self._unmerged)
 
     def _unmerged(self) -> str:
@@ -272,16 +303,19 @@ class Episode:
 
     async def slow_one_copy(self) -> None:
         """One copy syncs slowly. It is left out and reported, the guest is fast again, and the copy returns later."""
-        guest, slow = self._disk.guest, self._members[0]
-        slow.drive.sync_s = self._random.choice((0.5, 1.0))
+        slow = self._members[0]
+        slow.drive.sync_s = self._random.choice((0.22, 0.5, 1.0))
         with self._slowed():
+            if self._draw("the writer", "stays", "is new") == "is new":
+                await self._take_over()
+            guest = self._disk.guest
             with within(3 * WAIT_S_MAX, "a slow copy is not left out"):
                 while not self._facts(slow).is_slow:
                     await guest.write(range(2))
             began_s = trio.current_time()
             for _ in range(20):
                 await guest.write(range(2))
-            if (took_s := trio.current_time() - began_s) > 10 * slow.drive.sync_s:
+            if (took_s := trio.current_time() - began_s) > 3.0 + 5 * slow.drive.sync_s:
                 raise Violation(f"20 flushes take {took_s:.0f} s, although the slow copy is left out")
             if len(self._report().current) < 2:
                 raise Violation(f"slowness has left only {self._report().current}")
@@ -362,6 +396,7 @@ class Episode:
 EPISODES: dict[str, Callable[[Episode], Awaitable[None]]] = {
     "copies rot in turn": Episode.rot_in_turn,
     "a block is lost": Episode.lose_a_block,
+    "a map is lost": Episode.lose_a_map,
     "the ring fills up": Episode.fill_the_ring,
     "hard disks": Episode.use_hard_disks,
     "one copy is slow": Episode.slow_one_copy,

@@ -25,6 +25,7 @@ from tests.sim.world import Violation, World, current
 async def run(world: World, busy_s: float, kinds: tuple[str, ...] | None, heal_s: float) -> None:
     """See `Area.main`."""
     random = world.stream("shape")
+    busy_s = world.choice("busy", busy_s)
     names = world.choice("hosts", random.choice(("abc", "abc", "abcd", "abcd", "abcd", "abcde")))
     drawn = list(kinds or random.sample(list(KINDS), random.choice((2, 4, 8, len(KINDS)))))
     steps = world.choice(
