@@ -9,21 +9,34 @@ from functools import partial
 from typing import Any
 from unittest.mock import patch
 
-from scheduler.libvirt.ring_disks import election, links, quorum, upkeep, writer
+from scheduler.libvirt.ring_disks import catalog, election, links, loading, quorum, upkeep, writer
+from scheduler.libvirt.ring_disks.checked_files import CheckedFiles
 from scheduler.libvirt.ring_disks.copy import Copy
 from scheduler.libvirt.ring_disks.layout import Layout
 from scheduler.libvirt.ring_disks.messages import WRITE, split_key
 from scheduler.libvirt.ring_disks.record import Status
-from scheduler.libvirt.ring_disks.repair import Repair
+from scheduler.libvirt.ring_disks.repair import Outcome, Party, Repair
+from scheduler.libvirt.ring_disks.room import Room
 from scheduler.libvirt.ring_disks.session import Session
 from scheduler.libvirt.ring_disks.spans import Spans
 from scheduler.libvirt.ring_disks.stamps import Stamps
+from scheduler.libvirt.ring_disks.store import LocalStore
 from scheduler.libvirt.ring_disks.stream import Stream
 from scheduler.libvirt.ring_disks.volume import Volume
 from tests.sim.area import Canary
+from tests.sim.world import NO_FOCUS, Focus
 
 KILL, POWER, BLACKOUT = "a process is killed", "a machine loses power", "all machines lose power"
 CUT, LINK, SLOW = "a machine is cut off", "a link is cut", "a machine's network is slow"
+ROT, LOSS, FULL, SLOW_COPY = "copies rot in turn", "a block is lost", "the ring fills up", "one copy is slow"
+NO_CHECKSUMS = {"checksums": "never"}
+NO_RESERVE = {"the reserve": "is taken", "deleted first": "the oldest"}
+
+
+def _replacing(owner: object, attribute: str, wrong: Callable[..., Any]) -> AbstractContextManager[object]:
+    real = getattr(owner, attribute)
+    function = lambda *arguments, **options: wrong(real, *arguments, **options)  # noqa: E731 - it must bind as a method
+    return patch.object(owner, attribute, property(function) if isinstance(real, property) else function)
 
 
 def _bug(
@@ -35,22 +48,28 @@ def _bug(
     kinds: tuple[str, ...],
     *steps: str,
     request_gap_s: float = 0.08,
+    also: Focus = NO_FOCUS,
 ) -> Canary:
-    """`wrong` replaces a function, and gets the real one as its first argument."""
-
-    def replaced() -> AbstractContextManager[object]:
-        real = getattr(owner, attribute)
-        function = lambda *arguments, **options: wrong(real, *arguments, **options)  # noqa: E731 - it must bind as a method
-        return patch.object(owner, attribute, property(function) if isinstance(real, property) else function)
-
+    """Return a bug that the random faults must find. `wrong` replaces a function, and gets the real one first."""
     hosts = "abcd" if "replace_copy" in steps else "abc"
     focus = {
         "hosts": hosts,
         "fault gap": 2.0 if len(kinds) > 1 else 4.0,
         "request gap": request_gap_s,
         "steps": dict.fromkeys(steps or ("find",), 1),
+        "episode": "a guest migrates",
+        **also,
     }
+    replaced = partial(_replacing, owner, attribute, wrong)
     return Canary(name, (seed,), replaced=replaced, kinds=kinds, focus=focus, heal_s=120.0)
+
+
+def _in_episode(
+    name: str, seed: int, owner: object, attribute: str, wrong: Callable[..., Any], episode: str, also: Focus = NO_FOCUS
+) -> Canary:
+    """Return a bug that one episode must find. The random faults before it are short and harmless."""
+    focus = {"busy": 1.0, "checksums": "always", "episode": episode, **also}
+    return _bug(name, seed, owner, attribute, wrong, ("a clock jumps",), also=focus)
 
 
 def _nothing(*arguments: object, **options: object) -> None:
@@ -149,7 +168,42 @@ async def _believes_itself(real, writer_):
 
 
 async def _scrubs_nothing(real, *arguments):
-    return 0, 0
+    return Outcome()
+
+
+async def _does_nothing(real, *arguments):
+    return False
+
+
+def _asks_the_source_alone(real, party):
+    return real(party) if party.target is None else [[party.source, party.target]] * 3
+
+
+def _trusts_the_rest(real, layers, file, block):
+    data, stored, _ = real(layers, file, block)
+    return data, stored, 0
+
+
+def _keeps_its_open_files(real, store, groups):
+    """This is the whole service before it compared paths: its syncs notice nothing either."""
+    for copy in store._copies.values():
+        copy.require_same_files = copy.files._require_path = _nothing
+    real(store, groups | set(store._copies))
+
+
+def _never_flushes_by_itself(real, stream, *arguments):
+    stream._window = 1 << 20
+    real(stream, *arguments)
+
+
+def _writes_only_the_slot(real, stamps, index, slots):
+    stamps._files.write("stamps", index * 32, slots)
+
+
+def _stays_refused(real, copy, record, *, joins):
+    has_refused = copy._has_refused
+    real(copy, record, joins=joins)
+    copy._has_refused = has_refused
 
 
 CANARIES = (
@@ -193,5 +247,117 @@ CANARIES = (
     _bug("a map's bit does not wait for its data", 7, Volume, "_allocate", _bit_with_data, (BLACKOUT,), "snapshot"),
     _bug("nothing is sent again after an election", 4, Stream, "resume", _resends_nothing, (CUT, POWER)),
     _bug("a silent copy keeps the guest waiting", 2, links.Links, "tick", _waits_long, ("a machine is frozen",)),
-    _bug("a scrub repairs nothing", 2, Repair, "scrub_page", _scrubs_nothing, (SLOW,)),
+    # Damage
+    _in_episode("a scrub repairs nothing", 1, Repair, "scrub_page", _scrubs_nothing, ROT, NO_CHECKSUMS),
+    _in_episode("a read verifies nothing", 1, CheckedFiles, "_require_intact", _nothing, ROT),
+    _in_episode(
+        "a repair spreads rot",
+        1,
+        Party,
+        "circles",
+        _asks_the_source_alone,
+        ROT,
+        {**NO_CHECKSUMS, "after the rot": "repair", "the damage": "sectors"},
+    ),
+    _in_episode(
+        "a merge spreads rot",
+        1,
+        Volume,
+        "_vote",
+        _does_nothing,
+        ROT,
+        {**NO_CHECKSUMS, "after the rot": "merge", "the damage": "sectors"},
+    ),
+    _in_episode(
+        "a truncated file stays current",
+        1,
+        Copy,
+        "_layer_sizes",
+        lambda real, copy: {},
+        ROT,
+        {"the damage": "truncation"},
+    ),
+    _bug(
+        "a write of half a block makes rot valid",
+        1,
+        CheckedFiles,
+        "_examine",
+        _trusts_the_rest,
+        ("sectors rot",),
+        also={"checksums": "always", "grain": 1024, "damaged file": ".data", "fault gap": 1.0},
+    ),
+    _bug(
+        "an unreadable stamp fails its copy for good",
+        1,
+        Stamps,
+        "_write",
+        _writes_only_the_slot,
+        ("sectors become unreadable",),
+        also={"damaged file": "stamps"},
+    ),
+    _in_episode("a lost block is not listed", 1, catalog, "lost_ranges", lambda real, *arguments: (), LOSS),
+    _in_episode("a merge forgets that a block is lost", 1, Stream, "lose", _nothing, LOSS, {"after the loss": "merge"}),
+    _in_episode(
+        "a lost map counts as empty",
+        1,
+        Volume,
+        "_replace_lost_map",
+        _does_nothing,
+        "a map is lost",
+        {"found by": "the guest"},
+    ),
+    # Directories
+    _in_episode(
+        "a replaced directory stays current",
+        1,
+        LocalStore,
+        "_read_copies",
+        _keeps_its_open_files,
+        "drives are changed in turn",
+    ),
+    _bug(
+        "a restore in place stays current",
+        1,
+        Copy,
+        "require_same_files",
+        _nothing,
+        ("a directory is restored in place",),
+        also={"service": "runs"},
+    ),
+    _in_episode("a chown costs the vote", 1, loading, "has_same_inodes", _nothing, "chown", {"the service": "runs"}),
+    _in_episode(
+        "a chown costs a comparison",
+        1,
+        Repair,
+        "_has_equal_sums",
+        _does_nothing,
+        "chown",
+        {"the service": "is stopped"},
+    ),
+    # Space
+    _in_episode("guests take the reserve", 1, Copy, "_require_reserve", _nothing, FULL),
+    _in_episode("a full ring serves no reads", 1, writer.Writer, "_check_room", _nothing, FULL),
+    _in_episode("a merge frees nothing before its end", 1, Volume, "_free", _does_nothing, FULL, NO_RESERVE),
+    _in_episode("a merge has no ballast to drop", 1, Room, "drop_ballast", _nothing, FULL, NO_RESERVE),
+    _in_episode("a full ring holds writes that need no room", 1, Copy, "accept", _stays_refused, FULL),
+    # Speed
+    _in_episode(
+        "hard disks get all writes at once",
+        1,
+        Stream,
+        "_change",
+        _never_flushes_by_itself,
+        "hard disks",
+        {"flush bytes": 32 << 20},
+    ),
+    _in_episode("a slow copy stays current", 1, writer.Writer, "_timed", _nothing, SLOW_COPY, {"the writer": "stays"}),
+    _in_episode(
+        "a copy that is too slow to vote is not reported",
+        1,
+        links.Failures,
+        "note_promise",
+        _nothing,
+        SLOW_COPY,
+        {"the writer": "is new"},
+    ),
 )
