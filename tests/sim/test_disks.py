@@ -63,3 +63,44 @@ async def test_a_copy_that_has_failed_lately_stands_in_for_an_unreadable_source(
             await disk.guest.read_all()
         await trio.sleep(0.5)
     assert not disk.guest.unreadable
+
+
+async def _cut_power(hosts: Ring, disk: Managed) -> set[int]:
+    """Cut all power, drop every write that was not synced, and return the sectors that a new guest cannot read."""
+    for host in hosts.hosts.values():
+        for file in host.drive.copies[disk.group].files.values():
+            file.write_back(lambda values: values[0])
+        host.kill(power_too=True)
+        host.start()
+    await disk.take_over()
+    disk.guest.is_paused = True
+    await disk.guest.read_all(1)
+    return disk.guest.unreadable
+
+
+@scripted
+async def test_a_power_cut_neither_hides_a_loss_nor_brings_it_back(hosts: Ring, disk: Managed) -> None:
+    """A sector that has become zeros everywhere looks like a trim. Only its checksum tells the two apart."""
+    await trio.sleep(10.0)  # so that its region is cold
+    for host in hosts.hosts.values():
+        hosts.damage.strike(host.drive.copies[disk.group], "1.data", 3, "vanishes", is_protected=True)
+    await disk.guest.read_all()
+    await trio.sleep(0.5)
+    assert await _cut_power(hosts, disk) == {3}
+
+    await disk.guest.write(range(3, 4), trims=True)
+    assert await _cut_power(hosts, disk) == set()
+
+
+@scripted
+async def test_a_copy_outlives_an_unreadable_table_of_stamps(hosts: Ring, disk: Managed) -> None:
+    """It writes the table again, both while it runs and when it starts."""
+    b = hosts.hosts["b"]
+    for restarts in (False, True):
+        hosts.damage.strike(b.drive.copies[disk.group], "stamps", 0, "is unreadable", is_protected=True)
+        if restarts:
+            b.kill()
+            b.start()
+        await disk.guest.write(range(16, 20))
+        await trio.sleep(10.0)
+        assert len(hosts.reports()[disk.disk.disk_id].current) == 3

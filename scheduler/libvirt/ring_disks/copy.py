@@ -84,6 +84,8 @@ class Copy:
         self._election_bytes = 0
         """What elections have taken of the reserve since it last joined."""
         self._merged_into: set[int] = set()
+        self._with_losses: set[int] = set()
+        """The files that have sectors marked as lost."""
         self._follow(self._header.record)
         self.status = Status(shelf.store, group)
         """Any thread may read this without the lock."""
@@ -99,6 +101,7 @@ class Copy:
         if record is not None:
             self.layers.is_on |= record.checksums
             self._merged_into = {data_file(lower) for _, lower in record.layout.merges()}
+            self._with_losses = {loss.file for loss in record.lost}
 
     def _publish(self) -> None:
         stored = self._header
@@ -261,8 +264,8 @@ class Copy:
         hot, values = self._stamps.hot, self._stamps.values
         cold = {
             key
-            for kind, file, offset, length, _, _ in requests
-            if kind in (WRITE, ZERO, LOSE)
+            for kind, file, offset, length, tag, _ in requests
+            if kind in (WRITE, ZERO) or (kind == LOSE and tag)
             for key in self._keys(file, offset, length)
             if key not in hot and (kind != ZERO or values.get(key))
         }
@@ -304,8 +307,12 @@ class Copy:
             raise self._after_failed_write(error, file, offset, length) from error
 
     def lose(self, file: int, offset: int, length: int, tag: int) -> None:
-        """After `prepare`: mark sectors as lost."""
-        self._stamp(file, self._keys(file, offset, length), tag)
+        """After `prepare`: mark sectors as lost.
+
+        A scrub has the tag 0, and heats no region. Otherwise a crash would discredit the checksum that shows the loss.
+        """
+        self._stamp(file, self._keys(file, offset, length) if tag else (), tag)
+        self._with_losses.add(file)
         self.layers.lose(file, offset, length)
 
     def _stamp(self, file: int, keys: Sequence[int], tag: int) -> None:
@@ -343,9 +350,11 @@ class Copy:
         return NoRoom()
 
     def flush(self) -> None:
-        """Make all writes durable. Their checksums follow with the stamps."""
+        """Make all writes durable. Their checksums follow with the stamps, unless they may set or clear a mark of loss."""
         for file in sorted(self._unsynced):
             self.files.sync(file_name(file))
+            if file in self._with_losses:
+                self.files.sync(sums_name(file))
         self._unsynced.clear()
 
     # ---------------------------------------------------------------------------------------------------- comparisons

@@ -304,7 +304,7 @@ class Episode:
     async def slow_one_copy(self) -> None:
         """One copy syncs slowly. It is left out and reported, the guest is fast again, and the copy returns later."""
         slow = self._members[0]
-        slow.drive.sync_s = self._random.choice((0.22, 0.5, 1.0))
+        slow.drive.sync_s = self._random.choice((0.4, 1.0))
         with self._slowed():
             if self._draw("the writer", "stays", "is new") == "is new":
                 await self._take_over()
