@@ -26,6 +26,7 @@ from scheduler.drivers.hypervisor import (
 )
 from scheduler.drivers.limits import VHD_BYTES_MAX
 from scheduler.drivers.replication import RING
+from scheduler.drivers.stalls import Stall, StallReason
 from scheduler.drivers.traits import Traits
 from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.libvirt.calls.ring import RING_SR
@@ -278,10 +279,20 @@ class View:
             machine_type=""
             if vm.adopted or hypervisor == "xen"
             else to_boot(vm, self.hosts[placed.host].report.host.machine_types),
-            stall=report.stall if self.is_live(placed.host) else None,
+            stall=self._explained(report.stall, vm) if self.is_live(placed.host) else None,
             ending=report.ending,
             import_state=vm.import_state,
         )
+
+    def _explained(self, stall: Stall | None, vm: Vm) -> Stall | None:
+        """Name lost sectors as the cause of a disk error. The reason stays, because earlier releases know no other."""
+        if stall is None or stall.reason is not StallReason.DISK_ERROR:
+            return stall
+        for disk in filter(None, (self.disks.get(slot.disk_id) for slot in vm.media)):
+            if disk.replication and disk.replication.lost:
+                remedy = "the guest resumes after `ringstead volume ring repair`"
+                return replace(stall, text=f"disk {disk.name} has sectors that no copy has intact; {remedy}")
+        return stall
 
     def _attached(self, slot: Slot, device: str, plugged: bool, is_ours: bool) -> AttachedDisk:
         return AttachedDisk(

@@ -44,7 +44,6 @@ DELAY_S_MAX: Final = 5.0
 CALM_S: Final = 2.0
 """A guest that has run for so long has recovered."""
 _NO_ROOM: Final = "storage {} is full; the guest resumes when there is room"
-_LOST: Final = "disk {} has sectors that no copy has intact; the guest resumes after `ringstead volume ring repair`"
 _STALLS: Final = {
     DiskAccess.NO_MAJORITY: Stall(
         StallReason.NO_MAJORITY, "its host reaches too few copies of a disk; the guest resumes when two of them answer"
@@ -151,20 +150,10 @@ async def _cause(host: Host, vm: Vm, domain: Domain) -> Stall:
     errors = await host.libvirt.call(domain.diskErrors)
     full = {device for device, error in errors.items() if error == libvirt.VIR_DOMAIN_DISK_ERROR_NO_SPACE}
     if not full:
-        return await _lost_sectors(host, vm) or _DISK_ERROR
+        return _DISK_ERROR
     slots = [slot for slot in vm.slots if device_name(slot.position) in full] or vm.slots  # if it was adopted
     names = sorted({host.storages[slot.sr].name for slot in slots if slot.sr in host.storages})
     return Stall(StallReason.STORAGE_FULL, _NO_ROOM.format(" or ".join(names)))
-
-
-async def _lost_sectors(host: Host, vm: Vm) -> Stall | None:
-    """Name a disk of the guest that has lost sectors. The reason is DISK_ERROR, which earlier releases know."""
-    with suppress(HypervisorError), trio.move_on_after(ANSWER_S_MAX):
-        for slot in ring_slots(vm):
-            disk = await host.disk(slot.sr, slot.disk_id)
-            if disk.replication and disk.replication.lost:
-                return Stall(StallReason.DISK_ERROR, _LOST.format(disk.name))
-    return None
 
 
 async def _pause(host: Host, vm: Vm, domain: Domain, stall: Stall) -> None:
