@@ -108,14 +108,15 @@ def slow_troubles(stores: Collection[StoreHealth]) -> Iterator[Trouble]:
 def space_troubles(pool: PoolDisks, stores: Mapping[str, StoreHealth], names: Mapping[str, str]) -> Iterator[Trouble]:
     """Say that the ring is full, or else that it can become so, and what to delete."""
     waiting = [each for each in pool.replica_sets if pool.of_disk(each.disk.disk_id).waits_for_room]
-    full = {copy.sr for each in waiting if (held := each.disk.replication) for copy in held.copies if copy.is_full}
+    short = {sr: store for sr, store in stores.items() if store.room_bytes < store.needed_bytes}
     if waiting:
+        copies = (copy for each in waiting if each.disk.replication for copy in each.disk.replication.copies)
+        full = {copy.sr for copy in copies if copy.is_full}
         where = listed(sorted(stores[sr].storage for sr in full if sr in stores))
         disks = counted(len(waiting), "disk", "disks")
         text = f"the ring is full ({where}), so writes to {disks} wait; reads and deletions work"
         yield Trouble(Safety.STALLED, text, _what_to_delete(pool, full, names), FULL)
-    short = {sr: store for sr, store in stores.items() if store.room_bytes < store.needed_bytes and sr not in full}
-    if short:
+    elif short:
         sr, worst = max(short.items(), key=lambda each: each[1].needed_bytes - each[1].room_bytes)
         growth_bytes = sum(each.growth_bytes for each in pool.replica_sets if sr in each.disk.stores)
         text = (
