@@ -78,6 +78,7 @@ def test_a_lost_sector_is_restored_from_a_backup_and_the_guest_resumes(guests: G
     until(lambda: guests.run("server", "log", "web").stdout.count("IDLE GUEST") == 2, "the guest boots", poll_s=2)
     shows(guests, "status", "ring disks 2 safe")
     assert "found in small-1 on host-1" in run(guests, "status", check=False)
+    shows(guests, "server show web", "state active")
     assert "has no lost sectors" in run(guests, "volume ring repair web --server --zero", check=False)
 
 
