@@ -11,15 +11,16 @@ import os
 import re
 import shutil
 import threading
-from contextlib import suppress
+from contextlib import closing, suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from scheduler.drivers.hypervisor import Refused
-from scheduler.libvirt.agent.files import read_record, sync
+from scheduler.libvirt.agent.files import read_record, sync, write_record
 from scheduler.libvirt.agent.storage.label import LABEL, Label
 from scheduler.libvirt.calls.ring import FOLDER
-from scheduler.libvirt.ring_disks import header, stamps
+from scheduler.libvirt.ring_disks import header, loading, stamps
 from scheduler.libvirt.ring_disks.checked_files import SUMS_SUFFIX
 from scheduler.libvirt.ring_disks.spans import Buffer, Span
 
@@ -220,11 +221,42 @@ class CopyFiles:
             self._folder = None
 
 
-class StoreFolder:
-    """See `Folder`. `path` is the storage directory with that uuid."""
+@dataclass(frozen=True)
+class Drive:
+    """What a host remembers of the drive that it has last seen under a storage directory."""
 
-    def __init__(self, sr: str, path: str) -> None:
+    labelled_ns: int
+
+
+class StoreFolder:
+    """See `Folder`. `path` is the storage directory with that uuid, and `own` the disk service's own folder."""
+
+    def __init__(self, own: Path, sr: str, path: str) -> None:
         self._sr, self._directory, self._path = sr, Path(path), Path(path, FOLDER)
+        self._drive_file = own / f"drive-{sr}"
+
+    def _recognize_drive(self) -> None:
+        """Take the vote from the copies on a drive that is back after another one has had its place.
+
+        They have missed that one's promises. Both drives have the same label, but it was written at different times.
+        """
+        drive = Drive((self._directory / LABEL).stat().st_mtime_ns)
+        try:
+            known = read_record(self._drive_file, Drive)
+        except Refused:
+            known = None
+        if known is None:
+            with suppress(OSError):  # a full host must still read its copies
+                write_record(self._drive_file, drive)
+        elif known != drive:
+            for group in self._names():
+                with closing(CopyFiles(self._path / group)) as files:
+                    loading.distrust(files)
+            write_record(self._drive_file, drive)
+
+    def _names(self) -> list[str]:
+        names = os.listdir(self._path) if self._path.exists() else []
+        return [name for name in names if _GROUP.fullmatch(name)]
 
     def check(self) -> None:
         try:
@@ -236,14 +268,15 @@ class StoreFolder:
 
     def groups(self) -> list[str]:
         """See `Folder.groups`. It also finishes removals."""
-        names = os.listdir(self._path) if self._path.exists() else []
-        for name in (each for each in names if each.endswith(_REMOVED)):
-            shutil.rmtree(self._path / name, ignore_errors=True)
-        return [name for name in names if _GROUP.fullmatch(name)]
+        self._recognize_drive()
+        for removed in self._path.glob(f"*{_REMOVED}"):
+            shutil.rmtree(removed, ignore_errors=True)
+        return self._names()
 
     def open(self, group: str) -> CopyFiles:
         if not _GROUP.fullmatch(group):
             raise OSError(errno.EINVAL, "that is not the id of a replica set")
+        self._recognize_drive()
         path = self._path / group
         for folder in (self._path, path):
             if not folder.exists():

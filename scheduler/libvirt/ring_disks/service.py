@@ -68,9 +68,9 @@ class Service:
         boot = boot_id() + (settings.boot_file.read_text() if settings.boot_file else "")
         blocking = partial(trio.to_thread.run_sync, abandon_on_cancel=True)
         soon = partial(_soon, trio.lowlevel.current_trio_token())
-        self.node: Node = Node(
-            self.name, Machine(self.sockets, StoreFolder, blocking, soon, boot, Random(), time.time), nursery
-        )
+        folder = partial(StoreFolder, settings.folder / ring.FOLDER)
+        machine = Machine(self.sockets, folder, blocking, soon, boot, Random(), time.time)
+        self.node: Node = Node(self.name, machine, nursery)
         self._stopped_file = settings.folder / ring.FOLDER / "stopped"
         with suppress(HypervisorError, OSError):
             if stored := read_record(self._stopped_file, StoppedHosts):

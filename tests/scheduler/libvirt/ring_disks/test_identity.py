@@ -6,6 +6,8 @@ import shutil
 import pytest
 
 from bench.disks.hosts import MIB, all_current
+from scheduler.libvirt.agent.files import write_record
+from scheduler.libvirt.agent.storage.label import LABEL, Label
 from scheduler.libvirt.ring_disks.checked_files import CheckedFiles
 from tests.scheduler.libvirt.ring_disks.services import services
 from tests.scheduler.libvirt.ring_disks.test_damage import DATA, OTHER, read, stored, write
@@ -81,6 +83,25 @@ async def test_a_restore_in_place_is_noticed_by_the_next_check(tmp_path):
         store_of(a).check()
         assert not store_of(a).statuses[0].votes
         assert await read(a, 0, MIB) == OTHER[:MIB]
+
+
+async def test_an_old_drive_has_no_vote_after_another_has_had_its_place(tmp_path):
+    """Its files are unchanged, but it has missed the promises that the other one gave."""
+    async with services(tmp_path) as (a, b, _):
+        await a.create()
+        await write(a, 0, DATA)
+        await b.stop()
+        b.directory.rename(tmp_path / "old")
+        b.directory.mkdir()
+        write_record(b.directory / LABEL, Label(b.sr))
+        await b.start()
+        await b.until(all_current)
+        await b.stop()
+        b.directory.rename(tmp_path / "new")
+        (tmp_path / "old").rename(b.directory)
+        await b.start()
+        assert not store_of(b).statuses[0].votes
+        await b.until(all_current)
 
 
 async def test_chown_under_a_running_service_keeps_the_vote(tmp_path):
