@@ -71,6 +71,8 @@ class CheckedFiles:
         self._region_bytes = geometry.region_bytes
         self._unchecked = unchecked
         self.is_on = False
+        self.with_losses: set[int] = set()
+        """The files that have sectors marked as lost. After a crash only the marks tell those from good ones."""
 
     def sums_offset(self, offset: int) -> int:
         """Return where the checksum of the block at an offset is stored."""
@@ -219,6 +221,8 @@ class CheckedFiles:
             self._files.write(file_name(file), start, part)
         if lost is None:
             return True
+        if lost:
+            self.with_losses.add(file)
         data[start - block : end - block] = bytes(end - start) if part is None else part
         lost &= ~sectors_covered(start - block, end - block)
         checksum = marked(sum_of(data), lost)
@@ -247,6 +251,13 @@ class CheckedFiles:
 
     def lose(self, file: int, offset: int, length: int) -> None:
         """Mark the sectors of a range as lost. Their bytes stay, for whoever wants to salvage them."""
+        self.with_losses.add(file)
+        if not (offset % self._size or length % self._size):
+            actual = unpacked(self.actual_sums(file, offset, length))
+            everything = sectors_touched(0, self._size)
+            if NO_DATA not in actual:
+                self.set_sums(file, offset, b"".join([SUM.pack(marked(each, everything)) for each in actual]))
+                return
         for block, start, end in self._pieces(offset, offset + length):
             data, _, lost = self._examine(file, block)
             checksum = marked(sum_of(data), (lost or 0) | sectors_touched(start, end))

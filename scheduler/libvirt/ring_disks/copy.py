@@ -84,8 +84,6 @@ class Copy:
         self._election_bytes = 0
         """What elections have taken of the reserve since it last joined."""
         self._merged_into: set[int] = set()
-        self._with_losses: set[int] = set()
-        """The files that have sectors marked as lost."""
         self._follow(self._header.record)
         self.status = Status(shelf.store, group)
         """Any thread may read this without the lock."""
@@ -101,7 +99,7 @@ class Copy:
         if record is not None:
             self.layers.is_on |= record.checksums
             self._merged_into = {data_file(lower) for _, lower in record.layout.merges()}
-            self._with_losses = {loss.file for loss in record.lost}
+            self.layers.with_losses = {loss.file for loss in record.lost}
 
     def _publish(self) -> None:
         stored = self._header
@@ -149,7 +147,6 @@ class Copy:
         is_touched = not is_same and loading.has_same_inodes(self._header.identity, identity)
         if has_shrunk or self._stamps.has_other_head() or (is_touched and not self._stamps.matches_disk()):
             self.is_replaced = True
-            loading.distrust(self.files)
         if self.is_replaced or not (is_same or is_touched):
             raise OSError(errno.ESTALE, "its files were replaced or truncated")
         self._sizes = sizes
@@ -247,11 +244,14 @@ class Copy:
         self._doubt(self._stamps.hot)
         self.is_replaced |= error.errno in (errno.ESTALE, errno.ENOENT)
         if error.errno in NO_SPACE:
+            self._shelf.room.note_failure()
             self._shelf.room.drop_ballast()
-        if not self.is_replaced:  # its header must not end up beside other files
-            self.files.drop_cache()
-            with suppress(OSError):
+        with suppress(OSError):
+            if not self.is_replaced:
+                self.files.drop_cache()
                 self._save(self._header)
+            elif loading.has_same_inodes(self._header.identity, self.files.identity()):
+                self._save(replace(self._header, identity=""))  # only a layer's file is another, which a load can't see
 
     # -------------------------------------------------------------------------------------------------------- changes
 
@@ -276,6 +276,7 @@ class Copy:
         except OSError as error:
             if error.errno not in NO_SPACE:
                 raise
+            self._shelf.room.note_failure()
             self._shelf.room.drop_ballast()
             raise NoRoom from error
         if not self.layers.is_on:
@@ -312,7 +313,6 @@ class Copy:
         A scrub has the tag 0, and heats no region. Otherwise a crash would discredit the checksum that shows the loss.
         """
         self._stamp(file, self._keys(file, offset, length) if tag else (), tag)
-        self._with_losses.add(file)
         self.layers.lose(file, offset, length)
 
     def _stamp(self, file: int, keys: Sequence[int], tag: int) -> None:
@@ -340,7 +340,7 @@ class Copy:
         """Return the error to raise. If the file system is full, only this write is in doubt."""
         if error.errno not in NO_SPACE:
             return error
-        self._shelf.room.refuse(self._geometry.grain_bytes)
+        self._shelf.room.note_failure()
         if not self._is_guests_data(file):
             self._shelf.room.drop_ballast()
         keys = [key for key in self._keys(file, offset, length) if key in self._stamps.hot]
@@ -353,7 +353,7 @@ class Copy:
         """Make all writes durable. Their checksums follow with the stamps, unless they may set or clear a mark of loss."""
         for file in sorted(self._unsynced):
             self.files.sync(file_name(file))
-            if file in self._with_losses:
+            if file in self.layers.with_losses:
                 self.files.sync(sums_name(file))
         self._unsynced.clear()
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -21,7 +22,7 @@ from scheduler.libvirt.ring_disks.link import Link, LinkFailed, Signal
 from scheduler.libvirt.ring_disks.links import CONNECT_S_MAX, Links
 from scheduler.libvirt.ring_disks.messages import FOR_AN_ELECTION, JOIN, KEEP_SUMS, PING, PROMISE
 from scheduler.libvirt.ring_disks.quorum import choose_source, has_quorum, newest
-from scheduler.libvirt.ring_disks.record import Record, Status
+from scheduler.libvirt.ring_disks.record import FULL, Record, Status
 from scheduler.libvirt.ring_disks.repair import Party, Repair, differing
 from scheduler.libvirt.ring_disks.verdict import Rank
 from scheduler.libvirt.wire import pack, unpack
@@ -70,7 +71,8 @@ def rank(status: Status, source: Status) -> Rank:
         return Rank.BEST
     if status.record is None or status.joined != source.joined or status.is_restored > source.is_restored:
         return Rank.OLDER
-    return Rank.BEST if status.votes and status.is_intact >= source.is_intact else Rank.FLUSHED
+    is_as_good = status.is_intact >= source.is_intact if source.votes else status.is_doubtful >= source.is_doubtful
+    return Rank.BEST if is_as_good else Rank.FLUSHED
 
 
 def source_when_full(statuses: Collection[Status], best: Status) -> Status:
@@ -188,6 +190,10 @@ class Election:
         for answer in [link.ask(JOIN, body=pack(record)) for link in current]:
             await answer.get()
         links.voting, links.record, links.spare = current, record, []
+        for link in links.alive:
+            if link not in current and (link.status.lacks_room or link.status.problem == FULL):
+                with suppress(LinkFailed):
+                    await repair.free_dead_files(link, record.layout.files)
         return current
 
     async def _equalize(self, party: Party, record: Record, repair: Repair) -> list[Link]:

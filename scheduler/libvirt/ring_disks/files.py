@@ -11,7 +11,7 @@ class Files(Protocol):
     """The sparse files of one copy. A power cut keeps any sectors of what was not synced."""
 
     def sizes(self) -> dict[str, int]:
-        """The sizes of all files, by name."""
+        """The sizes of all files, by name. Raises ESTALE if a layer's file was replaced by another."""
         ...
 
     def read(self, name: str, offset: int, length: int) -> bytes:

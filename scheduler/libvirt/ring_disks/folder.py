@@ -21,7 +21,7 @@ from scheduler.libvirt.agent.files import read_record, sync, write_record
 from scheduler.libvirt.agent.storage.label import LABEL, Label
 from scheduler.libvirt.calls.ring import FOLDER
 from scheduler.libvirt.ring_disks import header, loading, stamps
-from scheduler.libvirt.ring_disks.checked_files import SUMS_SUFFIX
+from scheduler.libvirt.ring_disks.checked_files import SUMS_SUFFIX, file_number
 from scheduler.libvirt.ring_disks.spans import Buffer, Span
 
 _GROUP: Final = re.compile(r"[0-9a-f]{32}")
@@ -61,6 +61,8 @@ class CopyFiles:
         self._descriptors: dict[str, int] = {}
         self._places: dict[str, tuple[str, tuple[int, int]]] = {}
         """The path and inode of each open file."""
+        self._inodes: dict[str, int] = {}
+        """Of every file that it has seen, so that it notices a replacement while the file is closed."""
         self._are_names_synced = self._syncs_often = False
         self._write_count = 0
         """Since the last sync."""
@@ -96,9 +98,18 @@ class CopyFiles:
         return self._remember(name, os.open(name, flags, 0o600, dir_fd=self._open_folder()))
 
     def _remember(self, name: str, descriptor: int) -> int:
+        try:
+            self._require_known(name, about := os.fstat(descriptor))
+        except OSError:
+            os.close(descriptor)
+            raise
         self._descriptors[name] = descriptor
-        self._places[name] = str(self._path / name), _inode(os.fstat(descriptor))
+        self._places[name] = str(self._path / name), _inode(about)
         return descriptor
+
+    def _require_known(self, name: str, about: os.stat_result) -> None:
+        if self._inodes.setdefault(name, about.st_ino) != about.st_ino:
+            raise _replaced()
 
     @staticmethod
     def _require_at(path: str, inode: tuple[int, int]) -> None:
@@ -111,7 +122,11 @@ class CopyFiles:
 
     def sizes(self) -> dict[str, int]:
         with os.scandir(self._path) as found:
-            return {each.name: each.stat().st_size for each in found}
+            files = {each.name: each.stat() for each in found}
+        for name, about in files.items():
+            if file_number(name) is not None:
+                self._require_known(name, about)
+        return {name: about.st_size for name, about in files.items()}
 
     def read(self, name: str, offset: int, length: int) -> bytes:
         descriptor = self._open(name)
@@ -197,7 +212,7 @@ class CopyFiles:
         """See `Files.remove`. The last close frees the blocks, which can take seconds, so another thread does it."""
         if (descriptor := self._open(name)) is not None:
             os.unlink(name, dir_fd=self._open_folder())
-            del self._descriptors[name]
+            del self._descriptors[name], self._inodes[name]
             threading.Thread(target=os.close, args=(descriptor,), daemon=True).start()
         os.fsync(self._open_folder())
 

@@ -55,15 +55,36 @@ def load(files: Files, table: stamps.Stamps, geometry: Geometry) -> Loaded:
     if not is_whole:
         distrust(files)
     is_trusted = is_whole and stored.identity == identity
-    if not (is_trusted and has_table):
+    if not (is_trusted and has_table) or _has_data_without_stamp(files, table, sizes, geometry):
         checked = {key for key in checked if _has_sums(key, sizes, geometry)}
         for key in sorted(checked):
-            files.grow(file_name(split_key(key)[0]), region_ends(key, geometry)[file_name(split_key(key)[0])])
+            for name, size_bytes in region_ends(key, geometry).items():
+                files.grow(name, size_bytes)
         table.rebuild(sorted(_regions(sizes, geometry) | checked), checked)
     if is_trusted:
         return Loaded(stored, is_doubtful=False)
     is_doubtful = is_whole and not stored.is_restored and has_same_inodes(stored.identity, identity)
     return Loaded(replace(stored, identity=identity, is_restored=True, boot=""), is_doubtful)
+
+
+def _has_data_without_stamp(files: Files, table: stamps.Stamps, sizes: dict[str, int], geometry: Geometry) -> bool:
+    """Tell whether the table has lost slots. Missing ones look like free ones, and their regions like empty ones."""
+    region_bytes = geometry.region_bytes
+    for name, size_bytes in sizes.items():
+        if (file := file_number(name)) is None or name.endswith(SUMS_SUFFIX):
+            continue
+        region = 0
+        while region * region_bytes < size_bytes:
+            if region_key(file, region) in table.values:
+                region += 1
+                continue
+            extents = files.extents(name, region * region_bytes, size_bytes, 1)
+            if not extents:
+                break
+            region = extents[0][0] // region_bytes
+            if region_key(file, region) not in table.values:
+                return True
+    return False
 
 
 def _has_sums(key: int, sizes: dict[str, int], geometry: Geometry) -> bool:

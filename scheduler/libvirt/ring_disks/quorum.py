@@ -28,9 +28,16 @@ def has_quorum(stores: Collection[str], record: Record) -> bool:
 def newest(statuses: Iterable[Status]) -> Status | None:
     """The best of these copies, which need not be good enough. None if all are empty."""
 
-    def rank(status: Status) -> tuple[int, int, bool, bool, int]:
+    def rank(status: Status) -> tuple[int, int, bool, bool, bool, int]:
         assert status.record is not None
-        return status.joined, status.record.version, status.votes, status.is_intact, status.write_count
+        return (
+            status.joined,
+            status.record.version,
+            status.votes,
+            status.is_doubtful,
+            status.is_intact,
+            status.write_count,
+        )
 
     return max((each for each in statuses if each.record is not None), key=rank, default=None)
 

@@ -163,6 +163,14 @@ class Repair:
         (_, wanted), (_, found) = [PAIR.unpack(await answer.get()) for answer in answers]
         await target.ask(WRITE, file, start, 0, (wanted - found) & TAG_MASK).get()
 
+    async def free_dead_files(self, learner: Link, files: Collection[int]) -> None:
+        """Empty a learner's files that the established layout lacks. It deletes them only when it joins."""
+        size = self.geometry.region_bytes
+        for key, stamp in PAIR.iter_unpack(await learner.ask(STAMPS).get()):
+            file, region = split_key(key)
+            if stamp and file not in files:
+                learner.ask(ZERO, file, region * size, size, self.random.getrandbits(64))
+
     async def _has_equal_sums(self, source: Link, target: Link, file: int, start: int) -> bool:
         """Tell whether a doubtful copy has the source's checksums for a region. Reads would notice other data."""
         if not (self.checksums and target.status.is_doubtful):

@@ -24,6 +24,8 @@ _MEASURE_PAGES: Final = 8
 """The file system is asked again after so much was written, since other programs write there too."""
 _MARGIN_PAGES: Final = 32
 """How much must be free beyond the reserve before a full store takes data again; less on a small file system."""
+_CHECKS_AFTER_FAILURE: Final = 3
+"""After a write has failed although space seems free, as under a quota, writes are tried again after so many checks."""
 
 
 class NoRoom(OSError):
@@ -46,6 +48,8 @@ class Room:
         """What may be written before the next measurement."""
         self._wanted_bytes = 0
         """The size of the last write that was refused."""
+        self._free_at_failure = 0
+        self._checks_left = 0
 
     def measure(self) -> int:
         """Set `is_full`, and return the bytes that are free beyond the reserve. Raises OSError."""
@@ -55,7 +59,9 @@ class Room:
         margin_bytes = min(_MARGIN_PAGES * self._page_bytes, reserve // 8)
         needed_bytes = max(margin_bytes, self._wanted_bytes) if self.is_full else 1
         self._credit_bytes = min(room_bytes, _MEASURE_PAGES * self._page_bytes)
-        self._set_full(room_bytes < needed_bytes)
+        if free_bytes >= self._free_at_failure + self._page_bytes:
+            self._checks_left = 0
+        self._set_full(room_bytes < needed_bytes or self._checks_left > 0)
         return room_bytes
 
     def _set_full(self, is_full: bool) -> None:
@@ -75,11 +81,19 @@ class Room:
         self._wanted_bytes = size_bytes
         self._set_full(True)
 
+    def note_failure(self) -> None:
+        """Count as full after the file system has refused a write, until more is free or some time has passed."""
+        with suppress(OSError):
+            self._free_at_failure = self._folder.space()[0]
+        self._checks_left = _CHECKS_AFTER_FAILURE
+        self._set_full(True)
+
     def maintain(self) -> None:
         """Measure, and make the ballast if there is ample room for it. Raises nothing."""
         size_bytes = _BALLAST_PAGES * self._page_bytes
+        self._checks_left = max(0, self._checks_left - 1)
         with suppress(OSError):
-            if self.measure() > 4 * size_bytes:
+            if self.measure() > 4 * size_bytes and not self.is_full:
                 self._folder.keep_ballast(size_bytes)
 
     def drop_ballast(self) -> bool:

@@ -7,7 +7,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
 
@@ -27,7 +27,7 @@ from scheduler.libvirt.ring_disks.stream import Lost, Stream
 AGAIN_S: Final = 5.0
 """The least time between two looks at lost ranges that the guest may have written, and between two reports of counts."""
 _REST_FACTOR: Final = 10.0
-"""After such a look it rests this many times as long as it took."""
+"""After such a look, or a listing, it rests this many times as long as it took."""
 _LOOK_PAGES_MAX: Final = 1024
 
 log = structlog.get_logger("scheduler.disks")
@@ -69,6 +69,8 @@ class Scrubber:
         """A change of the record that has not been stored yet."""
         self._reporting = trio.Lock()
         self._counted_s = -AGAIN_S
+        self._list_s = 0.0
+        """When it may list the losses again. That takes long if there are very many."""
         self._knows_all_losses = True
         """False if it has taken over a full list, which may have left some out."""
         self._has_read_losses = False
@@ -87,6 +89,10 @@ class Scrubber:
     @property
     def _must_look(self) -> bool:
         return bool(self.findings.lost) and self._seen != (self._stream.position, self._writer.record.layout)
+
+    @property
+    def _must_list(self) -> bool:
+        return self.findings.has_new_losses and trio.current_time() >= self._list_s
 
     def scrub(self) -> None:
         """Begin a scrub, unless one runs."""
@@ -115,13 +121,11 @@ class Scrubber:
         self._is_active = False
         findings = self.findings
         with trio.CancelScope() as waiting:
-            if findings.lost or findings.has_counts:
+            if findings.lost or findings.has_counts or findings.has_new_losses:
                 waiting.relative_deadline = AGAIN_S
             had_counts = findings.has_counts
             await self._writer.changed.until(
-                lambda: (
-                    self._scrub or self._stream.damaged or findings.has_new_losses or findings.has_counts > had_counts
-                )
+                lambda: self._scrub or self._stream.damaged or self._must_list or findings.has_counts > had_counts
             )
         self._is_active = True
 
@@ -217,8 +221,8 @@ class Scrubber:
         async with self._reporting:
             await self._store_report()
             is_due = findings.has_counts and (at_once or trio.current_time() >= self._counted_s + AGAIN_S)
-            if is_due or findings.has_new_losses:
-                self._report = await self._new_report()
+            if is_due or self._must_list or (at_once and findings.has_new_losses):
+                self._report = await self._new_report(lists=at_once or self._must_list)
                 await self._store_report()
 
     async def _store_report(self) -> None:
@@ -226,18 +230,9 @@ class Scrubber:
             await self._writer.change(self._report)
             self._report = None
 
-    async def _new_report(self) -> Callable[[Record], Record]:
+    async def _new_report(self, *, lists: bool) -> Callable[[Record], Record]:
         findings = self.findings
-        self._read_losses()
-        findings.has_new_losses = False
-        try:
-            losses = await self._losses()
-        except BaseException:
-            findings.has_new_losses = True
-            raise
-        if not self._knows_all_losses and len(losses) < LOSSES_MAX:
-            self._knows_all_losses = True
-            self.scrub()
+        losses = await self._list_losses() if lists else self._writer.record.lost
         if findings.has_counts:
             self._counted_s = trio.current_time()
             bad = dict(+findings.bad)
@@ -256,42 +251,62 @@ class Scrubber:
 
         return reported
 
+    async def _list_losses(self) -> tuple[Loss, ...]:
+        began_s = trio.current_time()
+        self._read_losses()
+        self.findings.has_new_losses = False
+        try:
+            losses = await self._losses()
+        except BaseException:
+            self.findings.has_new_losses = True
+            raise
+        self._list_s = trio.current_time() + _REST_FACTOR * (trio.current_time() - began_s)
+        if not self._knows_all_losses and len(losses) < LOSSES_MAX:
+            self._knows_all_losses = True
+            self.scrub()
+        return losses
+
     async def _losses(self) -> tuple[Loss, ...]:
         """Return the first lost ranges, each with the disk and the snapshots that read it."""
         layout, lost = self._writer.record.layout, self.findings.lost
-        for key in [key for key in lost if key[0] not in layout.files]:
+        files = layout.files
+        chains = {entry.disk.uuid: layout.chain(entry.layer) for entry in layout.entries}
+        for key in [key for key in lost if key[0] not in files]:
             del lost[key]
         losses: list[Loss] = []
         for (file, page), spans in sorted(lost.items()):
-            readers = await self._readers(layout, file, page, spans)
+            await trio.lowlevel.checkpoint()
+            readers = await self._readers(chains, file, page, spans)
             losses = joined([*losses, *(Loss(file, *span, tuple(disks)) for span, disks in readers.items())])
             if len(losses) > LOSSES_MAX:
                 break
         return tuple(losses[:LOSSES_MAX])
 
-    async def _readers(self, layout: Layout, file: int, page: int, spans: list[Span]) -> dict[Span, list[str]]:
+    async def _readers(
+        self, chains: Mapping[str, tuple[int, ...]], file: int, page: int, spans: list[Span]
+    ) -> dict[Span, list[str]]:
         """Return the parts of a page's lost ranges that something reads, each with the uuids of those disks."""
         layer = file // 2
         readers: dict[Span, list[str]] = {}
         maps: dict[int, int | None] = {}
-        for entry in (each for each in layout.entries if layer in layout.chain(each.layer)):
+        for uuid, chain in chains.items():
+            if layer not in chain:
+                continue
             if file == data_file(layer):
-                hidden = await self._hidden(layout, layout.chain(entry.layer), layer, page, maps)
+                hidden = await self._hidden(chain, layer, page, maps)
                 read = [gap for span in spans for gap in hidden.gaps(*span)]
             else:
                 read = [on_the_disk(file, *span) for span in spans]
             for span in read:
-                readers.setdefault(span, []).append(entry.disk.uuid)
+                readers.setdefault(span, []).append(uuid)
         return readers
 
-    async def _hidden(
-        self, layout: Layout, chain: tuple[int, ...], layer: int, page: int, maps: dict[int, int | None]
-    ) -> Spans:
+    async def _hidden(self, chain: tuple[int, ...], layer: int, page: int, maps: dict[int, int | None]) -> Spans:
         """Return the parts of a page that a chain reads from other layers than this one. `maps` caches the page's bits."""
         everything = (1 << self._geometry.page_bytes // SECTOR_BYTES) - 1
         hidden = 0
         for each in chain[: chain.index(layer) + 1]:
-            if map_file(each) not in layout.files:
+            if each == chain[-1]:  # a root has no map
                 continue
             if each not in maps:
                 maps[each] = await self._bits(each, page)

@@ -152,9 +152,9 @@ class Stream:
         else:
             self._change(WRITE, file, offset, length, data, done)
 
-    def lose(self, file: int, offset: int, length: int) -> None:
+    def lose(self, file: int, offset: int, length: int, done: Done = ignore) -> None:
         """Mark sectors as lost. The disk must have checksums."""
-        self._change(LOSE, file, offset, length, b"", ignore)
+        self._change(LOSE, file, offset, length, b"", done)
 
     def _change(self, kind: int, file: int, offset: int, length: int, data: Buffer, done: Done) -> None:
         if self.is_ended:

@@ -236,15 +236,16 @@ class Volume:
 
     async def _replace_lost_map(self, layer: int, spans: list[Span]) -> None:
         """Mark the disk's ranges that a lost map covered as lost. Nobody knows which layer has them."""
+        size = self._geometry.page_bytes
         disk_bytes = max(entry.disk.size_bytes for entry in self.layout.entries)
         used = [(start, min(end, disk_bytes)) for start, end in spans if start < disk_bytes]
         for start, end in used:
-            self.stream.lose(data_file(layer), start, end - start)
+            for page in range(start, end, size):
+                await self.stream.wait(partial(self.stream.lose, data_file(layer), page, min(size, end - page)))
         await self.flush()
         for start, end in used:
             self._maps[layer].update(self._masks(start, end))
             self.stream.note_damage(data_file(layer), start, end - start)
-        size = self._geometry.page_bytes
         self._write_map(layer, [page for start, end in spans for page in range(start // size, end // size)])
         await self.flush()
 
@@ -301,7 +302,7 @@ class Volume:
             for page in pages:
                 await self.writer.examine(*page)
         self.writer.scrubber.findings.has_new_losses = True  # the top layer may hide them now
-        await self.writer.scrubber.report()
+        await self.writer.scrubber.report(at_once=True)
 
     async def flush(self) -> None:
         """Make all acknowledged writes durable."""

@@ -110,6 +110,8 @@ class Writer:
         self._slow_flushes = SlowFlushes()
         self._replay_until = 0
         """The position up to which only the log is known to have the acknowledged changes."""
+        self._own_epochs: set[int] = set()
+        """Its last established epoch, and those that it has tried since."""
         self._unreadable_since_s = math.inf
         self._yield_s = _YIELD_S[0]
 
@@ -339,6 +341,7 @@ class Writer:
         finally:
             self._epoch = election.epoch
         self._require_tenure(start)
+        self._note_source(election.statuses[start.store], election.epoch)
         record = self._first_record(start)
         repair = self._new_repair(record, at_once)
         has_waited = record.checksums and trio.current_time() > self._unreadable_since_s + LOSS_PATIENCE_S
@@ -355,7 +358,8 @@ class Writer:
             self.is_equalizing = False
             self.copied_bytes += repair.copied_bytes
         self._unreadable_since_s = math.inf
-        self._check_room(election, start, record)
+        self._own_epochs = {election.epoch}
+        self._check_room(election, record)
         self._founding, self._links, self._is_ending = None, links, any(link.failure for link in current)
         self._adopt(record)
 
@@ -363,11 +367,15 @@ class Writer:
         around = self._around
         return Repair(self.stream, around.geometry, around.random, turn, self.scrubber.findings, record.checksums)
 
-    def _check_room(self, election: Election, start: Basis, record: Record) -> None:
+    def _note_source(self, source: Status, epoch: int) -> None:
+        """Remember if the copies may lack acknowledged changes. Once they have joined, they no longer show that."""
+        if self.stream.has_log and not (source.is_intact and source.joined in self._own_epochs):
+            self._replay_until = self.stream.position
+        self._own_epochs.add(epoch)
+
+    def _check_room(self, election: Election, record: Record) -> None:
         """After an election: hold back writes if the ring is full. Raises Superseded if it has some already."""
         stream = self.stream
-        if stream.has_log and not election.statuses[start.store].is_intact:
-            self._replay_until = stream.position
         stream.is_full = is_full(election.statuses.values(), record)
         if (
             stream.is_full

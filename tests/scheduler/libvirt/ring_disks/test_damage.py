@@ -9,6 +9,7 @@ from bench.disks.hosts import MIB, all_current
 from scheduler.drivers.hypervisor import HypervisorError, Refused
 from scheduler.drivers.replication import LostRange
 from scheduler.libvirt.calls import ring
+from scheduler.libvirt.ring_disks.folder import CopyFiles
 from tests.scheduler.libvirt.ring_disks.services import services
 
 BLOCK = 4096
@@ -169,8 +170,10 @@ async def test_a_block_that_no_copy_has_is_listed_and_can_be_rewritten(tmp_path)
         assert await read(a, 0, 2 * MIB) == DATA[:MIB] + OTHER[:512] + bytes(BLOCK - 512) + DATA[MIB + BLOCK : 2 * MIB]
 
 
-async def test_a_merge_carries_a_lost_block(tmp_path):
-    """The snapshot's older data does not show through."""
+async def test_a_merge_carries_a_lost_block(tmp_path, monkeypatch):
+    """The snapshot's older data does not show through. The mark is synced, so a power cut does not change that."""
+    synced, sync = set(), CopyFiles.sync
+    monkeypatch.setattr(CopyFiles, "sync", lambda files, name: (synced.add(name), sync(files, name)))
     async with services(tmp_path) as hosts:
         a = hosts[0]
         await a.create()
@@ -179,8 +182,10 @@ async def test_a_merge_carries_a_lost_block(tmp_path):
         await write(a, 0, OTHER)
         for host in hosts:
             spoil(host, MIB, "2.data")
+        assert not any(name.endswith(".sums") for name in synced)
         await a.call(ring.DeleteRingDisk("before"))
         await merged(a)
+        assert "1.data.sums" in synced
         await a.until(lambda found: found.lost == (LostRange(MIB, BLOCK),))
         assert not await is_readable(a, MIB, 512)
         assert await read(a, MIB + BLOCK, MIB) == OTHER[MIB + BLOCK : 2 * MIB + BLOCK]

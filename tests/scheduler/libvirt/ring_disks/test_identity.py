@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import subprocess
 
 import pytest
 
@@ -9,8 +10,9 @@ from bench.disks.hosts import MIB, all_current
 from scheduler.libvirt.agent.files import write_record
 from scheduler.libvirt.agent.storage.label import LABEL, Label
 from scheduler.libvirt.ring_disks.checked_files import CheckedFiles
+from scheduler.libvirt.ring_disks.quorum import newest
 from tests.scheduler.libvirt.ring_disks.services import services
-from tests.scheduler.libvirt.ring_disks.test_damage import DATA, OTHER, read, stored, write
+from tests.scheduler.libvirt.ring_disks.test_damage import DATA, OTHER, file_of, read, stored, write
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("short_waits")]
 
@@ -83,6 +85,61 @@ async def test_a_restore_in_place_is_noticed_by_the_next_check(tmp_path):
         store_of(a).check()
         assert not store_of(a).statuses[0].votes
         assert await read(a, 0, MIB) == OTHER[:MIB]
+
+
+@pytest.mark.parametrize("is_open", [True, False])
+async def test_a_copy_with_an_older_layer_in_place_of_its_own_loses_its_vote(tmp_path, is_open):
+    """A restore that is interrupted leaves that. The older data matches the older checksums."""
+    async with services(tmp_path) as hosts:
+        a = hosts[0]
+        await a.create()
+        await write(a, 0, DATA)
+        store_of(a).cool(everything=True)
+        paths = [file_of(a, name) for name in ("1.data", "1.data.sums")]
+        for path in paths:
+            subprocess.run(["cp", "--sparse=always", path, tmp_path], check=True)
+        await write(a, 0, OTHER)
+        if not is_open:
+            await all_idle(hosts)
+        store_of(a).cool(everything=True)
+        for path in paths:
+            (tmp_path / path.name).rename(path)
+        store_of(a).check()
+        assert not store_of(a).statuses[0].votes
+        assert await read(a, 0, MIB) == OTHER[:MIB]
+
+
+async def test_a_table_of_stamps_that_has_lost_slots_is_built_anew(tmp_path):
+    """Otherwise its regions would count as empty, and a new copy would not get them."""
+    async with services(tmp_path) as hosts:
+        a = hosts[0]
+        await a.create()
+        await write(a, 0, DATA)
+        await all_idle(hosts)
+        await a.stop()
+        os.truncate(file_of(a, "stamps"), 32)
+        await a.start()
+        assert store_of(a).statuses[0].stamp_sum
+
+
+async def test_a_truncated_copy_is_not_the_source_when_no_copy_has_a_vote(tmp_path):
+    """The two that have only changed their owner are better."""
+    async with services(tmp_path) as hosts:
+        a, b, c = hosts
+        await a.create()
+        await write(a, 0, DATA)
+        await all_idle(hosts)
+        for host in hosts:
+            await host.stop()
+        chown(b)
+        chown(c)
+        for name in ("1.data", "1.data.sums"):
+            os.truncate(file_of(a, name), 0)
+        for host in hosts:
+            await host.start()
+        assert newest(store_of(host).statuses[0] for host in hosts).store != a.sr
+        await a.until(all_current)
+        assert [stored(host, len(DATA)) for host in hosts] == [DATA] * 3
 
 
 async def test_an_old_drive_has_no_vote_after_another_has_had_its_place(tmp_path):

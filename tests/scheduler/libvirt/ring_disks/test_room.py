@@ -1,5 +1,6 @@
 """Stores that fill up. They are small file systems in memory, so these tests need root."""
 
+import errno
 import os
 import shutil
 import subprocess
@@ -8,10 +9,11 @@ from contextlib import ExitStack
 import pytest
 import trio
 
-from bench.disks.hosts import MIB
+from bench.disks.hosts import MIB, all_current
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.drivers.replication import reserve_bytes
 from scheduler.libvirt.calls import ring
+from scheduler.libvirt.ring_disks.folder import CopyFiles, StoreFolder
 from tests.scheduler.libvirt.ring_disks.services import services
 from tests.scheduler.libvirt.ring_disks.test_damage import merged, read, write
 
@@ -87,3 +89,40 @@ async def test_a_merge_needs_no_free_space(small_stores):
         await merged(a)
         assert await read(a, 0, 4 * MIB) == bytes([1]) * MIB + bytes([2]) * (3 * MIB)
         assert await read(a, 56 * MIB, 4 * MIB) == bytes([2]) * (4 * MIB)
+
+
+async def test_a_copy_that_was_left_out_for_lack_of_room_returns_after_the_deletion(small_stores):
+    """It frees the merged layer first, though it has not got the new record yet."""
+    async with services(small_stores) as (a, _, c):
+        (c.directory / "other").write_bytes(bytes(24 * MIB))
+        await a.create()
+        await fill(a, 1, range(32))
+        await a.snapshot("before")
+        await fill(a, 2, range(44))
+        await a.until(lambda found: not all_current(found))
+        await a.call(ring.DeleteRingDisk("before"))
+        await merged(a)
+        await a.until(all_current)
+
+
+async def test_a_quota_counts_as_a_full_store(tmp_path, monkeypatch):
+    """The file system then refuses writes although it reports free space."""
+    real_write = CopyFiles.write
+
+    def write_within_quota(files, name, offset, data):
+        if name.endswith(".data") and offset >= 8 * MIB:
+            raise OSError(errno.EDQUOT, os.strerror(errno.EDQUOT))
+        real_write(files, name, offset, data)
+
+    monkeypatch.setattr(CopyFiles, "write", write_within_quota)
+    monkeypatch.setattr(StoreFolder, "space", lambda folder: (1 << 40, 1 << 40))
+    async with services(tmp_path) as (a, _, _), trio.open_nursery() as guest:
+        await a.create()
+        await fill(a, 1, range(2))
+        await a.snapshot("before")
+        guest.start_soon(fill, a, 2, [8])
+        await a.until_node(is_waiting)
+        assert await read(a, 0, MIB) == bytes([1]) * MIB
+        await a.call(ring.DeleteRingDisk("before"))
+        await merged(a)
+        guest.cancel_scope.cancel()
