@@ -16,7 +16,10 @@ import pytest
 
 from tests.compat.check_members import lost_members
 from tests.compat.make_sample import INTERFACES_SHAPE, check_interfaces
-from tests.support.cluster import TestCluster, free_port
+from tests.support.cluster import GuestCluster, TestCluster, free_port
+from tests.support.hosts import needs_hosts
+from tests.support.releases import LAST_RELEASE, source_of
+from tests.support.ring_reader import RingReader
 
 HERE = Path(__file__).parent
 REPLACED = {
@@ -24,6 +27,17 @@ REPLACED = {
 }
 SAMPLES = sorted(str(path.relative_to(HERE)) for path in HERE.glob("*/*.tar.xz"))
 RECORDS = sorted(path.parent.name for path in HERE.glob("*/members.json"))
+RING_DISKS_OF_SAMPLE_4 = {
+    "44b4fcd8-2d15-4280-ab18-06fefc0dcf73": "e93610759dad150e",  # the server's disk, written after its snapshot
+    "76fc21a2-e56b-51e9-b2d2-54042931e2e2": "e2c5a4550d91b2c9",  # its snapshot
+    "44b4fcd8-2d15-4280-ab18-06fefc0dcf73-config": "487e58dcc82284df",  # the config drive
+    "04b9a89f-9218-5b75-8feb-aca454875a09": "487e58dcc82284df",  # its snapshot
+    "99f55f6c-0b1a-48f5-a58e-6c12ce29be88": "e2c5a4550d91b2c9",  # a volume from the server's image
+    "e07b4708-6323-46a8-8915-3c4111044ef1": "e2c5a4550d91b2c9",  # its snapshot
+    "691bc3f1-e12c-4c2c-90bb-6363686b7561": "02bfbb85ecfba2af",  # a stack's empty volume
+    "03e1b261-e3bd-4306-867e-51708436dde3": "02bfbb85ecfba2af",  # its snapshot
+}
+"""The digests of `RingReader`, as release 0.4.0 serves these disks."""
 
 
 @pytest.mark.cluster
@@ -40,6 +54,46 @@ def test_data_of_an_earlier_version_opens_whole(sample: str, tmp_path: Path) -> 
     )
     assert done.returncode == 0, done.stdout + done.stderr
     assert "all as they were" in done.stdout
+
+
+@pytest.mark.cluster
+@needs_hosts
+def test_disks_of_release_0_4_keep_their_bytes_and_get_checksums(tmp_path: Path) -> None:
+    """Until `upgrade finish` they get none, and that release has them back with those that this one has added."""
+    # This file's tests run one at a time, which the sample's fixed ports need.
+    subprocess.run(["tar", "-xf", HERE / "4" / "release.tar.xz", "-C", tmp_path], check=True)
+    old = source_of(LAST_RELEASE, tmp_path / "old")
+    cluster = GuestCluster(tmp_path / "data-format-4" / "data", "--devices-per-zone", "3")
+    readers = [RingReader(cluster.folder.host(n) / "compute", cluster.data / "cluster.key") for n in (1, 2, 3)]
+    first = readers[0]
+
+    with cluster:
+        first.until_current()
+        assert first.digests() == RING_DISKS_OF_SAMPLE_4
+        cluster.run("volume", "create", "later", "--image", "tiny", "--storage", "ring", "--wait")
+        cluster.run("volume", "snapshot", "later", "first", "--wait")
+        first.until_current()
+        digests = first.digests()
+        assert len(digests) == len(RING_DISKS_OF_SAMPLE_4) + 2
+        cluster.stop()
+    assert cluster.run("upgrade", "rollback").stdout.count("is ready for release 0.4") == 9
+
+    cluster.source = old
+    with cluster:
+        assert list(old.glob("scheduler/libvirt/ring_disks/__pycache__/service.*")), "the hosts do not run the release"
+        first.until_current()
+        assert first.digests() == digests
+        assert cluster.json("volume", "show", "later")["state"] == "available"
+        cluster.stop()
+
+    cluster.source = None
+    with cluster:
+        assert "all devices have format 5" in cluster.run("upgrade", "finish").stdout
+        for reader in readers:
+            reader.until_current(with_checksums=True)
+            assert reader.digests() == digests
+        assert {disk.replication.unverified_block_count for disk in first.disks()} == {0}
+        assert cluster.json("volume", "ring", "show")["problems"] == []
 
 
 def _two_free_ports() -> int:

@@ -23,12 +23,14 @@ from tests.nodes.site import QUICK, tokens_in, until
 from tests.support import bmcs
 from tests.support.guest import IDLE_READY, demo_image, idle_disk
 from tests.support.hosts import BRIDGE, TestHost, TestHosts, needs_hosts
-from tests.support.releases import SECOND_RELEASE, THIRD_RELEASE, source_of
+from tests.support.releases import LAST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, source_of
+from tests.support.ring_reader import RingReader
 from tests.support.service_user import STRANGER, add_service_user
 from tests.support.sizes import full_size_only
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, full_size_only, needs_hosts, pytest.mark.timeout(3600)]
 
+MIB = 1 << 20
 HOST = ("--set", "compute.memory_mib=4096", "--set", "compute.hypervisor=emulation", "--bridge", BRIDGE)
 POWER_SUPPLY = """
 import http.server, json, os, select, signal, sys
@@ -54,6 +56,18 @@ def shown(host: TestHost, *words: str) -> Any:
 def states(host: TestHost) -> dict[str, str]:
     """Of the hosts, by name."""
     return {each["name"]: each["state"] for each in shown(host, "host", "list")}
+
+
+def has_ring(host: TestHost, source: Path | None = None) -> bool:
+    """Whether the cluster has the storage `ring`."""
+    listed = json.loads(run(host, "volume", "storage", "list", "--json", source=source))
+    return any(storage["name"] == "ring" for storage in listed)
+
+
+def ring_reader(host: TestHost) -> RingReader:
+    """Make a reader for the disk service of a joined node."""
+    state = host.local.folder / "lib"
+    return RingReader(state / "ringstead-compute", state / "ringstead" / "cluster.key")
 
 
 @contextmanager
@@ -249,7 +263,7 @@ def test_upgraded_hosts_keep_disks_on_the_ring() -> None:
         )
         run(two, "node", "add-compute", "--set", "compute.ring_listen=10.231.0.99:7000")
 
-        until(lambda: "ring" in run(one, "volume", "storage", "list").split(), 3.0)
+        until(lambda: has_ring(one), 3.0)
         (idle := hosts.folder / "idle.raw").write_bytes(idle_disk())
         run(one, "image", "create", "idle", idle, "--format", "raw")
         run(one, "flavor", "create", "idle", "--memory", "64M", "--vcpus", "1", "--disk", "16M")
@@ -262,3 +276,54 @@ def test_upgraded_hosts_keep_disks_on_the_ring() -> None:
             )
             assert "TLSv1.3" in tls.stderr
         assert two.run(*STRANGER, "test", "-w", "/var/lib/ringstead-compute/ring-nbd.sock", check=False).returncode == 1
+
+
+def test_a_running_guest_keeps_its_disk_on_the_ring_through_an_upgrade() -> None:
+    """Hosts of both releases share its copies. After `finish` on the only node with a device, it gets checksums."""
+    with TestHosts(3, agents=False) as hosts:
+        one, two, three = hosts.hosts
+        old = source_of(LAST_RELEASE, hosts.folder / "old")
+        for uid, host in enumerate(hosts.hosts, 64901):
+            add_service_user(host, uid)
+        (disk := hosts.folder / "disk").mkdir()
+        common = ("--workers", "1", "--allow-folders", "--compute", *HOST)
+        init = ("node", "init", "--address", one.address, "--zone", "z1", *common, *QUICK, disk)
+        for token, host, zone in zip(tokens_in(run(one, *init, source=old)), (two, three), ("z2", "z3"), strict=True):
+            run(host, "node", "join", token, "--address", host.address, "--zone", zone, *common, source=old)
+        until(lambda: has_ring(one, source=old), 3.0)
+        (idle := hosts.folder / "idle.raw").write_bytes(idle_disk())
+        run(one, "image", "create", "idle", idle, "--format", "raw", source=old)
+        run(one, "flavor", "create", "idle", "--memory", "64M", "--vcpus", "1", "--disk", "16M", source=old)
+        create = ("server", "create", "web", "--flavor", "idle", "--image", "idle", "--storage", "ring", "--wait")
+        run(one, *create, "--zone", "z2", source=old)
+        run(one, "server", "snapshot", "web", "before", "--wait", source=old)
+        web = json.loads(run(one, "server", "show", "web", "--json", source=old))
+        domain = f"ringstead-{web['id']}"
+        reader, own_reader = ring_reader(one), ring_reader(two)
+        written = bytearray()
+
+        def write_and_check(*, with_checksums: bool = False) -> None:
+            """Write the next sector as the guest, and read all so far on another host."""
+            value = 1 + len(written) // 512
+            own_reader.until_current(with_checksums=with_checksums)
+            # QEMU notices a restarted service at one request, and connects at the next.
+            two.qemu_io(domain, 0, "read -q 0 512", "read -q 0 512")
+            two.qemu_io(domain, 0, f"write -q -P {value} {MIB + len(written)} 512", "flush")
+            written.extend([value] * 512)
+            reader.until_current(with_checksums=with_checksums)
+            assert reader.read(web["disk_id"], MIB, len(written)) == written
+
+        # The guest's host is the only upgraded one, then the only one that is not. The controller's does not go back.
+        for host, before, after in ((two, old, None), (two, None, old), (three, old, None), (one, old, None)):
+            run(host, "node", "stop", source=before)
+            run(host, "node", "start", source=after)
+            write_and_check()
+
+        assert "a service of an earlier release still uses" in run(one, "upgrade", "finish", code=1)
+        run(two, "node", "stop", source=old)
+        run(one, "upgrade", "finish")
+        until(lambda: "no checksums until host n2 is upgraded" in run(one, "status", code=None), 3.0)
+        run(two, "node", "start")
+        write_and_check(with_checksums=True)
+        write_and_check(with_checksums=True)
+        assert shown(one, "volume", "ring", "show")["problems"] == []
