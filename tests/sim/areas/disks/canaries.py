@@ -30,6 +30,7 @@ KILL, POWER, BLACKOUT = "a process is killed", "a machine loses power", "all mac
 CUT, LINK, SLOW = "a machine is cut off", "a link is cut", "a machine's network is slow"
 ROT, LOSS, FULL, SLOW_COPY = "copies rot in turn", "a block is lost", "the ring fills up", "one copy is slow"
 NO_CHECKSUMS = {"checksums": "never"}
+ROTTEN = {"the damage": "sectors", "a sector": "rots"}
 NO_RESERVE = {"the reserve": "is taken", "deleted first": "the oldest"}
 
 
@@ -249,7 +250,7 @@ CANARIES = (
     _bug("a silent copy keeps the guest waiting", 2, links.Links, "tick", _waits_long, ("a machine is frozen",)),
     # Damage
     _in_episode("a scrub repairs nothing", 1, Repair, "scrub_page", _scrubs_nothing, ROT, NO_CHECKSUMS),
-    _in_episode("a read verifies nothing", 1, CheckedFiles, "_require_intact", _nothing, ROT),
+    _in_episode("a read verifies nothing", 1, CheckedFiles, "_require_intact", _nothing, ROT, ROTTEN),
     _in_episode(
         "a repair spreads rot",
         1,
@@ -257,7 +258,7 @@ CANARIES = (
         "circles",
         _asks_the_source_alone,
         ROT,
-        {**NO_CHECKSUMS, "after the rot": "repair", "the damage": "sectors"},
+        {**NO_CHECKSUMS, "after the rot": "repair", **ROTTEN},
     ),
     _in_episode(
         "a merge spreads rot",
@@ -266,7 +267,7 @@ CANARIES = (
         "_vote",
         _does_nothing,
         ROT,
-        {**NO_CHECKSUMS, "after the rot": "merge", "the damage": "sectors"},
+        {**NO_CHECKSUMS, "after the rot": "merge", **ROTTEN},
     ),
     _in_episode(
         "a truncated file stays current",

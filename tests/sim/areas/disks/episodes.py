@@ -107,7 +107,7 @@ class Episode:
                 self._truncate(host)
             else:
                 for sector in self._random.sample(self._sectors[2:16], 2):
-                    self._strike(host, self._top_file(), sector, self._random.choice(WAYS))
+                    self._strike(host, self._top_file(), sector, self._draw("a sector", *WAYS))
             if self._has_checksums:
                 disk.guest.resumed()
             away.start()
