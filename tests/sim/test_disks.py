@@ -9,6 +9,7 @@ import trio
 
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.ring_disks import stream
+from tests.sim.areas.disks import directories
 from tests.sim.areas.disks.controller import Controller, Managed
 from tests.sim.areas.disks.hosts import Ring
 from tests.sim.areas.disks.run import small_limits
@@ -104,3 +105,17 @@ async def test_a_copy_outlives_an_unreadable_table_of_stamps(hosts: Ring, disk: 
         await disk.guest.write(range(16, 20))
         await trio.sleep(10.0)
         assert len(hosts.reports()[disk.disk.disk_id].current) == 3
+
+
+@scripted
+async def test_a_restore_in_place_is_noticed_although_the_stamps_are_the_same(hosts: Ring, disk: Managed) -> None:
+    """The stamps of busy regions do not change on the disk, so only the header tells this restore from a chown."""
+    a = hosts.hosts["a"]
+    backup = a.drive.backup()
+    await disk.grow()
+    await disk.guest.write(SECTORS)
+    assert backup[disk.group].files["stamps"].cached == a.drive.copies[disk.group].files["stamps"].cached
+
+    directories.restore_in_place(a, backup)
+    assert not a.service.copies[disk.group].status.votes
+    await disk.guest.read_all()

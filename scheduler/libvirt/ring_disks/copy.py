@@ -145,13 +145,17 @@ class Copy:
         has_shrunk = any(sizes.get(name, -1) < size for name, size in self._sizes.items())
         is_same = identity == self._header.identity
         is_touched = not is_same and loading.has_same_inodes(self._header.identity, identity)
-        if has_shrunk or self._stamps.has_other_head() or (is_touched and not self._stamps.matches_disk()):
+        if has_shrunk or self._stamps.has_other_head() or (is_touched and not self._is_as_left()):
             self.is_replaced = True
         if self.is_replaced or not (is_same or is_touched):
             raise OSError(errno.ESTALE, "its files were replaced or truncated")
         self._sizes = sizes
         if is_touched:
             self._save(replace(self._header, identity=identity))
+
+    def _is_as_left(self) -> bool:
+        """Tell whether the stamps and the header are as it has written them, as after a `chown`."""
+        return self._stamps.matches_disk() and header.load(self.files) == self._header
 
     def forget_cache(self) -> None:
         """Note that writes which were not synced may be gone."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from scheduler.libvirt.ring_disks import header, stamps
 from tests.sim.areas.disks.hosts import Host
 from tests.sim.areas.disks.storage import CopyFolder
 
@@ -21,16 +22,21 @@ def restore_in_place(host: Host, backup: Backup) -> None:
     """Write a backup over the files that are there, and delete the files that it lacks.
 
     A running service cannot notice that before it checks the store. So this is the moment of its next check.
+    It never notices a backup that has the present header and stamps. Such a backup is a minute old at most, and is skipped.
     """
     drive = host.drive
     for group, old in _of_living_disks(host, backup).items():
-        if (folder := drive.copies.setdefault(group, old)) is not old:
+        if (folder := drive.copies.setdefault(group, old)) is not old and _bookkeeping(folder) != _bookkeeping(old):
             folder.files = old.files
             folder.changed = old.changed
             folder.life = object()
     drive.is_unchecked = True
     drive.lost_cache()
     host.service.check_store()
+
+
+def _bookkeeping(folder: CopyFolder) -> list[dict[int, bytes]]:
+    return [folder.files[name].cached for name in (*header.NAMES, stamps.NAME)]
 
 
 def chown(host: Host) -> None:
