@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from scheduler.drivers.hypervisor import DiskSpec, HypervisorError, Migration, NextSr, PowerAction, PowerState, TryAgain
-from scheduler.drivers.replication import COPIES, RING_SR
+from scheduler.drivers.replication import COPIES, RING_SR, reserve_bytes
 from scheduler.drivers.traits import DiskLimits
 from scheduler.libvirt.calls.disks import MakeDisk
 from scheduler.libvirt.calls.ring import FindRingDisk, GrowRingDisk
@@ -120,7 +120,7 @@ async def test_the_report_of_each_host_follows_the_ring(site: Site) -> None:
         inventory = await pool.inventory()
     assert [disk.name for disk in inventory.disks] == ["v1"]
     sizes = {sr.uuid: sr.size_bytes for sr in inventory.srs}
-    assert sizes.pop(RING_SR) == sum(sizes.values()) // COPIES
+    assert sizes.pop(RING_SR) == sum(size - reserve_bytes(size) for size in sizes.values()) // COPIES
 
 
 async def test_a_guest_sees_no_error_when_the_disk_service_is_killed(site: Site) -> None:
