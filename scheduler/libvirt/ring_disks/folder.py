@@ -37,6 +37,9 @@ _EAGER_BYTES: Final = 256 << 10
 """Writes of this size go to the device at once, so that it works while the next ones arrive."""
 _FEW_WRITES: Final = 4
 """So do writes of a guest that flushes after so few, as a database does."""
+_SAMPLE_EVERY: Final = 16
+_COLD_FOR: Final = 1024
+"""After one sample was not in the page cache, so many reads are prefetched."""
 _ZEROS_BYTES: Final = 1 << 20
 _libc: Final = ctypes.CDLL(None, use_errno=True)
 _libc.fallocate.argtypes = ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64
@@ -45,6 +48,15 @@ _libc.sync_file_range.argtypes = ctypes.c_int, ctypes.c_int64, ctypes.c_int64, c
 
 def _inode(about: os.stat_result) -> tuple[int, int]:
     return about.st_dev, about.st_ino
+
+
+def _is_cached(descriptor: int, offset: int) -> bool:
+    """Tell whether a byte can be read without waiting. False also if the file system cannot say."""
+    try:
+        os.preadv(descriptor, [bytearray(1)], offset, os.RWF_NOWAIT)
+    except OSError:
+        return False
+    return True
 
 
 def _replaced() -> OSError:
@@ -66,6 +78,7 @@ class CopyFiles:
         self._are_names_synced = self._syncs_often = False
         self._write_count = 0
         """Since the last sync."""
+        self._prefetch_count = self._cold_until = 0
 
     def _open_folder(self) -> int:
         if self._folder is None:
@@ -141,9 +154,17 @@ class CopyFiles:
         return data.ljust(length, b"\0")
 
     def prefetch(self, name: str, offset: int, length: int) -> None:
+        """See `Files.prefetch`. While samples show that the data is cached, it saves the system call."""
+        self._prefetch_count += 1
+        is_sample = self._prefetch_count % _SAMPLE_EVERY == 1
+        if not is_sample and self._prefetch_count > self._cold_until:
+            return
         with suppress(OSError):
-            if (descriptor := self._open(name)) is not None:
-                os.posix_fadvise(descriptor, offset, length, os.POSIX_FADV_WILLNEED)
+            if (descriptor := self._open(name)) is None:
+                return
+            if is_sample and not _is_cached(descriptor, offset):
+                self._cold_until = self._prefetch_count + _COLD_FOR
+            os.posix_fadvise(descriptor, offset, length, os.POSIX_FADV_WILLNEED)
 
     def write(self, name: str, offset: int, data: Buffer) -> None:
         descriptor = self._descriptors.get(name) or self._create(name)
