@@ -261,26 +261,33 @@ class Scrubber:
             self.findings.has_new_losses = True
             raise
         self._list_s = trio.current_time() + _REST_FACTOR * (trio.current_time() - began_s)
-        if not self._knows_all_losses and len(losses) < LOSSES_MAX:
+        if not self._knows_all_losses and losses != self._writer.record.lost:
             self._knows_all_losses = True
             self.scrub()
         return losses
 
     async def _losses(self) -> tuple[Loss, ...]:
-        """Return the first lost ranges, each with the disk and the snapshots that read it."""
+        """Return the first lost ranges, each with the disk and the snapshots that read it.
+
+        The disk's own come first, so that those of snapshots, which cannot be rewritten, never hide them.
+        """
         layout, lost = self._writer.record.layout, self.findings.lost
         files = layout.files
         chains = {entry.disk.uuid: layout.chain(entry.layer) for entry in layout.entries}
         for key in [key for key in lost if key[0] not in files]:
             del lost[key]
-        losses: list[Loss] = []
+        live = {entry.disk.uuid for entry in layout.entries if not entry.disk.snapshot_of}
+        own: list[Loss] = []
+        others: list[Loss] = []
         for (file, page), spans in sorted(lost.items()):
             await trio.lowlevel.checkpoint()
             readers = await self._readers(chains, file, page, spans)
-            losses = joined([*losses, *(Loss(file, *span, tuple(disks)) for span, disks in readers.items())])
-            if len(losses) > LOSSES_MAX:
+            found = [Loss(file, *span, tuple(disks)) for span, disks in readers.items()]
+            own = joined([*own, *(loss for loss in found if live.intersection(loss.disks))])
+            others = joined([*others, *(loss for loss in found if live.isdisjoint(loss.disks))])[:LOSSES_MAX]
+            if len(own) > LOSSES_MAX:
                 break
-        return tuple(losses[:LOSSES_MAX])
+        return (*own, *others)[:LOSSES_MAX]
 
     async def _readers(
         self, chains: Mapping[str, tuple[int, ...]], file: int, page: int, spans: list[Span]

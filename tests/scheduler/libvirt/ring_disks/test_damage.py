@@ -9,6 +9,7 @@ from bench.disks.hosts import MIB, all_current
 from scheduler.drivers.hypervisor import HypervisorError, Refused
 from scheduler.drivers.replication import LostRange
 from scheduler.libvirt.calls import ring
+from scheduler.libvirt.ring_disks.findings import LOSSES_MAX
 from scheduler.libvirt.ring_disks.folder import CopyFiles
 from tests.scheduler.libvirt.ring_disks.services import services
 
@@ -260,3 +261,19 @@ async def test_a_running_disk_gets_checksums_from_a_vote(tmp_path):
             spoil(a, 2 * MIB)
             assert await disk.read(0, len(DATA)) == DATA[:512] + OTHER[:512] + DATA[1024:]
         assert file_of(a, "1.data.sums").stat().st_blocks * 512 <= len(DATA) * 0.005
+
+
+async def test_the_losses_of_a_snapshot_do_not_hide_those_of_its_disk(tmp_path):
+    """Only so many are listed at a time."""
+    async with services(tmp_path) as hosts:
+        a = hosts[0]
+        await a.create()
+        await write(a, 0, DATA)
+        await a.snapshot("before")
+        await write(a, 0, OTHER)
+        for host in hosts:
+            for number in range(LOSSES_MAX + 1):
+                spoil(host, 2 * number * BLOCK)
+            spoil(host, MIB, "2.data")
+        await a.call(ring.ScrubRingDisk("disk"))
+        await a.until(lambda found: found.scrubbed_s and found.lost == (LostRange(MIB, BLOCK),))
