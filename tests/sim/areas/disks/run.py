@@ -120,7 +120,6 @@ async def _undo_damage(calm: Calm) -> None:
         await disk.guest.read_all()
     reports = hosts.reports()
     unverified_count = sum(each.unverified_block_count for each in reports.values())
-    hosts.damage.check(unverified_count)
     is_doubtful = unverified_count or hosts.damage.unprotected
     for disk in disks:
         if not is_doubtful and (disk.guest.unreadable or reports[disk.disk.disk_id].lost):
@@ -136,6 +135,7 @@ async def _undo_damage(calm: Calm) -> None:
             host.kill()  # only a service that starts reads its stamps
             host.start()
     await calm.settle()
+    hosts.damage.check(unverified_count)
     hosts.damage.forget()
 
 
