@@ -27,7 +27,7 @@ from tests.sim.area import Canary
 from tests.sim.world import NO_FOCUS, Focus
 
 KILL, POWER, BLACKOUT = "a process is killed", "a machine loses power", "all machines lose power"
-CUT, LINK, SLOW = "a machine is cut off", "a link is cut", "a machine's network is slow"
+CUT, SLOW = "a machine is cut off", "a machine's network is slow"
 ROT, LOSS, FULL, SLOW_COPY = "copies rot in turn", "a block is lost", "the ring fills up", "one copy is slow"
 NO_CHECKSUMS = {"checksums": "never"}
 ROTTEN = {"the damage": "sectors", "a sector": "rots"}
@@ -225,8 +225,13 @@ CANARIES = (
     _bug("the source is a copy of an earlier epoch", 1, quorum, "newest", _prefers_old_epochs, (CUT, BLACKOUT)),
     _bug("an election makes no copies equal", 1, election, "differing", _no_difference, (KILL, POWER)),
     _bug("a copy that is behind serves reads", 2, Stream, "_read", _reads_from_learners, (KILL, CUT)),
-    _bug(
-        "a host that missed a takeover serves reads", 5, writer.Writer, "confirm", _believes_itself, (LINK,), "export"
+    _in_episode(
+        "a host that missed a takeover serves reads",
+        1,
+        writer.Writer,
+        "confirm",
+        _believes_itself,
+        "a host misses a takeover",
     ),
     _bug("a handover compares blocks", 1, Copy, "promise", _forgets_stamps, (SLOW,)),
     _bug("a region changes before it is durably marked", 2, Stamps, "heat", _heats_without_sync, (POWER, BLACKOUT)),
@@ -245,7 +250,17 @@ CANARIES = (
     ),
     _bug("a new copy gets no snapshots", 1, writer, "differing", _top_layer_only, (CUT,), "snapshot", "replace_copy"),
     _bug("a copy that sees no other is deleted", 1, upkeep, "may_remove", _removes_when_alone, (CUT,)),
-    _bug("a map's bit does not wait for its data", 7, Volume, "_allocate", _bit_with_data, (BLACKOUT,), "snapshot"),
+    _bug(
+        "a map's bit does not wait for its data",
+        7,
+        Volume,
+        "_allocate",
+        _bit_with_data,
+        (POWER, BLACKOUT),
+        "snapshot",
+        request_gap_s=0.05,
+        also={"fault gap": 4.0, "flushes": 3, "step gap": 1.0},
+    ),
     _bug("nothing is sent again after an election", 4, Stream, "resume", _resends_nothing, (CUT, POWER)),
     _bug("a silent copy keeps the guest waiting", 2, links.Links, "tick", _waits_long, ("a machine is frozen",)),
     # Damage

@@ -194,15 +194,16 @@ class Managed:
         """A tool has the free disk open, a guest elsewhere writes to it, and a second tool beside the first reads that."""
         host = self._controller.any_host()
         await self.stop()
-        first = await self._tool_on(host)
+        first = await self.tool_on(host)
         await self.start(but=host.name)
         await trio.sleep(self._random.uniform(0.1, 0.6))
         if await self.guest.flush():
-            (await self._tool_on(host)).stop()
+            (await self.tool_on(host)).stop()
             self.guest.resumed()
         first.stop()
 
-    async def _tool_on(self, host: Host) -> Client:
+    async def tool_on(self, host: Host) -> Client:
+        """Open the disk on that host and try to read it. The caller stops the tool."""
         tool = Client(host, Opening(self.group, self.disk.uuid), self.content)
         with trio.move_on_after(8.0):
             await tool.read_all()

@@ -321,6 +321,8 @@ class Episode:
                 raise Violation(f"slowness has left only {self._report().current}")
         await self._calm.wait(lambda: "a copy stays slow" if self._facts(slow).is_slow else "")
 
+    # ------------------------------------------------------------------------------------------------------ takeovers
+
     async def hand_over(self) -> None:
         """A guest migrates while it works. That compares nothing."""
         disk = self._disk
@@ -331,6 +333,23 @@ class Episode:
         await trio.sleep(1.0)
         if self._ring.comparisons[disk.group] != before:
             raise Violation("a clean handover has compared blocks")
+
+    async def miss_a_takeover(self) -> None:
+        """A tool's host is cut off while a guest elsewhere takes the disk. A second tool there reads nothing old."""
+        disk, wires = self._disk, self._ring.wires
+        host = self._members[0].name
+        await disk.stop()
+        first = await disk.tool_on(self._members[0])
+        others = [name for name in self._ring.hosts if name != host]
+        wires.cuts = [pair for other in others for pair in ((host, other), (other, host))]
+        self._ring.troubled[host] += 1
+        await disk.start(but=host)
+        await disk.guest.write(self._sectors)
+        (await disk.tool_on(self._members[0])).stop()
+        first.stop()
+        wires.cuts = []
+        wires.resume()
+        self._ring.troubled[host] -= 1
 
     # ---------------------------------------------------------------------------------------------------- directories
 
@@ -401,6 +420,7 @@ EPISODES: dict[str, Callable[[Episode], Awaitable[None]]] = {
     "hard disks": Episode.use_hard_disks,
     "one copy is slow": Episode.slow_one_copy,
     "a guest migrates": Episode.hand_over,
+    "a host misses a takeover": Episode.miss_a_takeover,
     "chown": Episode.chown,
     "drives are changed in turn": Episode.change_drives_in_turn,
     "two drives are lost": Episode.recover,

@@ -165,7 +165,8 @@ class Client:
 
     async def _work(self) -> None:
         random = self._random
-        flushes, gap_s = random.choice((0, 1, 3)), self._world.choice("request gap", random.choice((0.05, 0.2, 0.6)))
+        flushes = self._world.choice("flushes", random.choice((0, 1, 3)))
+        gap_s = self._world.choice("request gap", random.choice((0.05, 0.2, 0.6)))
         while True:
             await trio.sleep(random.expovariate(1 / gap_s) if random.random() < 0.98 else 5.0)
             if self.is_paused or not self.sector_count:

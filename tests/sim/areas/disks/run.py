@@ -52,7 +52,9 @@ async def run(world: World, busy_s: float, kinds: tuple[str, ...] | None, heal_s
             with within(busy_s + heal_s, "the controller's steps have not ended"):
                 async with trio.open_nursery() as busy:
                     for _ in range(random.choice((1, 1, 2))):
-                        busy.start_soon(controller.work, steps, random.choice((1.0, 3.0)), busy_s)
+                        busy.start_soon(
+                            controller.work, steps, world.choice("step gap", random.choice((1.0, 3.0))), busy_s
+                        )
                     if checksums == "upgrade":
                         busy.start_soon(hosts.begin_checksums, random.uniform(0.1, 0.8) * busy_s)
                     if kinds is not None:
