@@ -2,16 +2,19 @@
 
 Invariants:
 - Such a task rolls back only if every host answers, and none has a finished VM or disk of it. Otherwise it is held again.
+- It makes no disk on the ring while the list of those is incomplete. An empty disk would outrank the real one.
 - The build of a database instance neither deletes its volume nor makes a second one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 from scheduler.drivers.hypervisor import PoolInventory
+from scheduler.drivers.replication import RING_SR
 from scheduler.lifecycle.actions.server_delete import destroy_server, pools_of
 from scheduler.lifecycle.servers import server_volumes
+from scheduler.placement.claim import Claim
 from scheduler.records.types import TaskData
 from scheduler.tasks.machine import Event
 from scheduler.tasks.task_guard import MayHaveRun
@@ -35,6 +38,18 @@ async def require_no_hidden_volume(job: Job) -> None:
             raise MayHaveRun("a host that does not answer may have the database's volume")
 
 
+async def require_no_unlisted_disk(job: Job, claims: Iterable[Claim | None]) -> None:
+    """Raise MayHaveRun if one of the claimed disks may be on the ring, although no host lists it."""
+    wanted = {share.disk_id for claim in claims if claim for share in claim.disks if share.sr_id == RING_SR}
+    if not job.task.data.was_held or not wanted:
+        return
+    inventory = await job.tools.pools.poll(job.task.data.pool, fresh=True)
+    unseen = wanted - {disk.disk_id for disk in inventory.disks}
+    reason = next((sr.unlisted for sr in inventory.srs if sr.unlisted), "")
+    if unseen and reason:
+        raise MayHaveRun(f"the ring may have its disk already, and {reason}")
+
+
 async def roll_back(job: Job) -> Outcome:
     """Delete what a build has made. ARRIVED if nothing was deleted, and the build is to be held at its first stage."""
     if await _protected_volume_id(job):
@@ -56,7 +71,7 @@ async def keep_if_in_doubt(job: Job, ids: Collection[str]) -> Outcome | None:
 
 def may_have_data(inventory: PoolInventory, ids: Collection[str]) -> bool:
     """Tell whether a guest may have written to a disk of these servers and volumes. Pure."""
-    if not all(host.live for host in inventory.hosts) or any(sr.problems for sr in inventory.srs):
+    if not all(host.live for host in inventory.hosts) or any(sr.problems or sr.unlisted for sr in inventory.srs):
         return True
     has_vm = any(vm.server_id in ids and not vm.unfinished for vm in inventory.vms)
     finished = (disk for disk in inventory.disks if not disk.unfinished)

@@ -22,7 +22,7 @@ from scheduler.first_boot.guest import GuestInterface
 from scheduler.first_boot.servers import drive_spec, guest_of
 from scheduler.lifecycle.actions.backups import part_of
 from scheduler.lifecycle.actions.drive import refresh_drive
-from scheduler.lifecycle.actions.held_builds import require_no_hidden_volume, roll_back
+from scheduler.lifecycle.actions.held_builds import require_no_hidden_volume, require_no_unlisted_disk, roll_back
 from scheduler.lifecycle.actions.networks import put_nics, read_ports_to_build, unfit_for
 from scheduler.lifecycle.actions.server_delete import free_volumes, release_server
 from scheduler.lifecycle.actions.servers import read_server, state_change
@@ -147,6 +147,7 @@ async def create_server(job: Job) -> Outcome:
     guest = await job.tools.database.look_up(lambda c: guest_of(c, server, interfaces, secrets=job.tools.secrets))
     drive = () if guest is None else (drive_spec(server, guest, root.sr),)
     claims = [held, *[(await job.holds(volume.id))[0] for volume in volumes]]
+    await require_no_unlisted_disk(job, claims)
     copies = {share.disk_id: share.copies_for_new_disk for claim in claims if claim for share in claim.disks}
 
     def with_copies(disk: DiskSpec) -> DiskSpec:

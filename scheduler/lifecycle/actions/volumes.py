@@ -10,7 +10,7 @@ from sqlalchemy import Connection
 
 from scheduler.drivers.hypervisor import DiskSpec, Gone, HypervisorError, Refused
 from scheduler.errors import Conflict, NoValidSr, RequestError
-from scheduler.lifecycle.actions.held_builds import keep_if_in_doubt
+from scheduler.lifecycle.actions.held_builds import keep_if_in_doubt, require_no_unlisted_disk
 from scheduler.lifecycle.actions.servers import assert_identified
 from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.backups.restores import restored_image
@@ -102,6 +102,7 @@ async def create_volume(job: Job) -> Outcome:
     held, _ = await job.holds(volume.id)
     if held is None:
         return Outcome(Event.NEXT, f"volume {volume.id} has no claim")
+    await require_no_unlisted_disk(job, [held])
     image = None
     if volume.image_id:
         image = await job.tools.database.transact(lambda c: store.find(c, ImageRecord, volume.image_id))

@@ -11,6 +11,7 @@ from trio.testing import MockClock
 
 from ringstead.control_data import held_tasks
 from scheduler.drivers.hypervisor import NextHost, PowerAction, PowerState, Refused, TryAgain, Unreachable
+from scheduler.drivers.replication import RING_SR
 from scheduler.errors import ServiceError
 from scheduler.lifecycle import held_operations
 from scheduler.lifecycle.observed import repair
@@ -29,6 +30,7 @@ from scheduler.transactions import operations
 from scheduler.transactions.operations import TransactionContext
 from tests.scheduler.lifecycle.invariants import check_settled
 from tests.scheduler.lifecycle.world import GIB, Step, World
+from tests.scheduler.spanning import ring_world
 
 ROOT = Caller("root", admin=True)
 REQUESTS: dict[str, Callable[[TransactionContext], tuple[object, TaskRecord]]] = {
@@ -331,7 +333,7 @@ async def test_a_held_build_that_fails_keeps_the_disks(failing: str, error: Exce
     assert read(world) == b"tuesday"
 
 
-@pytest.mark.parametrize("left", ["the disk", "a silent host", "nothing"])
+@pytest.mark.parametrize("left", ["the disk", "a silent host", "an incomplete list", "nothing"])
 async def test_a_held_creation_rolls_back_only_if_nothing_can_exist(left: str, autojump_clock) -> None:
     """A volume is guarded like a server."""
     world = World(zones=1)
@@ -343,9 +345,42 @@ async def test_a_held_creation_rolls_back_only_if_nothing_can_exist(left: str, a
         pool.disks.clear()
     if left == "a silent host":
         pool.hosts["p1h2"] = replace(pool.hosts["p1h2"], live=False)
+    if left == "an incomplete list":
+        pool.srs.update({key: replace(sr, unlisted="two zones are silent") for key, sr in pool.srs.items()})
     disks = dict(pool.disks)
     after = await run_and_fail(world, task, "create_disk", Refused("no"))
     assert (holds.is_held(after), pool.disks) == (left != "nothing", disks)
+
+
+@pytest.mark.parametrize("kind", ["volume", "server"])
+async def test_a_held_creation_makes_no_disk_that_the_ring_may_hide(kind: str, autojump_clock) -> None:
+    """It is held again while the list is incomplete, and finds its disk afterwards."""
+    world = ring_world()
+    if kind == "volume":
+        _, task = world.ask(lambda each: volume_operations.create_volume(each, "data", "demo", GIB, storage="ring"))
+    else:
+        _, task = world.create("db", storage="ring")
+    older, pool = world.save(), world.pools["hosts"]
+    await work(world)
+    world.go_back(older)
+    vms, disks, ring = dict(pool.vms), dict(pool.disks), pool.srs[RING_SR]
+    assert {disk.sr for disk in disks.values()} == {RING_SR}
+    pool.vms.clear()
+    pool.disks.clear()
+    pool.srs[RING_SR] = replace(ring, unlisted="two zones are silent")
+
+    async def run() -> TaskRecord:
+        await work(world)
+        marks = holds.parse_marks(pool.task_marks)
+        world.ask(lambda transaction: held_operations.run_task(transaction, task.id, marks))
+        await work(world)
+        return world.task(task.id)
+
+    assert (holds.is_held(await run()), pool.disks) == (True, {})
+    pool.vms.update(vms)
+    pool.disks.update(disks)
+    pool.srs[RING_SR] = ring
+    assert ((await run()).state, pool.disks.keys()) == (TaskState.DONE, disks.keys())
 
 
 async def test_the_operator_drops_a_held_task(autojump_clock: MockClock) -> None:
