@@ -12,7 +12,7 @@ Invariant: silence never makes a VM or a disk disappear, and never makes a VM co
 from __future__ import annotations
 
 import uuid
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from scheduler.drivers.hypervisor import (
@@ -51,6 +51,7 @@ from scheduler.libvirt.ring_report import merged
 
 _NAMESPACE = uuid.UUID("6f1f3c52-7a55-4f0e-9d43-52696e677374")
 POOL_UUID = str(uuid.uuid5(_NAMESPACE, "pool"))
+_NO_CHECKSUMS = "its release cannot keep the checksums of disks"
 
 
 @dataclass(frozen=True)
@@ -93,11 +94,31 @@ def stores_of(report: Report, added: Mapping[str, Definition]) -> list[str]:
     return tagged or [sr for sr in local if sr == local_sr(report.host.uuid)]
 
 
+def _with_unfit_hosts_marked(seen: Sequence[Seen]) -> Sequence[Seen]:
+    """Give the ring a problem on each host of release 0.4, once a disk has checksums.
+
+    Such a host lists no lost sectors. As a disk's writer, it would drop them from the record.
+    """
+    upgraded = [each.report for each in seen if each.report.knows_checksums]
+    if len(upgraded) == len(seen):
+        return seen
+    copies = (disk.replication for report in upgraded for sr in report.srs for disk in sr.disks)
+    if not any(each.has_checksums for each in copies if each):
+        return seen
+
+    def marked(host: Seen) -> Seen:
+        srs = (replace(sr, problem=_NO_CHECKSUMS) if sr.facts.uuid == RING_SR else sr for sr in host.report.srs)
+        return replace(host, report=replace(host.report, srs=tuple(srs)))
+
+    return [each if each.report.knows_checksums else marked(each) for each in seen]
+
+
 class View:
     """The VMs and disks of `owner`, each once."""
 
     def __init__(self, owner: str, seen: Iterable[Seen]) -> None:
         self.owner = owner
+        seen = _with_unfit_hosts_marked(list(seen))
         self.hosts = {each.report.host.uuid: each for each in sorted(seen, key=lambda each: each.order)}
         self.srs: dict[str, SrReport] = {}
         self.reach: dict[str, list[str]] = {}

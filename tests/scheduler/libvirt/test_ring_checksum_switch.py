@@ -7,7 +7,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from scheduler.drivers.replication import RingSettings
+from scheduler.drivers.replication import RING_SR, LostRange, RingSettings
 from scheduler.libvirt.agent import ring as agent_ring
 from scheduler.libvirt.agent.files import encode_record, read_record
 from scheduler.libvirt.agent.host import Host
@@ -16,7 +16,7 @@ from scheduler.libvirt.calls.ring import FOLDER, ConfigureRing, ReadRingConfig, 
 from scheduler.libvirt.controller.verbs.ring import Ring
 from scheduler.libvirt.view import View
 from scheduler.libvirt.wire import Access, pack, unpack
-from tests.scheduler.libvirt.test_ring_stores import host, uuid_of
+from tests.scheduler.libvirt.test_ring_stores import disk, host, uuid_of
 
 
 @dataclass
@@ -127,6 +127,24 @@ async def test_a_host_of_release_0_4_that_comes_later_gets_no_copies() -> None:
     assert await hosts.settle(checksums=True) == []
     assert hosts.switches() == [True] * 4
     assert all(store.accepts for store in first.config.stores)
+
+
+def test_a_host_of_release_0_4_does_not_use_the_ring_once_disks_have_checksums() -> None:
+    """It is not chosen for their servers, and its later report does not hide their lost sectors."""
+    plain, lost = disk("data", 1, 2, 3), (LostRange(0, 512),)
+    checked = replace(plain, replication=replace(plain.replication, has_checksums=True, lost=lost))
+
+    def view_with(data: Any) -> View:
+        hosts = [host(number, data) for number in (1, 2, 3)]
+        upgraded = [replace(each, report=replace(each.report, knows_checksums=True)) for each in hosts]
+        return View("us", [*upgraded, host(4, plain, order=1)])
+
+    assert uuid_of(4) in view_with(plain).reach[RING_SR]
+    view = view_with(checked)
+    ring = next(sr for sr in view.inventory("hosts").srs if sr.uuid == RING_SR)
+    assert ring.hosts == {uuid_of(1), uuid_of(2), uuid_of(3)}
+    assert ring.problems == ("host h4: its release cannot keep the checksums of disks",)
+    assert view.disks["data"].replication.lost == lost
 
 
 async def test_an_agent_never_turns_checksums_off(tmp_path: Path, monkeypatch: Any) -> None:
