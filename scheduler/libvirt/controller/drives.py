@@ -96,7 +96,9 @@ def require_copies_elsewhere(view: View, sr: str) -> None:
                 f"disk {name} needs the old drive of {view.srs[sr].facts.name}, because "
                 f"{_trouble(view, lacking[0])}; keep or put back that drive, and {remedy}"
             )
-    if unknown := _why_unknown(view):
+    # The list stays incomplete until such a directory answers again, and a host's own cannot be removed.
+    is_given_up = sr not in view.stores and not is_usable(view, sr)
+    if not is_given_up and (unknown := _why_unknown(view)):
         raise WrongState(f"the old drive of {view.srs[sr].facts.name} may be needed: {unknown}; see `ringstead status`")
 
 

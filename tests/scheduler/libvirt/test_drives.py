@@ -66,6 +66,17 @@ def test_only_the_disks_in_that_directory_count():
     drives.require_copies_elsewhere(view_of(disk("data", 1, 2, 3, away=[1]), other, away=[1, 4]), store(1))
 
 
+def test_a_dead_directory_with_a_successor_needs_no_complete_list():
+    """With dead drives in two zones, only its replacement can make the list complete again."""
+    problem, recovered = "two zones are silent", with_copy(disk("data", 1, 3, 4), 1, sr=NEW)
+    drives.require_copies_elsewhere(view_of(recovered, away=[1, 2], ring_problem=problem, has_new=True), store(1))
+    with pytest.raises(WrongState, match="needs the old drive"):
+        drives.require_copies_elsewhere(view_of(DATA, away=[1, 2], ring_problem=problem, has_new=True), store(1))
+    for view in (view_of(away=[1, 2], ring_problem=problem), view_of(ring_problem=problem, has_new=True)):
+        with pytest.raises(WrongState, match="no host can list all disks"):
+            drives.require_copies_elsewhere(view, store(1))
+
+
 def test_local_disks_count_also_while_their_directory_is_away():
     """Cached images can be fetched again."""
     image, volume = (
