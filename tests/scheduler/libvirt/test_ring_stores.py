@@ -140,14 +140,14 @@ def test_a_host_with_copies_cannot_leave():
 
 
 def test_the_ring_is_as_large_as_what_fits_three_times():
-    """A large zone adds nothing once it holds a copy of everything."""
+    """A large zone adds nothing once it holds a copy of everything, and each store keeps its reserve."""
 
     def room(*hosts):
         facts = View("us", hosts).srs[RING_SR].facts
         return facts.size_bytes / GIB, facts.used_bytes / GIB
 
-    assert room(host(1, used_gib=4), host(2, used_gib=1), host(3, size_gib=500)) == (10, 4)
-    assert room(*(host(number, size_gib=9, used_gib=3) for number in (1, 2, 3, 4))) == (12, 4)
+    assert room(host(1, used_gib=4), host(2, used_gib=1), host(3, size_gib=500)) == (8.75, 4)
+    assert room(*(host(number, size_gib=9, used_gib=3) for number in (1, 2, 3, 4))) == (10.5, 4)
 
 
 def incomplete(number, *disks, is_usable=True, order=0):
