@@ -78,6 +78,8 @@ class Hello:
     store: str
     group: str
     host: str
+    knows_checksums: bool = False
+    """False from release 0.4, whose writer would drop the list of lost sectors from the record."""
 
 
 def region_key(file: int, region: int) -> int:

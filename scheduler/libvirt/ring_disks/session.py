@@ -101,6 +101,9 @@ class Session:
         store = self._find(self._hello.store)
         if store is None or store.problem:
             return self._reply(FAILED, (store.problem if store else "its host has no such directory").encode())
+        record = store.status(self._hello.group).record
+        if record is not None and record.checksums and not self._hello.knows_checksums:
+            return self._reply(FAILED, b"the disk has checksums, which need a later version of Ringstead")
         if kind == messages.HELLO:
             return self._reply(OK, pack(store.greeting(self._hello.group)))
         try:

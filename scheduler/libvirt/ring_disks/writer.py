@@ -260,7 +260,7 @@ class Writer:
         async with trio.open_nursery() as nursery:
             links = Links(
                 nursery,
-                lambda store: Hello(store, self.group, around.host),
+                self._hello,
                 around.connect,
                 self._failures,
                 self._heard,
@@ -280,6 +280,9 @@ class Writer:
                 self._links = None
                 links.close()
                 nursery.cancel_scope.cancel()
+
+    def _hello(self, store: str) -> Hello:
+        return Hello(store, self.group, self._around.host, knows_checksums=True)
 
     def _heard(self, link: Link) -> None:
         self.stream.heard(link)
@@ -485,7 +488,7 @@ class Writer:
             await trio.sleep(_ROOM_S)
             statuses = []
             for link in links.voting:
-                (answer,) = self._ask([link], HELLO, pack(Hello(link.store, self.group, self._around.host)))
+                (answer,) = self._ask([link], HELLO, pack(self._hello(link.store)))
                 statuses.append(unpack(await answer.get(), Status))
             self.stream.is_full = is_full(statuses, self.record)
         self.stream.changed.notify()

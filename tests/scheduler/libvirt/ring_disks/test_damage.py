@@ -11,6 +11,9 @@ from scheduler.drivers.replication import LostRange
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.ring_disks.findings import LOSSES_MAX
 from scheduler.libvirt.ring_disks.folder import CopyFiles
+from scheduler.libvirt.ring_disks.messages import HELLO, Hello
+from scheduler.libvirt.ring_disks.session import Session
+from scheduler.libvirt.wire import pack
 from tests.scheduler.libvirt.ring_disks.services import services
 
 BLOCK = 4096
@@ -277,3 +280,14 @@ async def test_the_losses_of_a_snapshot_do_not_hide_those_of_its_disk(tmp_path):
             spoil(host, MIB, "2.data")
         await a.call(ring.ScrubRingDisk("disk"))
         await a.until(lambda found: found.scrubbed_s and found.lost == (LostRange(MIB, BLOCK),))
+
+
+async def test_a_copy_with_checksums_refuses_the_writer_of_an_earlier_release(tmp_path):
+    """That one would drop the list of lost sectors."""
+    async with services(tmp_path) as (a, _, _):
+        await a.create()
+        (status,) = a.service.node.stores[a.sr].statuses
+        replies = []
+        session = Session(a.service.node.stores.get, replies.append)
+        assert not session.handle([(HELLO, 0, 0, 0, 0, pack(Hello(a.sr, status.group, "b")))])
+        assert b"need a later version" in replies[0]
