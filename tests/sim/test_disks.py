@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Awaitable, Callable
 from functools import wraps
 
@@ -13,6 +14,7 @@ from tests.sim.areas.disks import directories
 from tests.sim.areas.disks.controller import Controller, Managed
 from tests.sim.areas.disks.hosts import Ring
 from tests.sim.areas.disks.run import small_limits
+from tests.sim.areas.disks.storage import failure
 from tests.sim.world import World
 
 SECTORS = range(16)
@@ -119,3 +121,16 @@ async def test_a_restore_in_place_is_noticed_although_the_stamps_are_the_same(ho
     directories.restore_in_place(a, backup)
     assert not a.service.copies[disk.group].status.votes
     await disk.guest.read_all()
+
+
+@scripted
+async def test_a_failed_sync_of_the_stamps_costs_no_vote(hosts: Ring, disk: Managed) -> None:
+    """The copy then drops its cache, and finds an older head on the disk. That is no restore."""
+    b = hosts.hosts["b"]
+    copy = b.service.copies[disk.group]
+    await trio.sleep(10.0)  # so that it writes a head, which it does not sync
+    b.drive.copies[disk.group].files["stamps"].write_back(lambda values: values[0])
+    copy.fail(failure(errno.EIO))
+
+    b.service.check_store()
+    assert b.service.copies[disk.group].status.votes
