@@ -363,7 +363,10 @@ class Writer:
         self._unreadable_since_s = math.inf
         self._own_epochs = {election.epoch}
         self._check_room(election, record)
-        self._founding, self._links, self._is_ending = None, links, any(link.failure for link in current)
+        self._founding, self._links = None, links
+        # A former member may delete its copy only after an epoch that it has not promised.
+        has_former = any(store not in record.stores for store in election.statuses)
+        self._is_ending = has_former or any(link.failure for link in current)
         self._adopt(record)
 
     def _new_repair(self, record: Record, turn: Turn) -> Repair:
