@@ -5,7 +5,7 @@ Invariants:
 - A stale checksum never brings old data back. A copy of an earlier epoch counts only if it matches a checksum that is known
   to be up to date, or as a witness for data that a better copy has too.
 - A copy that has lost power never outvotes one that has not.
-- Zeros confirm nothing, since a truncated file and an empty copy have them too.
+- Zeros confirm nothing but a checksum of zeros, since a truncated file and an empty copy have them too.
 """
 
 from __future__ import annotations
@@ -121,6 +121,10 @@ def _by_a_trusted_checksum(views: Sequence[View], best: list[View], index: int) 
         found = view.actual[index]
         if found not in (0, NO_DATA) and found in trusted:
             return found, Basis.CONFIRMED
+    # An empty copy has zeros too. But one of the same epoch would have any data that was flushed.
+    has_hole = any(view.rank is not Rank.OLDER and view.actual[index] == view.stored[index] == 0 for view in views)
+    if has_hole and any(view.is_checked and view.stored[index] == 0 for view in best):
+        return 0, Basis.CONFIRMED
     return None
 
 

@@ -47,6 +47,8 @@ ELECTIONS = {
         [killed(ROT, NEW), checked(NEW, NEW, Rank.OLDER)],
         (NEW, Basis.CONFIRMED),
     ),
+    "rot in a hole loses nothing": ([killed(0, 0), checked(ROT, 0)], (0, Basis.CONFIRMED)),
+    "an empty copy confirms no hole": ([checked(NEW, 0), checked(0, 0, Rank.OLDER)], LOST),
     "an older copy does not replace a damaged block": ([checked(ROT, NEW), checked(OLD, OLD, Rank.OLDER)], LOST),
     "a crash does not make a lost block valid": (
         [powered_off(ROT, OLD), powered_off(OTHER_ROT, marked(OTHER_ROT, 255))],
