@@ -174,6 +174,11 @@ class Upkeep:
 
     async def _remove(self, copy: Status) -> None:
         try:
+            if copy.record is not None and copy.record.is_deleted:
+                # A listing that is a moment old may lack a new copy, which only a tombstone can end.
+                group = (await self._node.refresh()).groups.get(copy.group)
+                if group is None or not may_remove(copy, group.answers):
+                    return
             with suppress(OSError, KeyError):
                 await self._node.machine.blocking(partial(self._node.stores[copy.store].remove, copy))
         finally:
