@@ -253,7 +253,7 @@ class Copy:
         with suppress(OSError):
             if not self.is_replaced:
                 self.files.drop_cache()
-                self._stamps.set_head(*self._stamps.head)  # an older one on the disk would look like a restore
+                self._stamps.write_again()
                 self._save(self._header)
             elif loading.has_same_inodes(self._header.identity, self.files.identity()):
                 self._save(replace(self._header, identity=""))  # only a layer's file is another, which a load can't see

@@ -104,16 +104,17 @@ class Stamps:
         """Store slots from that one on. If their block cannot be read, all of it is written again."""
         start = index * _SLOT_BYTES
         end = start + len(slots)
-        self._table += bytes(max(0, end - len(self._table)))
-        self._table[start:end] = slots
         try:
             self._files.write(NAME, start, slots)
         except OSError as error:
             if error.errno != errno.EIO:
                 raise
-            start -= start % _BLOCK_BYTES
-            end += -end % _BLOCK_BYTES
-            self._files.write(NAME, start, self._table[start:end].ljust(end - start, b"\0"))
+            whole = self._table.ljust(end + -end % _BLOCK_BYTES, b"\0")
+            whole[start:end] = slots
+            first = start - start % _BLOCK_BYTES
+            self._files.write(NAME, first, whole[first : end + -end % _BLOCK_BYTES])
+        self._table += bytes(max(0, end - len(self._table)))
+        self._table[start:end] = slots
 
     def doubt(self, keys: Iterable[int] | None = None) -> None:
         """Give random stamps to these regions, or to all hot ones."""
@@ -156,11 +157,11 @@ class Stamps:
 
     def matches_disk(self) -> bool:
         """Tell whether the table on the disk is as this one has left it."""
-        slots = [_FREE] * (1 + len(self._slots) + len(self._free))
-        slots[0] = _slot(_HEAD, *self.head)
-        for key, index in self._slots.items():
-            slots[index] = self._slot_of(key)
-        return self._files.read(NAME, 0, len(slots) * _SLOT_BYTES) == b"".join(slots)
+        return self._files.read(NAME, 0, len(self._table)) == self._table
+
+    def write_again(self) -> None:
+        """Write the whole table, after the cache was dropped. An older one on the disk would look like a restore."""
+        self._write(0, bytes(self._table))
 
     def keys_of(self, file: int) -> list[int]:
         """Its regions that have a slot."""
