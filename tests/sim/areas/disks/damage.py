@@ -37,6 +37,7 @@ class Damage:
         """The sectors of disks that any damage may affect."""
         self.unprotected: set[int] = set()
         """Those of them that had no checksum then."""
+        self.has_hit_checksums = False
         self._suspicions: list[str] = []
 
     def reach(self, name: str, sectors: Iterable[int]) -> set[int]:
@@ -78,6 +79,7 @@ class Damage:
     def _note(self, name: str, sectors: list[int], *, is_protected: bool) -> None:
         self._world.counts[f"damage: sectors of {name.lstrip('0123456789.').rstrip('.01')}"] += len(sectors)
         self.touched |= self.reach(name, sectors)
+        self.has_hit_checksums |= name.endswith(SUMS_SUFFIX)
         if not is_protected:
             self.unprotected |= self.reach(name, sectors)
 

@@ -64,6 +64,8 @@ class Ring:
         """The same for faults that let it answer late. A write is as slow as the slowest current copy."""
         self.comparisons: Counter[str] = Counter()
         """By replica set: how often a copy was asked to read its data for a comparison."""
+        self.has_gone_on_without_a_block = False
+        """Whether a repair has marked a block as lost on a copy that was behind."""
         self.audit = Audit()
         self.hosts = {name: Host(self, name) for name in names}
 
@@ -353,6 +355,8 @@ class Service(Process):
             rest = data[used:]
             self._ring.comparisons[served._hello.group] += sum(each[0] in _COMPARING for each in requests)
             self._audit(served._hello.group)
+            if any(each[0] == messages.LOSE for each in requests) and self._is_behind(served._hello.group):
+                self._ring.has_gone_on_without_a_block = True
             goes_on = served.handle(requests)
             self._audit(served._hello.group)
             if goes_on and count < len(data):
@@ -363,6 +367,10 @@ class Service(Process):
                 after_syncs(end.finish)
 
         end.on_arrival = arrived
+
+    def _is_behind(self, group: str) -> bool:
+        copy = self.copies.get(group)
+        return copy is not None and copy.status.joined < copy.status.promised
 
     def _audit(self, group: str) -> None:
         if (copy := self.copies.get(group)) is not None and copy.status.promised:
