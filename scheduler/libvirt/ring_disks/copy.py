@@ -253,7 +253,8 @@ class Copy:
         with suppress(OSError):
             if not self.is_replaced:
                 self.files.drop_cache()
-                self._stamps.write_again()
+                with suppress(OSError):  # the header matters more
+                    self._stamps.write_again()
                 self._save(self._header)
             elif loading.has_same_inodes(self._header.identity, self.files.identity()):
                 self._save(replace(self._header, identity=""))  # only a layer's file is another, which a load can't see
