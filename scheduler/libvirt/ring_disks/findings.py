@@ -37,6 +37,8 @@ class Findings:
         self._page_bytes = geometry.page_bytes
         self.bad: Counter[str] = Counter()
         """By store: the damaged blocks that the record does not count yet."""
+        self.renewed: set[str] = set()
+        """The stores whose copy is a new one, perhaps on a new drive. Their counts in the record begin again."""
         self.unverified_count = 0
         self.misread: set[int] = set()
         """The pages of the disk that a backup may have read wrong. The next one must read them again."""
@@ -48,7 +50,7 @@ class Findings:
     @property
     def has_counts(self) -> bool:
         """Whether there are blocks to add to the record's counts."""
-        return bool(self.bad.total() or self.unverified_count)
+        return bool(self.bad.total() or self.unverified_count or self.renewed)
 
     def note_misread(self, file: int, page: int) -> None:
         """Note that a copy may have served wrong data from a page of a file."""
@@ -79,12 +81,14 @@ class Findings:
 
     def take_counts(self, record: Record, now_s: float) -> tuple[tuple[BadBlocks, ...], int]:
         """Return the record's counts of bad and of unverified blocks with these added, and begin again at 0."""
-        counts = {each.store: each for each in record.bad_blocks if each.store in record.stores}
+        kept = {*record.stores} - self.renewed
+        counts = {each.store: each for each in record.bad_blocks if each.store in kept}
         for store, count in (+self.bad).items():
             before = counts.get(store, BadBlocks(store, 0, now_s))
             counts[store] = replace(before, count=before.count + count, found_s=now_s)
         unverified_count = record.unverified_count + self.unverified_count
         self.bad.clear()
+        self.renewed.clear()
         self.unverified_count = 0
         return tuple(counts[store] for store in sorted(counts)), unverified_count
 

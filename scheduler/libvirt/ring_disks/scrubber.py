@@ -235,6 +235,7 @@ class Scrubber:
         losses = await self._list_losses() if lists else self._writer.record.lost
         if findings.has_counts:
             self._counted_s = trio.current_time()
+        if findings.bad.total() or findings.unverified_count:
             bad = dict(+findings.bad)
             log.warning(
                 "a disk's copies differed", group=self._writer.group, bad=bad, unverified=findings.unverified_count

@@ -346,6 +346,8 @@ class Writer:
         self._require_tenure(start)
         self._note_source(election.statuses[start.store], election.epoch)
         record = self._first_record(start)
+        empty = {store for store, status in election.statuses.items() if status.record is None}
+        self.scrubber.findings.renewed |= empty & {each.store for each in record.bad_blocks}
         repair = self._new_repair(record, at_once)
         has_waited = record.checksums and trio.current_time() > self._unreadable_since_s + LOSS_PATIENCE_S
         repair.accepts_loss = start.is_forced or has_waited

@@ -2,6 +2,7 @@
 
 import os
 import random
+import shutil
 
 import pytest
 
@@ -291,3 +292,17 @@ async def test_a_copy_with_checksums_refuses_the_writer_of_an_earlier_release(tm
         session = Session(a.service.node.stores.get, replies.append)
         assert not session.handle([(HELLO, 0, 0, 0, 0, pack(Hello(a.sr, status.group, "b")))])
         assert b"need a later version" in replies[0]
+
+
+async def test_a_new_drive_does_not_inherit_the_count_of_bad_blocks(tmp_path):
+    """The count belongs to the copy that had them."""
+    async with services(tmp_path) as (a, _, _):
+        await a.create()
+        await write(a, 0, DATA)
+        spoil(a, 0)
+        await read(a, 0, BLOCK)
+        await a.until(lambda found: bad_counts(found) == [1, 0, 0])
+        await a.stop()
+        shutil.rmtree(a.directory / ring.FOLDER)
+        await a.start()
+        await a.until(lambda found: all_current(found) and bad_counts(found) == [0, 0, 0])
