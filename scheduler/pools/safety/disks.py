@@ -121,7 +121,7 @@ def judge(
         return _SHARED if shared else _LOCAL
     found = replace(_judge_copies(copies, host, damage), lost=lost)
     if lost and found.state not in (Safety.STALLED, Safety.UNKNOWN):
-        text = "no copy has some of its sectors intact, so reads of them fail"
+        text = "some of its sectors are damaged in all copies, so reads of them fail"
         found = replace(found, state=Safety.DAMAGED, survives_host=False, text=text)
     if found.waits_for_room:
         found = replace(found, text=f"{found.text}, but the ring is full, so writes wait")

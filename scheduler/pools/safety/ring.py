@@ -267,7 +267,9 @@ def _remedy(disks: Sequence[RingDisk]) -> str:
         steps.append(f"repair the storage of {listed(failed)}")
     if slow := _hosts((copy for copy in copies if copy.is_slow), BEHIND):
         steps.append(f"find out why {listed(slow)} {'is' if len(slow) == 1 else 'are'} slow")
-    repaired = (copy for disk in disks for copy in disk.safety.copies if copy.state == BEHIND and not copy.is_slow)
+    repaired = [copy for disk in disks for copy in disk.safety.copies if copy.state == BEHIND and not copy.is_slow]
+    if steps and disks[0].safety.state is Safety.STALLED:  # a copy without a vote is repaired only beside two others
+        repaired = [copy for copy in repaired if copy.progress is not None]
     if behind := [copy.progress or 0.0 for copy in repaired]:
         steps.append(f"wait for the repair ({percent(sum(behind) / len(behind))} done)")
     return ", or ".join(steps) or "add a host in a further zone"

@@ -141,7 +141,7 @@ def _what_to_delete(pool: PoolDisks, stores: Collection[str], names: Mapping[str
     largest = sorted(titles, key=lambda owner: (-used_bytes[owner], titles[owner]))
     if with_snapshots := [owner for owner in largest if snapshots[owner]]:
         choices = [
-            f"{named('snapshot', sorted(snapshots[owner]))} of {titles[owner]} ({amount(used_bytes[owner])} in all)"
+            f"{named('snapshot', sorted(snapshots[owner]))} of {titles[owner]} ({amount(used_bytes[owner])} with its disks)"
             for owner in with_snapshots[:NAMED_MAX]
         ]
         return f"delete {', or '.join(choices)}, or {_GROW}"

@@ -235,6 +235,7 @@ async def test_the_command_goes_on_until_nothing_is_listed(memory_path: Path, mo
         await site.lose(site.disk("web root"), *(LostRange(number * 1024, 512) for number in range(100)))
         await site.lose(site.disk("data"), SECTOR)
         assert await run("") == await run("--zero --from-backup") == "give either --from-backup or --zero"
+        assert (await run("--from-backup=")).startswith("the name after --from-backup is empty")
         assert (await run("--from-backup")).splitlines() == [
             "web root: restored 32 KiB in 64 ranges from offset 0, as backup night had them at 1970-01-01 00:00 UTC",
             "web root: restored 18 KiB in 36 ranges from offset 65536, as backup night had them at 1970-01-01 00:00 UTC",

@@ -108,6 +108,8 @@ def health_facts(health: Health, objects: HealthVerdict) -> Facts:
     if ring:
         safe = f"{ring.disks[Safety.SAFE]:,} of {sum(ring.disks.values()):,} have all copies" if ring.known else ""
         facts["Ring disks"] = state("ring-disks"), safe
+        if damaged := ring.disks[Safety.DAMAGED]:
+            facts["Ring disks"] = Badge("damaged", "bad"), f"{damaged:,} with data that no copy has intact"
     words = {name: name for name in ("running", "down", "paused", "unknown")} | {"single_copy": "with a single copy"}
     counts = [f"{count:,} {word}" for name, word in words.items() if cloud and (count := cloud.counts.get(name))]
     facts["Servers"] = state("servers-down", "servers-paused", "servers-left-off", "single-copy"), ", ".join(counts)

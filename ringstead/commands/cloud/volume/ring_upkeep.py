@@ -29,6 +29,8 @@ if TYPE_CHECKING:
     from scheduler.lifecycle.ring_upkeep.lost_sectors import Rewritten, SectorRepair
     from scheduler.requests.answers.storage import Replacement, RingUpkeep
 
+_NEWEST = "(newest)"
+"""The value of --from-backup without a name. An empty name is more likely a mistake in a script."""
 _server_option = click.option("--server", "is_server", is_flag=True, help="NAME is a server: take all its disks.")
 
 
@@ -118,7 +120,7 @@ def scrub(session: Session, name: str, is_server: bool, project: str) -> None:
     "backup",
     metavar="[BACKUP]",
     is_flag=False,
-    flag_value="",
+    flag_value=_NEWEST,
     help="Take the sectors from this backup of the disk, or from its newest one.",
 )
 @click.option("--zero", is_flag=True, help="Fill the sectors with zeros.")
@@ -130,7 +132,10 @@ def repair(session: Session, name: str, is_server: bool, backup: str | None, zer
     """
     if zero == (backup is not None):
         raise UsageError("give either --from-backup or --zero")
-    request = RepairRingDisks(name, project, is_server, backup or "", zero)
+    if backup == "":
+        raise UsageError("the name after --from-backup is empty; leave it out for the newest backup")
+    backup_name = "" if backup in (None, _NEWEST) else str(backup)
+    request = RepairRingDisks(name, project, is_server, backup_name, zero)
     answers: list[SectorRepair] = []
     while not answers or not answers[-1].is_done:
         answers.append(session.send(request, typed=True))

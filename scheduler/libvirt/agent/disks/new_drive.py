@@ -75,7 +75,8 @@ def _is_new_drive(host: Host, path: Path, call: PrepareDrive) -> bool:
     space = os.statvfs(path)
     room_bytes = max(0, space.f_bavail * space.f_frsize - reserve_bytes(space.f_blocks * space.f_frsize))
     if room_bytes < call.needed_bytes:
-        raise Refused(f"{path} has room for {room_bytes >> 20} MiB, and the copies take {-(-call.needed_bytes >> 20)}")
+        needed_mib = -(-call.needed_bytes >> 20)
+        raise Refused(f"{path} has room for {room_bytes >> 20} MiB, and the copies take {needed_mib} MiB")
     return True
 
 
