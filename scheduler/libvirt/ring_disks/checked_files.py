@@ -242,6 +242,7 @@ class CheckedFiles:
         except OSError:
             stored = marked(0, everything)
             self.set_sums(file, block, SUM.pack(stored))
+            self._files.sync(sums_name(file))  # after a power cut, zeros without their mark would look like a trim
             self._files.write(file_name(file), block, bytes(self._size))
             return bytearray(self._size), stored, everything
         lost = lost_mask(sum_of(data), stored)

@@ -359,7 +359,8 @@ class Copy:
         """Make all writes durable. Their checksums follow with the stamps, unless they may set or clear a mark of loss."""
         for file in sorted(self._unsynced):
             self.files.sync(file_name(file))
-            if file in self.layers.with_losses:
+            # The record lists no loss that a layer above hides, but a merge overwrites it.
+            if file in self.layers.with_losses or (self.layers.is_on and file in self._merged_into):
                 self.files.sync(sums_name(file))
         self._unsynced.clear()
 
