@@ -117,7 +117,9 @@ class Status:
     @property
     def needs_tombstone(self) -> bool:
         """Whether it would outlast its set's deletion. A new copy gets data before it gets a record."""
-        return bool(self.stamp_sum or self.writer) if self.record is None else not self.record.is_deleted
+        if self.record is not None:
+            return not self.record.is_deleted
+        return bool(self.stamp_sum or self.writer) or self.problem == FULL
 
     @property
     def votes(self) -> bool:
