@@ -143,6 +143,7 @@ class Episode:
             await self._calm.scrub(disk)
         else:
             await self._require_lost(sector, block)
+        await trio.sleep(1.0)  # one copy lists the loss before the others have synced their marks
         then = self._draw("after the loss", "merge", "takeover", "new drive", "power cut")
         if then == "merge":
             await self._delete_snapshots()

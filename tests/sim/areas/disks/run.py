@@ -98,7 +98,7 @@ def small_limits(
             (room, "_MEASURE_PAGES", 1),
             (speed, "CELL_BYTES", cell_bytes),
             (speed, "CELLS_AT_FIRST", 8),
-            (speed, "_CELLS", (4, 64)),
+            (speed, "_CELLS", (4, 12)),  # a disk has as few as 20 cells, so more would never be reached
             (upkeep, "CHECK_EVERY_S", check_every_s),
             (volume, "_MERGE_PAGES_AT_ONCE", 3),
             (volume, "BLOCK_BYTES", GEOMETRY.page_bytes),
