@@ -17,7 +17,7 @@ from scheduler.libvirt.ring_disks.checksums import SUM_BYTES
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES, Geometry
 from scheduler.libvirt.ring_disks.messages import region_key
 from tests.sim.areas.disks.model import SECTORS_MAX
-from tests.sim.areas.disks.storage import ROT, CopyFolder, File
+from tests.sim.areas.disks.storage import ROT, CopyFolder
 from tests.sim.world import Violation, World
 
 WAYS = ("rots", "vanishes", "is unreadable")
@@ -69,7 +69,7 @@ class Damage:
         """Cut a file down to so many sectors."""
         file = folder.files[name]
         self._world.note(f"     {name} is cut to {sector_count} sectors")
-        gone = sectors_from(file, sector_count)
+        gone = sorted(sector for sector in {*file.cached, *file.durable, *file.dirty} if sector >= sector_count)
         for sector in gone:
             file.spoil(sector, None)
         file.bad -= set(gone)
@@ -124,8 +124,3 @@ class Damage:
         """Forgive nothing from now on. Call it once all damage has been overwritten."""
         self.touched = set()
         self.unprotected = set()
-
-
-def sectors_from(file: File, sector_count: int) -> list[int]:
-    """Return the sectors with data that a file loses if it is cut down to so many."""
-    return sorted(sector for sector in {*file.cached, *file.durable, *file.dirty} if sector >= sector_count)

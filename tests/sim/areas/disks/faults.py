@@ -15,7 +15,7 @@ import trio
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from scheduler.libvirt.ring_disks.quorum import newest
 from tests.sim.areas.disks import directories
-from tests.sim.areas.disks.damage import EVERY_SECTOR, sectors_from
+from tests.sim.areas.disks.damage import EVERY_SECTOR
 from tests.sim.areas.disks.hosts import Host, Ring
 from tests.sim.areas.disks.model import SECTORS_MAX
 from tests.sim.areas.disks.storage import RESERVE_BYTES, CopyFolder
@@ -246,9 +246,9 @@ class Faults:
             file = folder.files[name]
             count = min(-(-file.size // SECTOR_BYTES), SECTORS_MAX)
             if way == "truncated":
-                kept = random.randrange(count)
-                if harm.isdisjoint(damage.reach(name, sectors_from(file, kept))):
-                    damage.truncate(folder, name, kept, is_protected=is_protected)
+                if not harm:  # it costs the copy its vote, also if only holes are cut off
+                    damage.truncate(folder, name, random.randrange(count), is_protected=is_protected)
+                    host.drive.is_unchecked = True
                 continue
             places = range(count if kind == ".data" else min(count, 2))  # the other files have nothing further on
             for sector in random.sample(places, min(len(places), random.choice((1, 2, 5)))):
