@@ -96,9 +96,10 @@ def form_cluster(hosts: TestHosts) -> None:
         ("node", "join", token, "--address", host.address, "--zone", zone, *common, "--compute", *HOST)
         for token, host, zone in zip(tokens, (two, three), ("z2", "z3"), strict=True)
     ]
-    for group in ("libvirt", "libvirt-qemu"):
-        assert re.search(rf"usermod -aG \S*{group}\S* ringstead", run(two, *joins[0], code=1))
-        two.run("usermod", "-aG", group, "ringstead")
+    assert "usermod -aG libvirt,libvirt-qemu ringstead" in run(two, *joins[0], code=1)
+    two.run("usermod", "-aG", "libvirt", "ringstead")
+    (qemu_group,) = re.findall(r"usermod -aG (libvirt-qemu|kvm) ringstead", run(two, *joins[0], code=1))
+    two.run("usermod", "-aG", f"libvirt-qemu,{qemu_group}", "ringstead")
     assert "eth0 is not a Linux bridge" in run(two, *joins[0], "--bridge", "eth0", code=2)
     assert two.run("find", "/var/lib/ringstead", "/etc/ringstead/", "-mindepth", "1").stdout == ""
     assert "runs servers with emulation" in run(two, *joins[0])

@@ -19,7 +19,8 @@ def add_service_user(host: TestHost, uid: int, *, groups: bool = True) -> None:
     lines = [
         f"groupadd -g {uid} ringstead; groupadd -g {LIBVIRT_GROUP} libvirt",
         f"useradd -M -l -u {uid} -g ringstead -d /var/lib/ringstead {'-G libvirt,libvirt-qemu' * groups} ringstead",
-        "if getent group kvm; then usermod -aG kvm ringstead; fi",  # QEMU's group, where /dev/kvm has one
+        # That is QEMU's group, where /dev/kvm has one.
+        "if getent group kvm; then usermod -aG kvm ringstead; fi" if groups else "",
         "chgrp libvirt /run/libvirt/libvirt-sock; chmod 770 /run/libvirt/libvirt-sock",
         "install -d -o ringstead -g ringstead -m 755 /run/ringstead",
         "install -d -o ringstead -g ringstead -m 750 /var/lib/ringstead /var/lib/settings",
