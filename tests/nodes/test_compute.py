@@ -113,7 +113,8 @@ def form_cluster(hosts: TestHosts) -> None:
         "openssl", "s_client", "-brief", "-connect", f"{two.address}:6300", check=False, errors="replace"
     )
     assert "TLSv1.3" in tls.stderr
-    os.chown(hosts.shared, 0, QEMU_ID)
+    qemu_gid = int(one.run("stat", "--format=%g", "/var/lib/ringstead-compute").stdout)
+    os.chown(hosts.shared, 0, qemu_gid)
     hosts.shared.chmod(0o2770)
     run(one, "volume", "storage", "add", "shared", "nfs", hosts.shared)
 
