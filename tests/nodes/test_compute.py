@@ -304,13 +304,25 @@ def test_a_running_guest_keeps_its_disk_on_the_ring_through_an_upgrade() -> None
         reader, own_reader = ring_reader(one), ring_reader(two)
         written = bytearray()
 
+        def write_counts() -> tuple[int, int]:
+            """Return how many of the guest's writes have succeeded, and how many have failed."""
+            answer = two.virsh("qemu-monitor-command", domain, json.dumps({"execute": "query-blockstats"}))
+            stats = next(each["stats"] for each in json.loads(answer)["return"] if "virtio-disk0" in each["qdev"])
+            return stats["wr_operations"], stats["failed_wr_operations"]
+
+        def is_acknowledged(write: str) -> bool:
+            """Write once. Until QEMU has connected to a restarted service, that fails, and only its counters tell."""
+            before = write_counts()
+            two.qemu_io(domain, 0, write, "aio_flush", "flush")
+            after = write_counts()
+            print(f"writes that succeeded and failed: {after}")
+            return after[0] > before[0]
+
         def write_and_check(*, with_checksums: bool = False) -> None:
             """Write the next sector as the guest, and read all so far on another host."""
             value = 1 + len(written) // 512
             own_reader.until_current(with_checksums=with_checksums)
-            # QEMU notices a restarted service at one request, and connects at the next.
-            two.qemu_io(domain, 0, "read -q 0 512", "read -q 0 512")
-            two.qemu_io(domain, 0, f"write -q -P {value} {MIB + len(written)} 512", "flush")
+            until(lambda: is_acknowledged(f"aio_write -q -P {value} {MIB + len(written)} 512"), 0.5)
             written.extend([value] * 512)
             reader.until_current(with_checksums=with_checksums)
             assert reader.read(web["disk_id"], MIB, len(written)) == written
