@@ -37,6 +37,7 @@ WITH_A_CONTROLLER = {
     *(f"ringstead_ring_{name}" for name in ("disks", "disks_known", "disk_failed_copies", "disk_repairs")),
     *(f"ringstead_ring_{name}" for name in ("disk_repair_ratio", "disk_lost_bytes", "disks_full")),
     *(f"ringstead_ring_store_{name}" for name in ("bad_block_timestamp_seconds", "slow_copies")),
+    *(f"ringstead_ring_{name}" for name in ("disks_without_checksums", "disk_unverified_blocks", "store_bad_blocks")),
     *(f"ringstead_ring_store_{name}_bytes" for name in ("room", "needed")),
 }
 
