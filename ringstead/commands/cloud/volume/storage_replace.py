@@ -36,7 +36,7 @@ STALL_S_MAX: Final = 300.0
 def replace(
     session: Session, name: str, path: str, new_name: str, allow_folder: bool, abandon_local_disks: bool, dry_run: bool
 ) -> None:
-    """Fill a new drive with the ring's copies of a directory, while guests run.
+    """Give a directory a new drive, while guests run.
 
     Mount the empty drive in place of the old one, or at PATH. The command deletes nothing, and can be repeated.
     """
