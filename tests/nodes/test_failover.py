@@ -46,7 +46,13 @@ def site(shared_site: CloudSite) -> CloudSite:
 
 def await_repair(site: CloudSite) -> None:
     one = site.nodes[0]
-    until(lambda: (one.json(f"server show {SERVER}") or {}).get("safety", {}).get("state") == "safe", "safe", poll_s=3)
+
+    def is_safe() -> bool:
+        """A controller that has just taken over has no verdict yet."""
+        shown = one.json(f"server show {SERVER}") or {}
+        return (shown.get("safety") or {}).get("state") == "safe"
+
+    until(is_safe, "safe", poll_s=3)
     one("node may-stop --wait 240")
 
 
