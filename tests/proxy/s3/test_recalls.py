@@ -15,6 +15,7 @@ from proxy.store.names import container_key
 from proxy.store.streams import BytesBody
 from storage_node.server import recalls as device_recalls
 from storage_node.wire.client import DeviceClient
+from storage_node.wire.codec import VERSION
 from storage_node.wire.operations import RecallSettings, Status
 from tests.proxy.s3.cut_site import ACCOUNT, cut_site
 from tests.proxy.s3.test_confirmed_settings import VERSIONS
@@ -106,7 +107,7 @@ async def test_a_client_of_the_previous_release_can_not_confirm(devices_clock, m
     """The device says so at once, and sends it nothing that it does not know."""
     async with two_proxies(devices_clock) as (site, first, _):
         with monkeypatch.context() as patch:
-            patch.setattr(device_recalls, "PROTOCOL_OF_RECALLS", 7)
+            patch.setattr(device_recalls, "PROTOCOL_OF_RECALLS", VERSION + 1)
             earlier = await site.front()
             await earlier.store.head_container(ACCOUNT, b"bucket")
             assert (await client_of(first, A).call(RecallSettings(BUCKET))).status == Status.BUSY
