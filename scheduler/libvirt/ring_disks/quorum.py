@@ -78,7 +78,11 @@ def may_remove(copy: Status, answers: Mapping[str, Status]) -> bool:
         if all(each is not None and not each.needs_tombstone for each in others):
             return True
     best = newest(each for each in answers.values() if each.votes)
-    if best is None or best.record is None or copy.store in best.record.stores or best.joined <= copy.promised:
+    if best is None or best.record is None:
+        return False
+    is_left_out = copy.store not in best.record.stores and best.joined > copy.promised
+    cannot_store_tombstone = best.record.is_deleted and own is None and bool(copy.problem)
+    if not (is_left_out or cannot_store_tombstone):
         return False
     agreeing = [store for store, each in answers.items() if (each.joined, each.record) == (best.joined, best.record)]
     return has_quorum(agreeing, best.record)

@@ -116,10 +116,13 @@ class Status:
 
     @property
     def needs_tombstone(self) -> bool:
-        """Whether it would outlast its set's deletion. A new copy gets data before it gets a record."""
+        """Whether it would outlast its set's deletion.
+
+        A new copy gets data before it gets a record, and one that has failed may have more than it shows.
+        """
         if self.record is not None:
             return not self.record.is_deleted
-        return bool(self.stamp_sum or self.writer) or self.problem == FULL
+        return bool(self.stamp_sum or self.writer or self.problem)
 
     @property
     def votes(self) -> bool:

@@ -73,3 +73,13 @@ def test_a_tombstone_waits_for_every_store_that_had_a_copy():
     assert not may_remove(members[0], by_store(*members, copy("c", 3)))
     assert not may_remove(members[0], by_store(*members, Status("c", "group", promised=5, stamp_sum=7)))
     assert may_remove(members[0], by_store(*members, Status("c", "group")))
+
+
+def test_a_failed_copy_without_a_record_goes_before_the_tombstones():
+    """It can't store one. It goes once a majority has it, and never while the disk exists."""
+    tombstones = [copy(store, 5, ABC.deleted()) for store in "ab"]
+    failed = Status("c", "group", promised=5, problem="its disk fails")
+    assert not may_remove(tombstones[0], by_store(*tombstones, failed))
+    assert may_remove(failed, by_store(*tombstones, failed))
+    assert not may_remove(failed, by_store(tombstones[0], copy("b", 5), failed))
+    assert not may_remove(failed, by_store(copy("a", 5), copy("b", 5), failed))
