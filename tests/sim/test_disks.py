@@ -134,3 +134,19 @@ async def test_a_failed_sync_of_the_stamps_costs_no_vote(hosts: Ring, disk: Mana
 
     b.service.check_store()
     assert b.service.copies[disk.group].status.votes
+
+
+@scripted
+async def test_a_copy_that_an_election_needed_is_dropped_like_any_other(hosts: Ring, disk: Managed) -> None:
+    """Both other copies have just failed, so the election takes both. Afterwards one of them is enough."""
+    await trio.sleep(5.0)  # so that all three are current and equal
+    writer = hosts.hosts["a"].service.node.opened[disk.group].writer
+    for store in "bc":
+        writer._failures.note(store, "its connection was reset")
+    writer._end_epoch()
+    await trio.sleep(0.5)
+    assert hosts.current(disk.group)[1] == ["a", "b", "c"]
+
+    hosts.wires.cuts += [("a", "b"), ("b", "a")]
+    with trio.fail_after(5.0):
+        await disk.guest.write(SECTORS)

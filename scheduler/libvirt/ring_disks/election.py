@@ -189,7 +189,8 @@ class Election:
         current = await self._equalize(Party(Purpose.ELECTION, ranks, record.members), record, repair)
         for answer in [link.ask(JOIN, body=pack(record)) for link in current]:
             await answer.get()
-        links.voting, links.record, links.spare = current, record, []
+        links.voting, links.record = current, record
+        links.spare, links.needed = [], set()
         for link in links.alive:
             if link not in current and (link.status.lacks_room or link.status.problem == FULL):
                 with suppress(LinkFailed):

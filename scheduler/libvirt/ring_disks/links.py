@@ -107,7 +107,7 @@ class Links:
         """Those among which a majority must be left."""
         self.record: Record | None = None
         self.needed: set[str] = set()
-        """Stores that take part although they have failed of late."""
+        """During an election: stores that take part although they have failed of late."""
         self.spare: list[str] = []
         """During an election: current copies that were left out for that reason. The next one can use them."""
         self._batches: dict[Link, int] = {}
