@@ -13,13 +13,14 @@ from typing import Any
 import trio
 
 from scheduler.drivers.capabilities import BACKUP_DISK
-from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.drivers.hypervisor import HypervisorError, WrongState
 from scheduler.drivers.replication import Replication
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.ring_disks.calls import Opening
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from scheduler.libvirt.wire import Call
+from scheduler.placement.copies import MAJORITY
 from tests.sim.areas.disks.guests import Client
 from tests.sim.areas.disks.hosts import GEOMETRY, ZONES, Host, Ring
 from tests.sim.areas.disks.model import SECTORS_MAX, Content, Reading
@@ -95,12 +96,19 @@ class Controller:
             await trio.sleep(self.random.uniform(0.2, 1.5))
 
     async def recover(self, disk_id: str, report: Replication) -> None:
-        """Go on from a disk's last copy, if it has only one."""
-        if len(report.current) == 1:
-            stores = sorted(report.stores, key=lambda store: store != report.current[0].sr)
-            self.ring.audit.recovering.add(report.group)
-            await self.insist(ring.RecoverRingDisk(disk_id, tuple(stores)))
-            self.ring.audit.recovering.remove(report.group)
+        """Go on from a disk's best copy, if fewer than two are current. The service refuses if a majority is left."""
+        if len(report.current) >= MAJORITY:
+            return
+        current = {copy.sr for copy in report.current}
+        stores = sorted(report.stores, key=lambda store: store not in current)
+
+        async def attempt() -> None:
+            with suppress(WrongState):
+                await self.once(ring.RecoverRingDisk(disk_id, tuple(stores)))
+
+        self.ring.audit.recovering.add(report.group)
+        await self.retry(attempt)
+        self.ring.audit.recovering.remove(report.group)
 
     async def work(self, steps: dict[str, int], gap_s: float, until_s: float) -> None:
         """Create a disk, and take random steps with it."""
