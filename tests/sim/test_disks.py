@@ -10,11 +10,13 @@ import trio
 
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.ring_disks import stream
+from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
+from scheduler.libvirt.ring_disks.layout import data_file
 from tests.sim.areas.disks import directories
 from tests.sim.areas.disks.controller import Controller, Managed
 from tests.sim.areas.disks.hosts import Ring
 from tests.sim.areas.disks.run import small_limits
-from tests.sim.areas.disks.storage import failure
+from tests.sim.areas.disks.storage import ZEROS, failure
 from tests.sim.world import World
 
 SECTORS = range(16)
@@ -150,3 +152,44 @@ async def test_a_copy_that_an_election_needed_is_dropped_like_any_other(hosts: R
     hosts.wires.cuts += [("a", "b"), ("b", "a")]
     with trio.fail_after(5.0):
         await disk.guest.write(SECTORS)
+
+
+@scripted
+async def test_a_chown_after_a_failed_sync_costs_no_vote(hosts: Ring, disk: Managed) -> None:
+    """The failure changes the copy's stamps in memory alone. That must not look like another table on the disk."""
+    b = hosts.hosts["b"]
+    copy = b.service.copies[disk.group]
+    await trio.sleep(10.0)  # so that its regions are cold, and their slots are not synced
+    b.drive.copies[disk.group].files["stamps"].write_back(lambda values: values[0])
+    copy.fail(failure(errno.EIO))
+
+    directories.chown(b)
+    b.service.check_store()
+    assert b.service.copies[disk.group].status.votes
+
+
+@scripted
+async def test_an_unreadable_block_is_marked_before_it_is_zeroed(hosts: Ring, disk: Managed) -> None:
+    """Otherwise a power cut could keep the zeros without the mark."""
+    folder = hosts.hosts["b"].drive.copies[disk.group]
+    layers = hosts.hosts["b"].service.copies[disk.group].layers
+    hosts.damage.strike(folder, "1.data", 3, "is unreadable", is_protected=True)
+    before = dict(folder.files["1.data.sums"].cached)
+
+    layers.lose(data_file(1), 3 * SECTOR_BYTES, SECTOR_BYTES)
+    assert folder.files["1.data"].cached[3] == ZEROS
+    assert folder.files["1.data.sums"].durable not in ({}, before)
+
+
+@scripted
+async def test_a_deleted_disk_leaves_nothing_on_a_drive_that_failed_from_the_start(hosts: Ring, disk: Managed) -> None:
+    """That copy has neither a record nor a stamp, and cannot store a tombstone."""
+    c = hosts.hosts["c"]
+    c.drive.failing_share = 1.0
+    other = await Controller(hosts, 0.0).create()
+    await other.guest.write(SECTORS)
+    assert other.group in c.drive.copies
+
+    await other.delete()
+    await trio.sleep(60.0)
+    assert [name for name, host in hosts.hosts.items() if other.group in host.drive.copies] == []
