@@ -126,6 +126,23 @@ async def test_a_restore_in_place_is_noticed_although_the_stamps_are_the_same(ho
 
 
 @scripted
+async def test_an_error_does_not_hide_a_restore_in_place(hosts: Ring, disk: Managed) -> None:
+    """The error comes before the next check. The copy must not write its present stamps over the restored ones."""
+    a = hosts.hosts["a"]
+    await trio.sleep(10.0)  # so that its regions are cold
+    backup = a.drive.backup()[disk.group]
+    await disk.guest.write(SECTORS)
+    await trio.sleep(10.0)
+
+    folder = a.drive.copies[disk.group]
+    folder.files, folder.changed, folder.life = backup.files, backup.changed, object()
+    a.service.copies[disk.group].fail(failure(errno.EIO))
+    a.service.check_store()
+    assert not a.service.copies[disk.group].status.votes
+    await disk.guest.read_all()
+
+
+@scripted
 async def test_a_failed_sync_of_the_stamps_costs_no_vote(hosts: Ring, disk: Managed) -> None:
     """The copy then drops its cache, and finds an older head on the disk. That is no restore."""
     b = hosts.hosts["b"]

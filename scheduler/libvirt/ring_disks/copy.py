@@ -157,6 +157,16 @@ class Copy:
         """Tell whether the stamps and the header are as it has written them, as after a `chown`."""
         return self._stamps.matches_disk() and header.load(self.files) == self._header
 
+    def _may_be_restored(self) -> bool:
+        """Tell whether others have touched its files since the last check. After an error, a `chown` counts too.
+
+        The copy is about to write its stamps and its header again, which would hide a restore.
+        """
+        try:
+            return self.files.identity() != self._header.identity or self._stamps.has_other_head()
+        except OSError:
+            return False
+
     def forget_cache(self) -> None:
         """Note that writes which were not synced may be gone."""
         self._save(replace(self._header, boot=""))
@@ -246,7 +256,7 @@ class Copy:
     def _lose_unsynced(self, error: OSError) -> None:
         self._header = replace(self._header, boot="")
         self._doubt(self._stamps.hot)
-        self.is_replaced |= error.errno in (errno.ESTALE, errno.ENOENT)
+        self.is_replaced |= error.errno in (errno.ESTALE, errno.ENOENT) or self._may_be_restored()
         if error.errno in NO_SPACE:
             self._shelf.room.note_failure()
             self._shelf.room.drop_ballast()
