@@ -13,6 +13,7 @@ from scheduler.libvirt.ring_disks.checked_files import file_name
 from tests.sim.areas.disks.controller import Controller, Managed
 from tests.sim.areas.disks.hosts import Host, Ring
 from tests.sim.areas.disks.storage import ZEROS
+from tests.sim.timeline import GRID_S
 from tests.sim.world import Violation
 
 
@@ -68,9 +69,11 @@ class Calm:
     async def wait_until_safe(self) -> None:
         """Wait until each service has checked its store, and `status` then says that all copies are current."""
 
+        def unchecked() -> str:
+            drives = [host.drive for host in self.ring.hosts.values()]
+            return "a store is not checked" if any(drive.is_unchecked for drive in drives) else ""
+
         def problem() -> str:
-            if any(host.drive.is_unchecked for host in self.ring.hosts.values()):
-                return "a store is not checked"
             reports = self.ring.reports()
             for disk in self.controller.disks:
                 report = reports.get(disk.disk.disk_id)
@@ -78,6 +81,8 @@ class Calm:
                     return f"{disk.disk.disk_id} is not safe: {report}"
             return ""
 
+        await self.wait(unchecked)
+        await trio.sleep(GRID_S)  # the check's thread tells the event loop in its next turn
         await self.wait(problem)
 
 
