@@ -65,10 +65,19 @@ def is_full(statuses: Collection[Status], record: Record) -> bool:
     return len(with_room) < len(statuses) and not has_quorum(with_room, record)
 
 
-def rank(status: Status, source: Status) -> Rank:
-    """Say how far a copy can stand in for an election's source. Pure."""
+def _has_every_flushed_write(status: Status, statuses: Collection[Status]) -> bool:
+    """Tell whether a majority has joined no later epoch than this copy. Then no later one was ever used. Pure."""
+    best = choose_source([each for each in statuses if each.votes and each.joined <= status.joined])
+    return status.votes and best is not None and best.joined == status.joined
+
+
+def rank(status: Status, source: Status, statuses: Collection[Status]) -> Rank:
+    """Say how far a copy can stand in for an election's source. `statuses` are all that have promised. Pure."""
     if status.store == source.store:
         return Rank.BEST
+    is_recovered = source.joined // _RECOVERY_EPOCHS > status.joined // _RECOVERY_EPOCHS
+    if status.joined < source.joined and not is_recovered and _has_every_flushed_write(status, statuses):
+        return Rank.FLUSHED
     if status.record is None or status.joined != source.joined or status.is_restored > source.is_restored:
         return Rank.OLDER
     is_as_good = status.is_intact >= source.is_intact if source.votes else status.is_doubtful >= source.is_doubtful
@@ -81,7 +90,7 @@ def source_when_full(statuses: Collection[Status], best: Status) -> Status:
     It has every acknowledged write, and the others need no room to become like it.
     """
     full = [each for each in statuses if each.lacks_room and each.is_intact and each.record == best.record]
-    equal = [each for each in full if rank(each, best) is Rank.BEST]
+    equal = [each for each in full if rank(each, best, statuses) is Rank.BEST]
     return min(equal, key=lambda each: each.write_count, default=best)
 
 
@@ -182,7 +191,7 @@ class Election:
         if is_full(self.statuses.values(), record):
             source = source_when_full(self.statuses.values(), source)
         by_rank = sorted(links.all, key=lambda link: link.store != source.store)
-        ranks = {link: rank(link.status, source) for link in by_rank}
+        ranks = {link: rank(link.status, source, self.statuses.values()) for link in by_rank}
         if record.checksums:
             for link in links.all:
                 link.ask(KEEP_SUMS)

@@ -1,0 +1,36 @@
+"""How far each copy can stand in for an election's source."""
+
+from scheduler.libvirt.ring_disks.election import rank
+from scheduler.libvirt.ring_disks.record import Record, Status
+from scheduler.libvirt.ring_disks.verdict import Rank
+
+ABC = Record(("a", "b", "c"), version=1)
+BEST, FLUSHED, OLDER = Rank.BEST, Rank.FLUSHED, Rank.OLDER
+
+
+def copy(store, joined, **fields):
+    return Status(store, "group", joined, joined, ABC, **fields)
+
+
+def ranks(*statuses):
+    """The first one is the source."""
+    return [rank(each, statuses[0], statuses) for each in statuses]
+
+
+def test_an_epoch_that_no_majority_joined_outranks_nobody():
+    """A power cut can end an election after one copy has joined. The best of the others still has every flushed write."""
+    assert ranks(copy("a", 6), copy("b", 5), copy("c", 3)) == [BEST, FLUSHED, OLDER]
+    assert ranks(copy("a", 6), copy("b", 5), copy("c", 5)) == [BEST, FLUSHED, FLUSHED]
+
+
+def test_a_copy_is_older_if_the_sources_epoch_may_have_been_used():
+    """The third copy has joined it, is away, or may have forgotten that it did."""
+    assert ranks(copy("a", 6), copy("b", 5), copy("c", 6)) == [BEST, OLDER, BEST]
+    assert ranks(copy("a", 6), copy("b", 5)) == [BEST, OLDER]
+    assert ranks(copy("a", 6), copy("b", 5), copy("c", 5, is_restored=True)) == [BEST, OLDER, OLDER]
+    assert ranks(copy("a", 6), copy("b", 5), Status("c", "group")) == [BEST, OLDER, OLDER]
+
+
+def test_the_copies_that_a_recovery_gave_up_are_older():
+    """They may even have joined a higher epoch than the copy that was recovered."""
+    assert ranks(copy("a", 3 + 2**32), copy("b", 5), copy("c", 5)) == [BEST, OLDER, OLDER]
