@@ -286,9 +286,13 @@ class Repair:
     def _require_checksums_of_lost(self, page: _Page, plan: Plan) -> None:
         """Wait for the missing member, unless it is really away and its block could be recognized when it is back."""
         source = page.views[0]
-        can_go_on = source.is_checked and not self.has_spare
-        if self.checksums and not all(can_go_on or source.lost_sectors(index) for index in plan.lost):
-            start = page.span(plan.lost[0])[0]
+        if not self.checksums:
+            return
+        for index in plan.lost:
+            can_go_on = source.can_recognize(index) and not self.has_spare
+            if can_go_on or source.lost_sectors(index):
+                continue
+            start = page.span(index)[0]
             raise Unreadable(f"only a copy that is away may have byte {start:,} of layer {page.file // 2}")
 
     def _tag(self, page: _Page, link: Link) -> int:

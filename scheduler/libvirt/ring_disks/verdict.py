@@ -22,7 +22,7 @@ class Rank(Enum):
     BEST = auto()
     """It is current, or as good as an election's source."""
     FLUSHED = auto()
-    """It is of the source's epoch, but has lost power. So it has at least every flushed write."""
+    """It has at least every flushed write: it is of the source's epoch but has lost power, or that epoch was never used."""
     OLDER = auto()
 
 
@@ -54,6 +54,10 @@ class View:
         if self.actual[index] == NO_DATA or self.stored[index] == NO_SUM:
             return True
         return self.is_checked and lost_mask(self.actual[index], self.stored[index]) is None
+
+    def can_recognize(self, index: int) -> bool:
+        """Tell whether a block's checksum would identify its content in a copy of an earlier epoch."""
+        return self.is_checked and self.stored[index] not in (0, NO_SUM)
 
     def is_whole(self, index: int) -> bool:
         """Tell whether a block can be read and has no mark, right or not."""
