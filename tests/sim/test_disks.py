@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from functools import wraps
 
 import trio
 
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.ring_disks import stream
+from scheduler.libvirt.ring_disks.catalog import Listing, catalog_of
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from scheduler.libvirt.ring_disks.layout import data_file
 from tests.sim.areas.disks import directories
@@ -210,3 +212,40 @@ async def test_a_deleted_disk_leaves_nothing_on_a_drive_that_failed_from_the_sta
     await other.delete()
     await trio.sleep(60.0)
     assert [name for name, host in hosts.hosts.items() if other.group in host.drive.copies] == []
+
+
+@scripted
+async def test_an_election_waits_for_the_copy_that_can_confirm_a_hole(hosts: Ring, disk: Managed) -> None:
+    """The checksum of a hole is zero, as a lost checksum is. It could not vouch for that copy in a later epoch."""
+    a, b, c = hosts.hosts.values()
+    await disk.guest.write(range(2, 4), trims=True)
+    c.kill()
+    await disk.guest.write(range(2))
+    await trio.sleep(10.0)  # so that the region is cold
+    hosts.damage.strike(a.drive.copies[disk.group], "1.data", 3, "rots", is_protected=True)
+    b.kill()
+    c.start()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(disk.guest.write, range(2))  # it leaves b behind, unless the election waits
+        await trio.sleep(20.0)
+        b.start()
+    await trio.sleep(20.0)
+    await disk.guest.read_all()
+    assert not disk.guest.unreadable
+
+
+@scripted
+async def test_a_second_creation_of_an_id_never_hides_the_first(hosts: Ring, disk: Managed) -> None:
+    """Its set has the same disk until it gives up. Calls must not go there meanwhile, whichever set sorts first."""
+    await Controller(hosts, 0.0).insist(ring.CreateRingDisk(replace(disk.disk, disk_id="new", uuid="new", epoch=0)))
+    first = hosts.reports()["new"].group
+    listings = [host.service.node.listing for host in hosts.hosts.values()]
+
+    def with_rival(listing: Listing, group: str) -> Listing:
+        status = next(each for each in listing.copies if each.group == first)
+        record = replace(status.record, layout=replace(status.record.layout, serial=0))
+        return replace(listing, copies=(*listing.copies, replace(status, group=group, record=record)))
+
+    for group in ("0" * 32, "f" * 32):
+        catalog = catalog_of(hosts.config, [with_rival(each, group) for each in listings])
+        assert catalog.entries["new"][0].id == first

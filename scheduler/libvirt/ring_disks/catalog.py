@@ -208,9 +208,8 @@ def catalog_of(config: RingConfig, listings: Iterable[Listing]) -> Catalog:
         groups[group] = Group(
             group, record, best.joined, bool(source), empty | found, writer, works.get((writer, group))
         )
-    # Two creations of one id can meet. At most one of them is ever finished.
     entries = [(group, entry) for group in groups.values() for entry in group.record.layout.entries]
-    entries.sort(key=lambda pair: (not pair[1].disk.unfinished, pair[1].disk.epoch, pair[0].has_quorum))
+    entries.sort(key=lambda pair: _claim(*pair))
     return Catalog(
         groups,
         {entry.disk.disk_id: (group, entry) for group, entry in entries},
@@ -219,6 +218,12 @@ def catalog_of(config: RingConfig, listings: Iterable[Listing]) -> Catalog:
         answering,
         frozenset(store for listing in by_host.values() for store in listing.full),
     )
+
+
+def _claim(group: Group, entry: LayoutEntry) -> tuple[bool, int, bool, bool]:
+    """Return how good a set's claim to a disk's id is. Two creations can meet, but at most one is ever finished."""
+    is_confirmed = group.record.layout.serial > 0
+    return not entry.disk.unfinished, entry.disk.epoch, is_confirmed, group.has_quorum
 
 
 def choose_stores(config: RingConfig, catalog: Catalog, host: str) -> tuple[str, ...]:

@@ -345,7 +345,8 @@ async def perform(node: Node, disk_id: str, call: Call[None]) -> None:
 async def create(node: Node, call: ring.CreateRingDisk) -> None:
     """The set begins without a disk, so that one which never gets a majority hides nothing.
 
-    Of two creations with one id, at least one sees the other afterwards, and gives up.
+    Of two creations with one id, at least one sees the other afterwards, and gives up. One that sees no other raises its
+    layout's serial, so that no later call takes the other set for the disk.
     """
     disk = replace(call.disk, unfinished=True)
     try:
@@ -367,12 +368,16 @@ async def create(node: Node, call: ring.CreateRingDisk) -> None:
             raise TryAgain(f"the creation of disk {disk.name} took too long")
         return record if record.layout.entries else replace(record, layout=Layout().with_top(disk, 0))
 
+    def confirmed(record: Record) -> Record:
+        return record if record.layout.serial else replace(record, layout=replace(record.layout, serial=1))
+
     async with node.using(node.open(group, Record(stores, created_s=node.machine.now_s()), founds=True)) as opened:
         await opened.writer.change(begun)
         others = (each for each in (await node.refresh()).groups.values() if each.id != group)
         if any(each.record.layout.find(disk.disk_id) for each in others):
             await opened.writer.change(Record.deleted)
             raise TryAgain(f"disk {disk.name} is being created through another host")
+        await opened.writer.change(confirmed)
 
 
 async def snapshot(node: Node, call: ring.SnapshotRingDisk) -> None:
