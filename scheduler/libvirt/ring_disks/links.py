@@ -50,7 +50,7 @@ class Failures:
         self.slow: set[str] = set()
         """The stores that stay learners until they are fast again, or are needed."""
         self._late: set[str] = set()
-        """The stores that were too late for the last election that asked them."""
+        """The stores that have kept the guest waiting, or were too late for an election, and have not promised since."""
 
     @property
     def patience_s(self) -> float:
@@ -68,8 +68,12 @@ class Failures:
         rest_s = min(2 * last.rest_s, _REST_S[1]) if last is not None and is_repeated else _REST_S[0]
         self._by_store[store] = _Failure(reason, rest_s, now_s + rest_s)
 
+    def note_lag(self, store: str) -> None:
+        """Remember that a copy has kept the guest waiting."""
+        self._late.add(store)
+
     def note_promise(self, store: str, *, is_late: bool) -> None:
-        """Count a copy as slow if it is too late for two elections in a row. It then gets no flush that could show that."""
+        """Count a copy as slow if it is late for an election, and was late before. It gets no flush that could show that."""
         if not is_late:
             self._late.discard(store)
         elif store in self._late:
@@ -79,7 +83,7 @@ class Failures:
 
     def pardon(self, stores: Iterable[str]) -> None:
         """End the rest of these copies, because an election cannot do without them."""
-        for store in stores:
+        for store in filter(self.rests, stores):
             self._by_store[store].until_s = trio.current_time()
 
     def rests(self, store: str) -> bool:
@@ -166,4 +170,5 @@ class Links:
                 self.failures.ran_out(patience_s)
                 link.fail(f"it has not answered for {patience_s:.0f} s")
             elif (self._lagging[link] + 1) * TICK_S >= LAG_S_MAX and link.store not in self.needed:
+                self.failures.note_lag(link.store)
                 link.fail(f"it has not answered for {LAG_S_MAX:.0f} s")

@@ -298,8 +298,10 @@ class Writer:
         store = self._slow_flushes.add(took_s)
         if store is None or (links := self._links) is None:
             return
-        if has_quorum([link.store for link in links.voting if link.store != store and not link.failure], self.record):
+        others = [link.store for link in links.voting if link.store != store and not link.failure]
+        if has_quorum(others, self.record):
             self._slow_flushes = SlowFlushes()
+            self._failures.pardon(others)
             self._failures.slow.add(store)
             self._around.changed()
             self._end_epoch()

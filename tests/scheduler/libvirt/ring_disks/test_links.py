@@ -14,3 +14,14 @@ async def test_patience_doubles_for_a_slow_copy_and_starts_again_later(autojump_
         failures.ran_out(waited_s[-1])
     await trio.sleep(3600)
     assert [*waited_s, failures.patience_s] == [10, 20, 40, 80, 160, 160, 10]
+
+
+def test_a_copy_is_slow_once_it_is_late_for_an_election_after_a_lag():
+    """A copy that was only away promises in time, and begins anew."""
+    failures = Failures()
+    for store in "bc":
+        failures.note_lag(store)
+    failures.note_promise("b", is_late=False)
+    for store in "bc":
+        failures.note_promise(store, is_late=True)
+    assert failures.slow == {"c"}
