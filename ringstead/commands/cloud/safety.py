@@ -41,7 +41,8 @@ def safety_pairs(thing: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         if lost := disk.get("lost"):
             yield "lost", name + lost_text([LostRange(each["offset"], each["length"]) for each in lost])
         for copy in disk["copies"]:
-            where = ", ".join(filter(None, (copy["zone"] and zone_text(copy["zone"]), copy["storage"])))
+            storage = copy["storage"] if copy["host"] else ""  # without a host, it is the place already
+            where = ", ".join(filter(None, (copy["zone"] and zone_text(copy["zone"]), storage)))
             problem = f": {problems}" if (problems := _problems(copy)) else ""
             yield "copy", f"{name}{_state(copy)} on {_place(copy)}{f' ({where})' * bool(where)}{problem}"
         if disk["copies"]:

@@ -49,7 +49,8 @@ _STALLS: Final = {
         StallReason.NO_MAJORITY, "its host reaches too few copies of a disk; the guest resumes when two of them answer"
     ),
     DiskAccess.NO_SERVICE: Stall(
-        StallReason.NO_DISK_SERVICE, "its host's disk service does not answer; the guest resumes when that is back"
+        StallReason.NO_DISK_SERVICE,
+        "its host's disk service does not answer; the guest resumes when that is back, unless it fails over first",
     ),
     DiskAccess.FULL: Stall(StallReason.STORAGE_FULL, _NO_ROOM.format("ring")),
 }
