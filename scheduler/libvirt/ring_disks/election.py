@@ -65,18 +65,26 @@ def is_full(statuses: Collection[Status], record: Record) -> bool:
     return len(with_room) < len(statuses) and not has_quorum(with_room, record)
 
 
-def _has_every_flushed_write(status: Status, statuses: Collection[Status]) -> bool:
-    """Tell whether a majority has joined no later epoch than this copy. Then no later one was ever used. Pure."""
+def _is_of_last_used_epoch(status: Status, source: Status, statuses: Collection[Status]) -> bool:
+    """Tell whether a copy of an earlier epoch than the source's still has every flushed write. Pure.
+
+    It does if a majority has joined no later epoch, because no later one was ever used then.
+    """
+    if not status.votes or status.record is None or source.record is None:
+        return False
+    is_recovered = source.joined // _RECOVERY_EPOCHS > status.joined // _RECOVERY_EPOCHS
+    may_lack_layers = status.record.version > source.record.version
+    if is_recovered or may_lack_layers:
+        return False
     best = choose_source([each for each in statuses if each.votes and each.joined <= status.joined])
-    return status.votes and best is not None and best.joined == status.joined
+    return best is not None and best.joined == status.joined
 
 
 def rank(status: Status, source: Status, statuses: Collection[Status]) -> Rank:
     """Say how far a copy can stand in for an election's source. `statuses` are all that have promised. Pure."""
     if status.store == source.store:
         return Rank.BEST
-    is_recovered = source.joined // _RECOVERY_EPOCHS > status.joined // _RECOVERY_EPOCHS
-    if status.joined < source.joined and not is_recovered and _has_every_flushed_write(status, statuses):
+    if status.joined < source.joined and _is_of_last_used_epoch(status, source, statuses):
         return Rank.FLUSHED
     if status.record is None or status.joined != source.joined or status.is_restored > source.is_restored:
         return Rank.OLDER

@@ -1,5 +1,7 @@
 """How far each copy can stand in for an election's source."""
 
+from dataclasses import replace
+
 from scheduler.libvirt.ring_disks.election import rank
 from scheduler.libvirt.ring_disks.record import Record, Status
 from scheduler.libvirt.ring_disks.verdict import Rank
@@ -34,3 +36,9 @@ def test_a_copy_is_older_if_the_sources_epoch_may_have_been_used():
 def test_the_copies_that_a_recovery_gave_up_are_older():
     """They may even have joined a higher epoch than the copy that was recovered."""
     assert ranks(copy("a", 3 + 2**32), copy("b", 5), copy("c", 5)) == [BEST, OLDER, OLDER]
+
+
+def test_a_copy_with_a_record_that_the_source_never_got_is_older():
+    """That record may have made it delete a layer which the source's record still has."""
+    ahead = replace(copy("b", 5), record=replace(ABC, version=2))
+    assert ranks(copy("a", 6), ahead, copy("c", 3)) == [BEST, OLDER, OLDER]
