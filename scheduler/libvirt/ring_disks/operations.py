@@ -369,7 +369,8 @@ async def create(node: Node, call: ring.CreateRingDisk) -> None:
         return record if record.layout.entries else replace(record, layout=Layout().with_top(disk, 0))
 
     def confirmed(record: Record) -> Record:
-        return record if record.layout.serial else replace(record, layout=replace(record.layout, serial=1))
+        is_in_use = record.layout.serial > 0 or record.tenure is not None
+        return record if is_in_use else replace(record, layout=replace(record.layout, serial=1))
 
     async with node.using(node.open(group, Record(stores, created_s=node.machine.now_s()), founds=True)) as opened:
         await opened.writer.change(begun)
