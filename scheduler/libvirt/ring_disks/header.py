@@ -1,7 +1,8 @@
 """A copy's header: its promise, its epoch and the record.
 
 It is stored twice, in place, one file after the other. So a torn write leaves one good file, a damaged file does not bring
-back an older promise, and a full file system can still take a tombstone.
+back an older promise, and a full file system can still take a tombstone. A damaged file is written first, so that the last
+good one is never at risk.
 """
 
 from __future__ import annotations
@@ -25,6 +26,8 @@ _MAGIC: Final = b"RSRD"
 _START: Final = struct.Struct("<4sIIQ")
 """Magic, format, length and checksum of the rest."""
 _RESERVED_BYTES: Final = 8 << 10
+_BODY_BYTES_MAX: Final = 16 << 20
+"""How much is read on the word of a length that may be damaged."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,9 +50,17 @@ def save(files: Files, header: Header) -> None:
     has_checksums = header.record is not None and header.record.checksums
     version = FORMAT_WITH_CHECKSUMS if has_checksums else FORMAT
     data = _START.pack(_MAGIC, version, len(body), xxhash.xxh3_64_intdigest(body)) + body
-    for name in NAMES:
+    for name in NAMES if _is_whole(files, NAMES[1]) else reversed(NAMES):
         files.write(name, 0, data.ljust(_RESERVED_BYTES, b"\0"))
         files.sync(name)
+
+
+def _is_whole(files: Files, name: str) -> bool:
+    try:
+        _, _, length, _ = _START.unpack(files.read(name, 0, _START.size))
+        return _checked(files.read(name, 0, _START.size + min(length, _BODY_BYTES_MAX))) is not None
+    except OSError:
+        return False
 
 
 def load(files: Files) -> Header | None:
