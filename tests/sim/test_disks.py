@@ -14,6 +14,7 @@ from scheduler.libvirt.ring_disks import stream
 from scheduler.libvirt.ring_disks.catalog import Listing, catalog_of
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from scheduler.libvirt.ring_disks.layout import data_file
+from scheduler.libvirt.ring_disks.writer import LOSS_PATIENCE_S
 from tests.sim.areas.disks import directories
 from tests.sim.areas.disks.controller import Controller, Managed
 from tests.sim.areas.disks.hosts import Ring
@@ -232,6 +233,23 @@ async def test_an_election_waits_for_the_copy_that_can_confirm_a_hole(hosts: Rin
     await trio.sleep(20.0)
     await disk.guest.read_all()
     assert not disk.guest.unreadable
+
+
+@scripted
+async def test_an_idle_disk_stops_waiting_for_that_copy_too(hosts: Ring, disk: Managed) -> None:
+    """No guest keeps its writer open. It must stay all the same, or each new one would wait from the start."""
+    a, b, c = hosts.hosts.values()
+    await disk.guest.write(range(2, 4), trims=True)
+    c.kill()
+    await disk.guest.write(range(2))
+    await disk.stop()
+    await trio.sleep(10.0)  # so that the region is cold
+    hosts.damage.strike(a.drive.copies[disk.group], "1.data", 3, "rots", is_protected=True)
+    b.kill()
+    c.start()
+
+    await trio.sleep(1.5 * LOSS_PATIENCE_S)
+    assert hosts.current(disk.group)[1] == ["a", "c"]
 
 
 @scripted

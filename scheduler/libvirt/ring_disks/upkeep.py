@@ -137,7 +137,7 @@ class Upkeep:
             return
         elif has_tenure:
             self._start(opened, partial(node.release, opened))
-        elif writer.is_working and (writer.is_serving or writer.is_equalizing):
+        elif writer.waits_for_member or (writer.is_working and (writer.is_serving or writer.is_equalizing)):
             opened.used_s = now_s
         elif writer.is_serving or now_s > opened.used_s + ELECTION_S_MAX:
             node.close(opened)

@@ -126,6 +126,12 @@ class Writer:
         return self._is_working or self.scrubber.is_working or bool(self.progress) or self.is_equalizing
 
     @property
+    def waits_for_member(self) -> bool:
+        """Whether its elections wait for a copy that may have a block. A new writer would begin that wait anew."""
+        waited_s = trio.current_time() - self._unreadable_since_s
+        return 0 <= waited_s < 2 * LOSS_PATIENCE_S
+
+    @property
     def waits_for_room(self) -> bool:
         """Whether writes are held back, or a change that a full copy has refused is not durable yet."""
         return self.stream.is_full or self.stream.flushed < self._full_at
@@ -452,9 +458,11 @@ class Writer:
             link.fail(SLOW)
         # Copies that have answered everything are equal, and the next election compares nothing.
         # Without a majority among them, a silent one would be given all the patience that a needed copy gets.
+        # After a failure the guest has waited already, so it does not wait for learners too.
+        awaited = current if any(link.failure for link in current) else links.all
         await links.changed.until(
             lambda: (
-                not any(link.waiting for link in links.alive)
+                not any(link.waiting for link in awaited if not link.failure)
                 or not has_quorum([link.store for link in current if not link.failure], self.record)
             )
         )
