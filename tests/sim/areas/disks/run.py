@@ -122,8 +122,9 @@ async def _undo_damage(calm: Calm) -> None:
         await disk.guest.read_all()
     reports = hosts.reports()
     unverified_count = sum(each.unverified_block_count for each in reports.values())
-    # A copy that was away cannot vouch for data whose checksum is damaged, since a dropped write looks the same.
-    may_have_lost = hosts.damage.has_hit_checksums and hosts.has_gone_on_without_a_block
+    # Only a block's old checksum can vouch for a copy that was away. Damage or a write to part of the block ends it.
+    may_lack_checksum = hosts.damage.has_hit_checksums or hosts.geometry.grain_bytes > SECTOR_BYTES
+    may_have_lost = may_lack_checksum and hosts.has_gone_on_without_a_block
     is_doubtful = unverified_count or hosts.damage.unprotected or may_have_lost
     for disk in disks:
         if not is_doubtful and (disk.guest.unreadable or reports[disk.disk.disk_id].lost):
