@@ -20,6 +20,7 @@ from scheduler.libvirt.ring_disks.calls import Opening
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from scheduler.libvirt.ring_disks.link import Signal
 from scheduler.libvirt.ring_disks.quorum import has_quorum
+from scheduler.libvirt.ring_disks.record import Record
 from tests.sim.areas.disks.hosts import Host, Service
 from tests.sim.areas.disks.model import Content, Reading, Write, now, sector_data
 from tests.sim.areas.disks.network import End
@@ -283,6 +284,13 @@ class Client:
             self.content.flushed(request.covered)
             self._unflushed = [each for each in self._unflushed if each not in request.covered]
 
+    def _may_wait_for_outsider(self, record: Record | None) -> bool:
+        """Opening a disk lists all hosts, so one without a copy that has just fallen silent delays that too."""
+        opened = self.host.service.node.opened.get(self.opening.group)
+        if record is None or (opened is not None and opened.volume is not None and not opened.volume.is_over):
+            return False
+        return any(self._ring.troubled[name] for name in self._ring.hosts if name not in record.stores)
+
     async def _watch(self) -> None:
         """No request may wait long while a majority of the copies is current and free of faults."""
         ring, fine_since_s = self._ring, dict[str, float]()
@@ -291,6 +299,7 @@ class Client:
             now_s, (record, current) = self._world.now_s, ring.current(self.opening.group)
             is_served = self.is_checked and not self.is_paused and not ring.troubled[self.host.name]
             is_served &= not any(ring.slow[each] for each in current)
+            is_served &= not self._may_wait_for_outsider(record)
             fine = [each for each in current if is_served and not ring.troubled[each] and not ring.ailing[each]]
             fine_since_s = {store: fine_since_s.get(store, now_s) for store in fine}
             steady = [store for store in fine if fine_since_s[store] < now_s - WAIT_S_MAX]
