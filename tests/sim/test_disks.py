@@ -175,6 +175,20 @@ async def test_a_copy_that_an_election_needed_is_dropped_like_any_other(hosts: R
 
 
 @scripted
+async def test_a_copy_that_returns_ends_the_wait_for_a_silent_one(hosts: Ring, disk: Managed) -> None:
+    """One host is cut off, and another's service restarts. Its old link has failed, so only the silent copy seems left."""
+    await trio.sleep(5.0)  # so that all three are current and equal
+    hosts.wires.cuts += [("a", "b"), ("b", "a")]
+    async with trio.open_nursery() as nursery:
+        nursery.cancel_scope.relative_deadline = 5.0
+        nursery.start_soon(disk.guest.write, SECTORS)
+        await trio.sleep(0.5)
+        hosts.hosts["c"].kill()
+        hosts.hosts["c"].start()
+    assert not nursery.cancel_scope.cancelled_caught
+
+
+@scripted
 async def test_a_chown_after_a_failed_sync_costs_no_vote(hosts: Ring, disk: Managed) -> None:
     """The failure changes the copy's stamps in memory alone. That must not look like another table on the disk."""
     b = hosts.hosts["b"]

@@ -26,7 +26,7 @@ from scheduler.libvirt.ring_disks.comparison import Purpose
 from scheduler.libvirt.ring_disks.election import Basis, Election, is_full
 from scheduler.libvirt.ring_disks.geometry import Geometry
 from scheduler.libvirt.ring_disks.link import Answer, Link, LinkFailed, Signal
-from scheduler.libvirt.ring_disks.links import SLOW, TICK_S, Connect, Failures, Links
+from scheduler.libvirt.ring_disks.links import LAG_S_MAX, SLOW, TICK_S, Connect, Failures, Links
 from scheduler.libvirt.ring_disks.messages import FLUSH, HELLO, PING, RECORD, Hello
 from scheduler.libvirt.ring_disks.pace import Turn, at_once
 from scheduler.libvirt.ring_disks.quorum import has_quorum, next_members
@@ -456,18 +456,22 @@ class Writer:
                 log.warning("a copy of a disk is left out", group=self.group, store=link.store, reason=link.failure)
         for link in self._slow_learners(links):
             link.fail(SLOW)
-        # Copies that have answered everything are equal, and the next election compares nothing.
-        # Without a majority among them, a silent one would be given all the patience that a needed copy gets.
-        # After a failure the guest has waited already, so it does not wait for learners too.
-        awaited = current if any(link.failure for link in current) else links.all
-        await links.changed.until(
-            lambda: (
-                not any(link.waiting for link in awaited if not link.failure)
-                or not has_quorum([link.store for link in current if not link.failure], self.record)
-            )
-        )
+        await self._await_answers(links, current)
         if trio.current_time() - began_s > _YIELD_S[1]:
             self._yield_s = _YIELD_S[0]
+
+    async def _await_answers(self, links: Links, current: list[Link]) -> None:
+        """Let the copies answer an ended epoch's requests. They are then equal, and the next election compares nothing."""
+        has_failure = any(link.failure for link in current)
+        awaited = current if has_failure else links.all
+
+        def is_over() -> bool:
+            has_majority = has_quorum([link.store for link in current if not link.failure], self.record)
+            return not has_majority or not any(link.waiting for link in awaited if not link.failure)
+
+        # After a failure the guest has waited already. The failed copy may be back before a silent one answers.
+        with trio.move_on_after(LAG_S_MAX if has_failure else math.inf):
+            await links.changed.until(is_over)
 
     def _end_epoch(self) -> None:
         self._is_ending = True
