@@ -12,6 +12,7 @@ from functools import partial
 
 import trio
 
+from scheduler.libvirt.ring_disks import header
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from scheduler.libvirt.ring_disks.quorum import newest
 from tests.sim.areas.disks import directories
@@ -243,6 +244,8 @@ class Faults:
             if not names:
                 continue
             name, way = random.choice(names), random.choice(ways)
+            if _spoils_last_header(folder, name, way):
+                continue
             file = folder.files[name]
             count = min(-(-file.size // SECTOR_BYTES), SECTORS_MAX)
             if way == "truncated":
@@ -254,6 +257,12 @@ class Faults:
             for sector in random.sample(places, min(len(places), random.choice((1, 2, 5)))):
                 if harm.isdisjoint(damage.reach(name, [sector])):
                     damage.strike(folder, name, sector, way, is_protected=is_protected)
+
+
+def _spoils_last_header(folder: CopyFolder, name: str, way: str) -> bool:
+    """Tell whether a copy would have no good header, and an unreadable one. It then stays failed until it is replaced."""
+    others = [folder.files[each] for each in header.NAMES if name in header.NAMES and each != name]
+    return any(other.bad or (other.damaged and way == "is unreadable") for other in others)
 
 
 _PLAIN_KINDS = (".data", ".data", ".data", "stamps", "header.0", "header.1")
