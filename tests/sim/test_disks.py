@@ -189,6 +189,21 @@ async def test_a_copy_that_returns_ends_the_wait_for_a_silent_one(hosts: Ring, d
 
 
 @scripted
+async def test_an_election_gives_up_a_slow_copy_when_a_current_one_returns(hosts: Ring, disk: Managed) -> None:
+    """One drive is dying, and another host's service restarts. Only meanwhile does the election need that drive."""
+    _, b, c = hosts.hosts.values()
+    await trio.sleep(5.0)  # so that all three are current and equal
+    c.drive.sync_s = 8.0
+    b.kill()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(disk.guest.write, SECTORS)
+        await trio.sleep(3.0)
+        b.start()
+        nursery.cancel_scope.relative_deadline = 4.0
+    assert not nursery.cancel_scope.cancelled_caught
+
+
+@scripted
 async def test_a_chown_after_a_failed_sync_costs_no_vote(hosts: Ring, disk: Managed) -> None:
     """The failure changes the copy's stamps in memory alone. That must not look like another table on the disk."""
     b = hosts.hosts["b"]

@@ -30,6 +30,8 @@ from scheduler.libvirt.wire import pack, unpack
 GRACE_S: Final = 0.5
 """How long a majority waits for the other copies."""
 _AGAIN_S: Final = 0.5
+_RETURN_S: Final = 1.0
+"""How often a long election looks for the copies that it has missed."""
 _RECOVERY_EPOCHS: Final = 1 << 32
 """A recovery skips so many, so that it outranks the copies that were given up."""
 
@@ -110,6 +112,10 @@ class Election:
         self._greeted: dict[str, Link] = {}
         self.statuses: dict[str, Status] = {}
         self.epoch = 0
+        self._missed: list[str] = []
+        """The members that did not answer in time. Empty once the epoch is established."""
+        self._joined = 0
+        """The highest epoch among those that did."""
 
     async def gather(self) -> Basis:
         """Greet the members, and those that their records name."""
@@ -145,7 +151,30 @@ class Election:
                 with trio.move_on_after(GRACE_S):
                     await changed.until(is_complete)
             nursery.cancel_scope.cancel()
-        return self._basis()
+        found = self._basis()
+        self._missed = sorted({*found.record.members} - self._greeted.keys())
+        self._joined = self.statuses[found.store].joined
+        return found
+
+    async def end_if_outdated(self) -> None:
+        """End this attempt if a current copy returns. It may be waiting for a slow copy, or repairing an old one."""
+        while self._missed:
+            await trio.sleep(_RETURN_S)
+            returned = [store for store in self._missed if await self._is_back(store)]
+            if returned and self._missed:
+                self._links.close()
+                return
+
+    async def _is_back(self, store: str) -> bool:
+        """Tell whether a copy is current, and would take part in the next attempt."""
+        if self._links.failures.rests(store):
+            return False
+        with trio.move_on_after(GRACE_S):
+            if (found := await self._links.greet(store)) is not None:
+                link, status = found
+                link.fail("it has answered")
+                return status.votes and status.joined >= self._joined and not status.problem
+        return False
 
     def _basis(self) -> Basis:
         if (found := basis(self.statuses.values(), self._founding)) is None:
@@ -208,6 +237,7 @@ class Election:
             await answer.get()
         links.voting, links.record = current, record
         links.spare, links.needed = [], set()
+        self._missed = []
         for link in links.alive:
             if link not in current and (link.status.lacks_room or link.status.problem == FULL):
                 with suppress(LinkFailed):

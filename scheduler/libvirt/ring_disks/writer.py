@@ -273,7 +273,7 @@ class Writer:
             )
             try:
                 nursery.start_soon(self._keep_time, links)
-                await self._elect(links)
+                await self._elect(links, nursery)
                 flushed, was_full = self.stream.flushed, self.waits_for_room
                 await self._serve(links)
                 return not was_full or self.stream.flushed > flushed
@@ -334,9 +334,10 @@ class Writer:
     def _slow_learners(self, links: Links) -> list[Link]:
         return [link for link in links.alive if link.store in self._failures.slow and link not in links.voting]
 
-    async def _elect(self, links: Links) -> None:
+    async def _elect(self, links: Links, nursery: trio.Nursery) -> None:
         around, election = self._around, Election(links, self.record, self._founding)
         self._require_tenure(await election.gather())
+        nursery.start_soon(election.end_if_outdated)
         others = (each for each in election.statuses.values() if each.writer not in ("", around.host))
         rivals = [each for each in others if 0 < self._epoch < each.promised]
         is_repairing = not self._has_tenure and self._wanted is None
