@@ -27,6 +27,7 @@ from tests.sim.area import Canary
 from tests.sim.world import NO_FOCUS, Focus
 
 KILL, POWER, BLACKOUT = "a process is killed", "a machine loses power", "all machines lose power"
+EMPTIED = "a directory is emptied"
 CUT, SLOW = "a machine is cut off", "a machine's network is slow"
 ROT, LOSS, FULL, SLOW_COPY = "copies rot in turn", "a block is lost", "the ring fills up", "one copy is slow"
 NO_CHECKSUMS = {"checksums": "never"}
@@ -244,7 +245,7 @@ CANARIES = (
         request_gap_s=1.0,
         also={"fault gap": 8.0, "busy": 80.0},
     ),
-    _bug("a repair overwrites a newer write", 2, Repair, "_put", _overwrites_the_guest, (KILL, "a disk is slow")),
+    _bug("a repair overwrites a newer write", 2, Repair, "_put", _overwrites_the_guest, (EMPTIED, "a disk is slow")),
     _bug("one copy reorders writes", 1, Session, "_apply_all", _reorders_writes, (SLOW,)),
     _bug("a copy that was away misses a snapshot", 1, Copy, "accept", _keeps_its_layers, (KILL, CUT), "snapshot"),
     _bug(
