@@ -79,6 +79,7 @@ from scheduler.lifecycle.controller import Controller, ControllerSettings
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.servers.default_flavors import DEFAULT_FLAVORS
 from scheduler.networks.operations.subnets import VLAN_MAX
+from scheduler.parser_pool import open_parser_pool
 from scheduler.placement.settings import PlacementSettings
 from scheduler.pools.chooser import RingChooser, TrackedClaims
 from scheduler.pools.links import Pools
@@ -259,7 +260,7 @@ async def _control(
     database = Database(engine, replicated=failover.replicated if failover and config.failover == "automatic" else None)
     host_list = HostList(config.hosts_file, _service_ports(config))
     controller, cloud = _assemble(config, key, objects, buckets, database, host_list)
-    async with trio.open_nursery() as nursery:
+    async with open_parser_pool(), trio.open_nursery() as nursery:
         if failover is not None:
             nursery.start_soon(failover.replicate)
         await nursery.start(controller.run)
