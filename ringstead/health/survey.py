@@ -57,7 +57,7 @@ if TYPE_CHECKING:  # clusters without pools never load the scheduler
 _OF_CONTROLLER: Final = (
     "host-down", "host-maintenance", "pool-down", "servers-down", "servers-paused", "single-copy", "routers-down",
     "balancers-down", "storage-full", "storage-low", "backup-failed", "failover", "no-room", "tasks-held", "ring-disks",
-    "chains-growing", "servers-importing",
+    "chains-growing", "servers-importing", "volumes-lost", "images-lost",
     "single-copy-volumes", "servers-left-off", "address-conflict", "node-ports", "machine-failed",
     "database-down", "database-stuck", "database-archive", "database-backup", "database-disk", "database-test",
 )  # fmt: skip

@@ -21,6 +21,7 @@ from ringstead.processes.liveness import SUPERVISOR, SilentService
 _OUTAGES: Final = {
     "address-down": "The cluster's address is down",
     "servers-down": "Some servers are down",
+    "volumes-lost": "Some volumes are lost",
     "servers-paused": "Some servers are paused",
     "routers-down": "Some routers are down",
     "balancers-down": "Some load balancers are down",
@@ -34,6 +35,7 @@ _OUTAGES: Final = {
 """The headline of each kind that means that something is down, the worst first."""
 _HEADLINES: Final = {
     **_OUTAGES,
+    "images-lost": "Some images are lost",
     "database-archive": "The backups of some databases are behind",
     "single-copy": "Some servers have a single copy",
     "single-copy-volumes": "Some volumes have a single copy",

@@ -69,6 +69,8 @@ class PoolLink:
     """Why it cannot be used now; empty while it can."""
     missing: frozenset[str] = frozenset()
     """Servers that are recorded here, and whose VM no pool had at the last two polls."""
+    missing_disks: frozenset[str] = field(default=frozenset(), kw_only=True)
+    """The same for the disks of volumes, and the root disks of servers."""
     login_stamp: bytes = b""
     """The stamp of the stored login that the driver uses."""
     known: KnownHosts = field(default_factory=KnownHosts)

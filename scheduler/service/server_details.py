@@ -93,6 +93,8 @@ def silence_of(server: ServerRecord, links: Mapping[str, PoolLink]) -> str:
     link = links.get(server.pool_id)
     if link is not None and server.id in link.missing:
         return "VM missing"
+    if link is not None and server.id in link.missing_disks:
+        return "disk missing"
     if link is None or server.state not in (ServerState.ACTIVE, ServerState.PAUSED):
         return ""
     if link.problem:

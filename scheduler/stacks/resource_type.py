@@ -38,6 +38,7 @@ class Outcome:
     reference     what `get_resource` gives; None for the physical id
     differences   from `observe`: by property, a sentence on how the resource differs from it
     fault         from `observe`: why the resource is broken, so that an update must replace it
+    doubt         from `observe`: why nobody knows whether it works. That fails a check, and replaces nothing
     """
 
     attributes: Values = field(default_factory=dict)
@@ -45,6 +46,7 @@ class Outcome:
     reference: Any = None
     differences: Mapping[str, str] = field(default_factory=dict)
     fault: str = ""
+    doubt: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -117,6 +117,7 @@ def server(details: ServerDetails) -> Answer:
         "zone": details.zone,
         "host": details.host,
         "silence": details.silence,
+        **({"state": "error", "fault": details.loss} if details.loss and not details.task else {}),
         **({"failover": details.failover.text} if details.failover else {}),
         **({"not_restarted": details.not_restarted} if details.not_restarted else {}),
         **({"stall": {**asdict(details.stall), "label": details.stall.label}} if details.stall else {}),

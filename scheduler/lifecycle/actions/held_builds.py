@@ -3,6 +3,7 @@
 Invariants:
 - Such a task rolls back only if every host answers, and none has a finished VM or disk of it. Otherwise it is held again.
 - It makes no disk on the ring while the list of those is incomplete. An empty disk would outrank the real one.
+- It makes no new VM around disks that exist.
 - The build of a database instance neither deletes its volume nor makes a second one.
 """
 
@@ -48,6 +49,17 @@ async def require_no_unlisted_disk(job: Job, claims: Iterable[Claim | None]) -> 
     reason = next((sr.unlisted for sr in inventory.srs if sr.unlisted), "")
     if unseen and reason:
         raise MayHaveRun(f"the ring may have its disk already, and {reason}")
+
+
+async def require_no_orphaned_disk(job: Job) -> None:
+    """Raise MayHaveRun if the server has disks but no VM. A driver that fails to finish a new VM deletes its disks."""
+    if not job.task.data.was_held:
+        return
+    inventory = await job.tools.pools.poll(job.task.data.pool, fresh=True)
+    server_id = job.task.subject
+    has_vm = any(vm.server_id == server_id and not vm.snapshot_id for vm in inventory.vms)
+    if not has_vm and any(disk.server_id == server_id and not disk.unfinished for disk in inventory.disks):
+        raise MayHaveRun("the server's disks exist, but no host that answers has its VM; start that host first")
 
 
 async def roll_back(job: Job) -> Outcome:

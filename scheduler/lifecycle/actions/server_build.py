@@ -22,7 +22,12 @@ from scheduler.first_boot.guest import GuestInterface
 from scheduler.first_boot.servers import drive_spec, guest_of
 from scheduler.lifecycle.actions.backups import part_of
 from scheduler.lifecycle.actions.drive import refresh_drive
-from scheduler.lifecycle.actions.held_builds import require_no_hidden_volume, require_no_unlisted_disk, roll_back
+from scheduler.lifecycle.actions.held_builds import (
+    require_no_hidden_volume,
+    require_no_orphaned_disk,
+    require_no_unlisted_disk,
+    roll_back,
+)
 from scheduler.lifecycle.actions.networks import put_nics, read_ports_to_build, unfit_for
 from scheduler.lifecycle.actions.server_delete import free_volumes, release_server
 from scheduler.lifecycle.actions.servers import read_server, state_change
@@ -131,6 +136,7 @@ async def create_server(job: Job) -> Outcome:
     if held is None or held.host is None:
         return Outcome(Event.NEXT, f"server {server.id} has no claim")
     await require_no_hidden_volume(job)
+    await require_no_orphaned_disk(job)
     image = await from_image.read_image(job, server.image_id) if server.image_id else None
     pool_id = job.task.data.pool
     managed = await job.tools.database.look_up(lambda connection: read_ports_to_build(connection, server.id))

@@ -31,7 +31,9 @@ NEARLY_FULL_SHARE: Final = 0.9
 START_S: Final = 30.0
 """How long a new router or load balancer may be without a host."""
 _OF_HOSTS: Final = ("servers-paused", "storage-full", "storage-low", "chains-growing")
-_OF_POOLS: Final = (*_OF_HOSTS, "host-down", "servers-down", "routers-down", "balancers-down", "single-copy", "no-room")
+_OF_POOLS: Final = (
+    *_OF_HOSTS, "host-down", "servers-down", "routers-down", "balancers-down", "single-copy", "no-room", "volumes-lost",
+)  # fmt: skip
 _SHOW: Final = "see `ringstead server show`"
 
 
@@ -74,6 +76,8 @@ def cloud_health(
             *_of_single_copies(facts, single),
             *_of_detached_volumes(facts),
             *_of_imports(facts),
+            *_of_lost_volumes(facts),
+            *_of_lost_images(facts),
         ]
     )
     problems = {link.record.name: link.problem for link in facts.links.values() if link.problem}
@@ -120,6 +124,8 @@ def _cause(facts: CloudFacts, server: ServerRecord, stranded: Mapping[str, str])
         return _Cause("down", "restart", error or "a restart is under way", "see `ringstead task list`")
     if (server.state is ServerState.ERROR and server.fault.startswith(LOST)) or (link and server.id in link.missing):
         return _Cause("down", "missing", "no host has the VM")
+    if link and server.id in link.missing_disks:
+        return _Cause("down", "no-disk", "no host has the disk")
     if server.state is not ServerState.ACTIVE:
         return None
     if link is None or link.problem or host is None or host.unverified:
@@ -263,6 +269,19 @@ def _of_detached_volumes(facts: CloudFacts) -> Iterator[Concern]:
         yield Concern(
             "single-copy-volumes", "", text, "keep backups, or use the ring or shared storage", is_advice=True
         )
+
+
+def _of_lost_volumes(facts: CloudFacts) -> Iterator[Concern]:
+    missing = {key for link in facts.links.values() for key in link.missing_disks}
+    if lost := [each for each in facts.records.volumes if each.id in missing or each.fault.startswith(LOST)]:
+        text = f"{named('volume', list(map(displayed, lost)), 'has', 'have')} no disk in any pool"
+        yield Concern("volumes-lost", "", text, "bring the storage back, or restore a backup, or delete what is lost")
+
+
+def _of_lost_images(facts: CloudFacts) -> Iterator[Concern]:
+    if lost := facts.other.lost_images:
+        text = f"{named('image', lost, 'has', 'have')} no data in the object store"
+        yield Concern("images-lost", "", text, "delete what is lost, and upload it again")
 
 
 def _of_imports(facts: CloudFacts) -> Iterator[Concern]:

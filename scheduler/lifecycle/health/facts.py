@@ -19,6 +19,7 @@ from scheduler.drivers.hypervisor import HostFacts
 from scheduler.lifecycle.failover.history import Failover, failovers
 from scheduler.lifecycle.held_operations import held_count
 from scheduler.lifecycle.observed.recorded import Records, read_records
+from scheduler.lifecycle.observed.store_audit import MISSING
 from scheduler.networks import nodes
 from scheduler.networks.operations.fabric import fabric_status
 from scheduler.pools.links import PoolLink
@@ -30,7 +31,7 @@ from scheduler.records.host_failures import HostFailuresRecord
 from scheduler.records.networks import PortRecord, RouterRecord
 from scheduler.records.server_cache import ServerCache
 from scheduler.records.tables import BACKUPS, TASKS
-from scheduler.records.types import ServerRecord, ServerState, TaskState, VolumeRecord
+from scheduler.records.types import ImageRecord, ServerRecord, ServerState, TaskState, VolumeRecord
 from scheduler.tasks.tools import Tools
 from scheduler.transactions.display_names import displayed
 
@@ -65,6 +66,8 @@ class OtherRecords:
     has_databases: bool = False
     archived: frozenset[str] = frozenset()
     """The ids of the servers of database instances that can be restored."""
+    lost_images: Sequence[str] = ()
+    """The names of the images whose data is not in the object store."""
 
 
 @dataclass(frozen=True)
@@ -175,6 +178,7 @@ def _read_other(connection: Connection) -> OtherRecords:
         nodes.read_policy(connection).restricted,
         bool(databases),
         frozenset(server_id for server_id, latest_s in databases if latest_s),
+        lost_images=[displayed(each) for each in store.all_of(connection, ImageRecord, fault=MISSING)],
     )
 
 

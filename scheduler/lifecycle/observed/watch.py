@@ -31,8 +31,8 @@ from scheduler.lifecycle.observed.changes import (
     snapshots_beside_volumes,
     snapshots_that_came_along,
     volume_changes,
-    without_vm,
 )
+from scheduler.lifecycle.observed.missing import Missing, find_missing, show_missing
 from scheduler.lifecycle.observed.recorded import Records, identities, read_records
 from scheduler.lifecycle.observed.repair import claim_where_it_is
 from scheduler.lifecycle.observed.waiting import stalls_in
@@ -63,7 +63,7 @@ class Watcher:
         self._seen: dict[str, tuple[ServerRecord, ServerChange]] = {}
         """What differed at the last poll."""
         self._seen_volumes: dict[str, tuple[VolumeRecord, str]] = {}
-        self._without_vm: dict[str, str] = {}
+        self._missing = Missing()
         self._unclaimed: set[str] = set()
         self._booted: dict[str, float] = {}
         """When the boot of a host was noticed whose servers have not all been dealt with."""
@@ -123,11 +123,10 @@ class Watcher:
                         log.warning("a server that others started has no claim", server=server.name, reason=str(error))
 
     def _note_missing(self, records: Records, pools: Mapping[str, PoolInventory]) -> None:
-        """Note which servers had no VM at two polls in a row. One inventory may be older than a new server."""
-        before, self._without_vm = self._without_vm, without_vm(records.servers, pools, records.busy)
-        twice = before.items() & self._without_vm.items()
-        for pool_id, link in self._tools.pools.links.items():
-            link.missing = frozenset(server for server, recorded in twice if recorded == pool_id)
+        """Note which servers and volumes had no VM or disk at two polls in a row."""
+        before = self._missing
+        self._missing = find_missing(records.servers, records.volumes, pools, records.busy)
+        show_missing(self._tools.pools.links, self._missing, before)
 
     async def _follow(self, records: Records, pools: Mapping[str, PoolInventory]) -> None:
         """Record what two polls in a row have shown, and have those servers started that return."""

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from scheduler.drivers.metrics import Load
 from scheduler.drivers.stalls import Stall
 from scheduler.lifecycle.failover.history import Failover
+from scheduler.lifecycle.observed.missing import NO_DISK, NO_VM
 from scheduler.lifecycle.servers.recovery import Recovery
 from scheduler.networks.operations.status import ServerStatus
 from scheduler.placement.placement import HostVerdict, Placement
@@ -18,8 +19,8 @@ from scheduler.records.types import GroupRecord, ServerRecord, TaskRecord, Volum
 @dataclass(frozen=True, slots=True)
 class ServerDetails:
     """A server. `zone`, `host` and `pool` are where it is, empty while it is nowhere; `record.zone` is where it was asked to
-    be. `task` is being worked on. `silence` is its host's state while that is not reached, and `VM missing` if no
-    pool has its VM: the state is the last that was seen."""
+    be. `task` is being worked on. `silence` is its host's state while that is not reached, and `VM missing` or
+    `disk missing` if no pool has that: the state is the last that was seen."""
 
     record: ServerRecord
     zone: str
@@ -50,6 +51,11 @@ class ServerDetails:
     """Why it stays on its lost host."""
     machine_type: str = field(default="", compare=False, kw_only=True)
     """See `VmFacts.machine_type`. Only `ShowServer` has it."""
+
+    @property
+    def loss(self) -> str:
+        """Say what no pool has of it; empty if nothing is missing."""
+        return {"VM missing": NO_VM, "disk missing": NO_DISK}.get(self.silence, "")
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,6 +19,7 @@ from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.first_boot.servers import running_instance_id
 from scheduler.lifecycle.adoption import takeover_operations
 from scheduler.lifecycle.failover.history import failovers
+from scheduler.lifecycle.observed.missing import shown_server
 from scheduler.lifecycle.servers import creation_operations, server_operations, snapshot_operations
 from scheduler.lifecycle.servers.change_operations import label_server, note_server
 from scheduler.lifecycle.servers.hardware_choice import check_upgraded, hosts_without_hardware
@@ -100,6 +101,12 @@ def _paused_by_hosts(context: Context) -> set[str]:
     """The ids of the servers that are recorded as active, and wait for a disk."""
     links = context.pools.links.values()
     return {key for link in links for key, stall in link.stalls.items() if stall.is_paused}
+
+
+def _with_loss(server: ServerSummary, context: Context) -> ServerSummary:
+    """Show a server without its VM or disk as failed."""
+    record = shown_server(server.record, context.pools.links)
+    return server if record is server.record or server.work else replace(server, record=record)
 
 
 async def begin_work(
@@ -262,6 +269,8 @@ async def summarize_servers(request: SummarizeServers, context: Context) -> tupl
     found, projects = await controller.summaries.current(controller.tools.database, pools, request.project, request.id)
     if paused := _paused_by_hosts(context):
         found = tuple(replace(each, is_stalled=True) if each.record.id in paused else each for each in found)
+    if any(link.missing or link.missing_disks for link in context.pools.links.values()):
+        found = tuple(_with_loss(each, context) for each in found)
     allowed = {name for name in projects if context.sees("server", request.id, name)}
     return found if allowed == projects else tuple(each for each in found if each.record.project in allowed)
 

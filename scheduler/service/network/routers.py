@@ -99,7 +99,7 @@ def router_reader(context: Context, ids: Collection[str]) -> Callable[[Connectio
         server = with_silence(server_details(connection, store.get(connection, ServerRecord, key)), pools.links)
         state, guest = server.record.state, guests.get(key, GuestFacts())
         if server.silence:
-            problem = "its VM is missing" if server.silence == "VM missing" else "its host does not answer"
+            problem = server.loss or "its host does not answer"
         elif state is not ServerState.ACTIVE:
             problem = f"its server is {state.value}"
         else:

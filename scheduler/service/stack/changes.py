@@ -9,6 +9,7 @@ from typing import Any, Final
 from ring.messages import short
 from scheduler import quotas
 from scheduler.errors import RequestError
+from scheduler.lifecycle.observed.missing import look_for_missing
 from scheduler.records import store
 from scheduler.records.stacks import (
     CHECK,
@@ -127,6 +128,7 @@ async def cancel_stack(request: CancelStack, context: Context) -> StackSummary:
 
 @handles(CheckStack)
 async def check_stack(request: CheckStack, context: Context) -> StackSummary:
+    await look_for_missing(context.tools, request.project)
     return await _act(request, context, CHECK)
 
 

@@ -17,6 +17,7 @@ from scheduler.errors import RequestError
 from scheduler.lifecycle.adoption import takeover_operations
 from scheduler.lifecycle.backups.notes import check_not_backing_up, check_overwritable, restorable
 from scheduler.lifecycle.images.image_catalog import FIRMWARE_KEYS, image_metadata
+from scheduler.lifecycle.observed.missing import shown_volume
 from scheduler.lifecycle.servers.labels import Labels, changed_metadata
 from scheduler.lifecycle.volumes import volume_operations
 from scheduler.pools.zones import RecordedZones
@@ -150,12 +151,13 @@ async def create_volume(request: CreateVolume, context: Context) -> VolumeWork:
 async def list_volumes(request: ListVolumes, context: Context) -> tuple[VolumeDetails, ...]:
     found = await context.tools.database.read_cached(_volumes_in, request.project, request.zone, request.snapshot)
     view = SafetyView(context)
-    return tuple(_judged(each, view) for each in found if context.sees("volume", each.record.name, each.record.project))
+    visible = (each for each in found if context.sees("volume", each.record.name, each.record.project))
+    return tuple(_judged(each, view, context) for each in visible)
 
 
-def _judged(volume: VolumeDetails, view: SafetyView) -> VolumeDetails:
-    """Without `dataclasses.replace`, which is slow in a long list."""
-    record = volume.record
+def _judged(volume: VolumeDetails, view: SafetyView, context: Context) -> VolumeDetails:
+    """Add what the pools say of a volume. `dataclasses.replace` is too slow for a long list."""
+    record = volume.record if volume.task else shown_volume(volume.record, context.pools.links)
     return VolumeDetails(
         record, volume.zone, volume.pool, volume.server, volume.snapshots, volume.task, view.of_volume(record)
     )
@@ -188,7 +190,7 @@ async def show_volume(request: ShowVolume, context: Context) -> VolumeDetails:
         context.require("volume", volume.name, volume.project)
         return volume_details(connection, volume)
 
-    return _judged(await context.read(read), SafetyView(context))
+    return _judged(await context.read(read), SafetyView(context), context)
 
 
 @handles(SetVolume)

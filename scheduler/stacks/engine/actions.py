@@ -51,7 +51,7 @@ async def inspect(run: Run, node: Node) -> str:
     fault, differences = findings(state, seen)
     run.journal.set_state(node, fault=fault, drifted=sorted(differences))
     texts = (f"{name}: {'it was changed' if name in state.secret else text}" for name, text in differences.items())
-    return fault or "; ".join(texts)
+    return fault or "; ".join(texts) or (seen.doubt if seen else "")
 
 
 def findings(state: State, seen: Outcome | None) -> tuple[str, Mapping[str, str]]:

@@ -333,6 +333,25 @@ async def test_a_held_build_that_fails_keeps_the_disks(failing: str, error: Exce
     assert read(world) == b"tuesday"
 
 
+async def test_a_held_build_makes_no_vm_around_disks_that_exist(autojump_clock) -> None:
+    """The ring can keep the disks of a VM whose host is gone. A new VM that failed would take them along."""
+    world, saved = World(zones=1), {}
+
+    async def save(*_: str) -> None:
+        saved.setdefault(world.task(task.id).stage, world.save())
+
+    _, task = world.create("db")
+    await (await world.hands(step=save)).run_until_idle()
+    world.go_back(held_tasks.with_tasks_held(saved["create"], held_tasks.RESTORED))
+    pool = world.pools["p1"]
+    pool.vms.clear()
+    disks = dict(pool.disks)
+    after = await run_and_fail(world, task, "", None)
+    assert holds.is_held(after)
+    assert "the server's disks exist" in after.error
+    assert (pool.vms, pool.disks) == ({}, disks)
+
+
 @pytest.mark.parametrize("left", ["the disk", "a silent host", "an incomplete list", "nothing"])
 async def test_a_held_creation_rolls_back_only_if_nothing_can_exist(left: str, autojump_clock) -> None:
     """A volume is guarded like a server."""

@@ -76,6 +76,7 @@ _SILENCES: Final = {
     "unverified": "Its host's certificate cannot be verified",
     "pool down": "Its pool does not answer",
     "VM missing": "Its VM was not found in any pool",
+    "disk missing": "Its disk was not found in any pool",
 }
 _POLICIES: Final = {
     "anti-affinity": "Always on different hosts",

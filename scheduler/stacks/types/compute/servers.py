@@ -146,8 +146,9 @@ class Server(ResourceType):
         found = _differences(resource, record, last) if last.attributes and resource.data else {}
         if missing := resource.data.get("nics", {}).keys() - {port.record.id for port in ports}:
             found["networks"] = f"port {min(missing)} is not attached"
-        fault = (record.fault or "the server has failed") if record.state is ServerState.ERROR else ""
-        return Outcome(await attributes_of(resource, server, ports), differences=found, fault=fault)
+        fault = (record.fault or "the server has failed") if record.state is ServerState.ERROR else server.loss
+        doubt = f"it does not answer ({server.silence})" if server.silence else ""
+        return Outcome(await attributes_of(resource, server, ports), differences=found, fault=fault, doubt=doubt)
 
     async def release(self, step: Step, successor: Values) -> None:
         server = await or_none(idle_server(step, step.id))

@@ -107,3 +107,13 @@ async def test_a_later_deletion_makes_a_new_backup(tmp_path: Path) -> None:
         await stacks.delete("user")
         await stacks.delete("s")
         assert len(await site.ask(ListVolumeBackups())) == 2
+
+
+async def test_a_check_names_a_volume_without_its_disk(cloud: ServedCloud, stacks: Stacks) -> None:
+    """It asks the pool at once, and does not wait for the controller's next look."""
+    await stacks.create("s", template(v=volume(name="data")))
+    await stacks.check("s")
+    (found,) = await cloud.ask(ListVolumes())
+    await cloud.service.tools.pools.hypervisor(found.record.pool_id).delete_disk(found.record.id)
+    assert "no pool has its disk" in (await stacks.check("s", "CHECK_FAILED")).reason
+    await delete_all(stacks, cloud)
