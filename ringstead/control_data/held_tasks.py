@@ -13,6 +13,8 @@ import json
 import sqlite3
 from collections.abc import Callable
 from contextlib import closing
+from functools import partial
+from pathlib import Path
 from typing import Final
 
 from ringstead.errors import RingsteadError
@@ -26,25 +28,39 @@ _JOURNAL_MODE: Final = slice(18, 20)
 """In SQLite's file header. A database in memory cannot be opened while these bytes say WAL."""
 
 
-def with_tasks_held(image: bytes, cause: str) -> bytes:
-    """Stacks that have work are stopped too. The same image if nothing is open. Blocks. Raises RingsteadError."""
-    return _changed(image, lambda database: _hold(database, cause) | _change_stacks(database, "halt_cause", cause))
+def hold_tasks(image: Path, cause: str) -> None:
+    """Hold the open destructive tasks, and stop the stacks that have work. Blocks. Raises RingsteadError."""
+    _change_file(image, partial(_hold_all, cause=cause))
 
 
-def with_leases_ended(image: bytes) -> bytes:
-    """The image without the task leases of a controller that has stopped. Blocks. Raises RingsteadError.
+def end_leases(image: Path) -> None:
+    """End the task leases of a controller that has stopped. Blocks. Raises RingsteadError.
 
     Pauses between attempts end too, because that controller's clock may have been ahead. Holds stay.
     """
+    _change_file(image, _end_leases)
+
+
+def with_tasks_held(image: bytes, cause: str) -> bytes:
+    """`hold_tasks` for an image in memory. The same image if nothing is open."""
+    return _changed(image, partial(_hold_all, cause=cause))
+
+
+def with_leases_ended(image: bytes) -> bytes:
+    """`end_leases` for an image in memory."""
+    return _changed(image, _end_leases)
+
+
+def _hold_all(database: sqlite3.Connection, cause: str) -> bool:
+    return _hold(database, cause) | _change_stacks(database, "halt_cause", cause)
+
+
+def _end_leases(database: sqlite3.Connection) -> bool:
     statement = (
         "UPDATE tasks SET lease_until_s = 0, not_before_s = CASE WHEN not_before_s < ? THEN 0 ELSE not_before_s END"
         " WHERE state = 'open'"
     )
-
-    def end(database: sqlite3.Connection) -> bool:
-        return (database.execute(statement, (NEVER_S,)).rowcount > 0) | _change_stacks(database, "lease_until_s", 0)
-
-    return _changed(image, end)
+    return (database.execute(statement, (NEVER_S,)).rowcount > 0) | _change_stacks(database, "lease_until_s", 0)
 
 
 def _change_stacks(database: sqlite3.Connection, column: str, value: object) -> bool:
@@ -53,14 +69,27 @@ def _change_stacks(database: sqlite3.Connection, column: str, value: object) -> 
     return has_stacks and database.execute(f"UPDATE stacks SET {column} = ? WHERE is_due", (value,)).rowcount > 0
 
 
+def _has_tasks(database: sqlite3.Connection) -> bool:
+    return bool(database.execute("SELECT 1 FROM pragma_table_info('tasks') WHERE name = 'kind'").fetchall())
+
+
+def _change_file(image: Path, change: Callable[[sqlite3.Connection], bool]) -> None:
+    try:
+        with closing(sqlite3.connect(image)) as database:
+            if _has_tasks(database) and change(database):
+                database.commit()
+                database.execute("PRAGMA wal_checkpoint(TRUNCATE)")  # closing would hide a failure of this
+    except (sqlite3.Error, ValueError) as error:
+        raise RingsteadError(f"the copy of the scheduler's database cannot be read: {error}") from error
+
+
 def _changed(image: bytes, change: Callable[[sqlite3.Connection], bool]) -> bytes:
     draft = bytearray(image)
     draft[_JOURNAL_MODE] = b"\x01\x01"
     try:
         with closing(sqlite3.connect(":memory:", isolation_level=None)) as database:
             database.deserialize(draft)
-            has_tasks = database.execute("SELECT 1 FROM pragma_table_info('tasks') WHERE name = 'kind'").fetchall()
-            if not (has_tasks and change(database)):
+            if not (_has_tasks(database) and change(database)):
                 return image
             draft = bytearray(database.serialize())
     except (sqlite3.Error, ValueError) as error:

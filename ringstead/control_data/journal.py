@@ -17,9 +17,10 @@ from __future__ import annotations
 import hashlib
 import zlib
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import BinaryIO, Final
 
 import msgpack
+import trio
 
 from proxy.store.encryption.sealing import Sealer
 from proxy.store.entry import pack_meta
@@ -58,19 +59,19 @@ class Journal:
         entry = PutObject(placement.hash, key, journal_id, meta, data)
         return (await write(self._cluster, placement, entry, use_handoffs=False)).applied >= placement.need
 
-    async def replay(self, journal_id: int, image: bytes, renew: Callable[[], Awaitable[None]] | None = None) -> bytes:
-        """The image with the journal's changes. Some may be missing if a later journal has begun. Raises StoreError.
+    async def replay(
+        self, journal_id: int, image: BinaryIO, renew: Callable[[], Awaitable[None]] | None = None
+    ) -> None:
+        """Write the journal's changes to an image. Some may be missing if a later journal has begun. Raises StoreError.
 
         `renew` keeps the reader's lease meanwhile. Slow readers would otherwise take it from each other for ever.
         """
-        draft = bytearray(image)
         for index in range(ENTRIES_MAX if journal_id else 0):
             if (changes := await self._entry(journal_id, index)) is None:
                 break
-            changes.apply(draft)
+            await trio.to_thread.run_sync(changes.write_to, image)
             if renew and (index + 1) % ENTRIES_PER_RENEWAL == 0:
                 await renew()
-        return bytes(draft)
 
     async def _entry(self, journal_id: int, index: int) -> Changes | None:
         placement = self._cluster.place(key := self._name_of(index).key)

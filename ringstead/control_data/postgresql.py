@@ -13,7 +13,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final
 
-from sqlalchemy import Connection, Engine, MetaData, func, inspect, select, text
+from sqlalchemy import Connection, Engine, LargeBinary, MetaData, Table, func, inspect, select, text
 from sqlalchemy.exc import SQLAlchemyError
 
 from ringstead.control_data.sqlite_file import SqliteFile
@@ -24,6 +24,7 @@ from scheduler.sql.database import open_engine, with_snapshots
 from scheduler.sql.postgresql import allow_long_work
 
 _ROWS_AT_ONCE: Final = 1000
+_LARGE_ROWS_AT_ONCE: Final = 8
 _VERSION: Final = text("SELECT version_num FROM alembic_version")
 
 
@@ -34,26 +35,36 @@ def has_records(url: str) -> bool:
 
 
 def dump(url: str) -> bytes:
-    """The records as a SQLite image. Raises RingsteadError."""
+    """`dump_to` into memory, for small databases."""
     with tempfile.TemporaryDirectory() as folder, closing(SqliteFile(Path(folder, "db"))) as file:
-        with _transaction(open_engine, url) as source, _transaction(open_database, sqlite_url(file.path)) as target:
-            if source.scalar(_VERSION) != target.scalar(_VERSION):
-                raise RingsteadError("the controller runs another version than this command; finish the upgrade first")
-            # A controller of the previous release lacks the tables that were added without a revision.
-            _copy(source, target, [*{*inspect(target).get_table_names()} & {*inspect(source).get_table_names()}])
+        dump_to(url, file.path)
         return file.image()
 
 
+def dump_to(url: str, image: Path) -> None:
+    """Write the records to a new or empty file, as a SQLite image. Raises RingsteadError."""
+    with _transaction(open_engine, url) as source, _transaction(open_database, sqlite_url(image)) as target:
+        if source.scalar(_VERSION) != target.scalar(_VERSION):
+            raise RingsteadError("the controller runs another version than this command; finish the upgrade first")
+        # A controller of the previous release lacks the tables that were added without a revision.
+        _copy(source, target, [*{*inspect(target).get_table_names()} & {*inspect(source).get_table_names()}])
+
+
 def load(url: str, image: bytes) -> None:
-    """Replace the records by those of an image, which may be of an earlier version. Raises RingsteadError."""
+    """`load_from` for an image in memory."""
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder, "db")
         path.write_bytes(image)
-        with _transaction(open_database, sqlite_url(path)) as source, _transaction(open_database, url) as target:
-            for table in _copy(source, target, inspect(source).get_table_names()).sorted_tables:
-                if (column := table.autoincrement_column) is not None:
-                    sequence = func.pg_get_serial_sequence(table.name, column.name)
-                    target.execute(select(func.setval(sequence, func.coalesce(func.max(column), 0) + 1, False)))
+        load_from(url, path)
+
+
+def load_from(url: str, image: Path) -> None:
+    """Replace the records by those of an image. One of an earlier version is upgraded first. Raises RingsteadError."""
+    with _transaction(open_database, sqlite_url(image)) as source, _transaction(open_database, url) as target:
+        for table in _copy(source, target, inspect(source).get_table_names()).sorted_tables:
+            if (column := table.autoincrement_column) is not None:
+                sequence = func.pg_get_serial_sequence(table.name, column.name)
+                target.execute(select(func.setval(sequence, func.coalesce(func.max(column), 0) + 1, False)))
 
 
 def _copy(source: Connection, target: Connection, names: list[str]) -> MetaData:
@@ -64,9 +75,15 @@ def _copy(source: Connection, target: Connection, names: list[str]) -> MetaData:
     for table in reversed(written.sorted_tables):
         target.execute(table.delete())
     for table in written.sorted_tables:
-        for rows in source.execute(select(read.tables[table.name])).mappings().partitions(_ROWS_AT_ONCE):
+        query = select(read.tables[table.name]).execution_options(yield_per=_rows_at_once(table))
+        for rows in source.execute(query).mappings().partitions():
             target.execute(table.insert(), [dict(row) for row in rows])
     return written
+
+
+def _rows_at_once(table: Table) -> int:
+    """Binary values, such as the templates of stacks, can have megabytes each."""
+    return _LARGE_ROWS_AT_ONCE if any(isinstance(each.type, LargeBinary) for each in table.c) else _ROWS_AT_ONCE
 
 
 @contextmanager

@@ -40,8 +40,8 @@ import structlog
 import trio
 
 from proxy.store.model import PreconditionFailed, StoreError, Unavailable
-from ringstead.control_data.held_tasks import TAKEN_OVER, with_leases_ended, with_tasks_held
-from ringstead.control_data.sqlite_file import SqliteFile, write_whole
+from ringstead.control_data.held_tasks import TAKEN_OVER, end_leases, hold_tasks
+from ringstead.control_data.sqlite_file import SqliteFile, sync_file, write_whole
 from ringstead.control_data.stored_database import Head, StoredDatabase, blocks_of
 from ringstead.control_data.wal import Position, read_changes
 from ringstead.errors import RingsteadError
@@ -365,24 +365,30 @@ class Replication:
         """Replace this machine's database by the stored one. Returns the head as it is afterwards."""
         if not head.blocks:
             return head
-        may_lack_changes, has_stopped = bool(head.lease_s) and not head.complete, head.automatic
-        image = await self._stored.read_blocks(head)
-        if head.journal_id:
-            head = await self._fence(head)
-            image = await self._stored.journal.replay(
-                head.journal_id, image, partial(self._stored.write_heartbeat, head)
-            )
-        if may_lack_changes:
-            image = await trio.to_thread.run_sync(with_tasks_held, image, TAKEN_OVER)
-        if has_stopped:
-            image = await trio.to_thread.run_sync(with_leases_ended, image)
-        if not self.file.exists:
-            await self._next_token(head)  # a crash must not leave what looks like records of its own
-        routine = head.complete and not self.has_own_records
-        kept = await trio.to_thread.run_sync(partial(self.file.install, image, routine=routine))
+        with self.file.draft("fetched") as image:
+            head = await self._fetch(head, image)
+            if not self.file.exists:
+                await self._next_token(head)  # a crash must not leave what looks like records of its own
+            routine = head.complete and not self.has_own_records
+            kept = await trio.to_thread.run_sync(partial(self.file.install_file, image, routine=routine))
         await self._next_token(head)  # from now on this is a replicated database
         await self._note(replace(read_marker(self.file.path), restored=False))
         log.info("the database was fetched from the store", previous_kept_in=str(kept or ""))
+        return head
+
+    async def _fetch(self, head: Head, image: Path) -> Head:
+        """Write the stored database to a file, as a successor needs it. Returns the head as it is afterwards."""
+        may_lack_changes, has_stopped = bool(head.lease_s) and not head.complete, head.automatic
+        with image.open("r+b") as file:
+            await self._stored.fetch_blocks(head, file)
+            await trio.to_thread.run_sync(sync_file, image)  # this takes long, so before the lease begins
+            if head.journal_id:
+                head = await self._fence(head)
+                await self._stored.journal.replay(head.journal_id, file, partial(self._stored.write_heartbeat, head))
+        if may_lack_changes:
+            await trio.to_thread.run_sync(hold_tasks, image, TAKEN_OVER)
+        if has_stopped:
+            await trio.to_thread.run_sync(end_leases, image)
         return head
 
     async def _fence(self, head: Head) -> Head:

@@ -1,4 +1,7 @@
-"""A SQLite database as bytes (an *image*): copied while it is in use, and put in place of another. Everything here blocks.
+"""A SQLite database, copied while it is in use, and put in place of another. Everything here blocks.
+
+A copy is called an *image*. It is a file, so the database's size costs no memory. `image` and `install` take it as bytes,
+for small databases.
 
 Invariants: an image is the state after some transaction, and passed SQLite's own check; a database that is replaced is
 kept beside the new one.
@@ -6,11 +9,13 @@ kept beside the new one.
 
 from __future__ import annotations
 
+import filecmp
 import os
 import shutil
 import sqlite3
 import tempfile
-from contextlib import closing, suppress
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -20,8 +25,10 @@ from ringstead.errors import RingsteadError
 from ringstead.settings.config import ControllerConfig
 
 IMAGE_BYTES_MAX: Final = 1024**3
-"""Images are held in memory."""
+"""The largest image that is held in memory."""
 _URL_PREFIX: Final = "sqlite:///"
+_SUFFIXES: Final = ("", "-wal", "-shm", "-journal")
+"""A database, and the files that SQLite keeps beside it."""
 
 
 def sqlite_path(config: ControllerConfig) -> Path | None:
@@ -46,6 +53,21 @@ def write_whole(path: Path, data: bytes, mode: int = 0o600) -> None:
     sync_directory(path.parent)
 
 
+def sync_file(path: Path) -> None:
+    """Make a file's content durable. This process must not have it open in SQLite. Raises OSError."""
+    with open(path, "rb") as file:
+        os.fsync(file.fileno())
+
+
+def _files_of(database: Path) -> list[Path]:
+    return [database.with_name(database.name + suffix) for suffix in _SUFFIXES]
+
+
+def _remove(database: Path) -> None:
+    for file in _files_of(database):
+        file.unlink(missing_ok=True)
+
+
 class SqliteFile:
     """One database file. Methods raise RingsteadError and OSError."""
 
@@ -66,18 +88,29 @@ class SqliteFile:
             raise RingsteadError(f"{self.path} cannot be read: {error}") from error
 
     def image(self) -> bytes:
-        """A consistent copy. Writers do not wait for it."""
+        """A consistent copy, in memory. Writers do not wait for it."""
         if self.path.stat().st_size > IMAGE_BYTES_MAX:
             raise RingsteadError(f"{self.path} is larger than {IMAGE_BYTES_MAX >> 30} GiB; use PostgreSQL")
         try:
             with closing(sqlite3.connect(":memory:")) as copy:
                 self._open().backup(copy)
-                (verdict,) = copy.execute("PRAGMA quick_check(1)").fetchone()
-                if verdict != "ok":
-                    raise RingsteadError(f"{self.path} is damaged: {verdict}")
+                self._check(copy)
                 return copy.serialize()
         except sqlite3.Error as error:
             raise RingsteadError(f"{self.path} cannot be read: {error}") from error
+
+    def copy_to(self, image: Path) -> None:
+        """Write a consistent copy to a file, which is replaced and not synced. Writers do not wait for it."""
+        _remove(image)
+        image.touch(0o600)
+        try:
+            with closing(sqlite3.connect(image)) as copy:
+                copy.execute("PRAGMA journal_mode = OFF")
+                copy.execute("PRAGMA synchronous = OFF")
+                self._open().backup(copy)
+                self._check(copy)
+        except sqlite3.Error as error:
+            raise RingsteadError(f"{self.path} cannot be copied to {image}: {error}") from error
 
     def image_with_position(self) -> tuple[bytes, Position]:
         """An image, and where the commits after it are in the write-ahead log."""
@@ -90,27 +123,43 @@ class SqliteFile:
         changes.apply(image)
         return bytes(image), position
 
-    def install(self, image: bytes, *, routine: bool = False) -> Path | None:
-        """Make the image the database, which nobody may have open; -> the folder that holds the previous one.
+    @contextmanager
+    def draft(self, purpose: str) -> Iterator[Path]:
+        """An empty file beside the database, removed after the block. What a crash has left is removed first."""
+        self.path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        path = self.path.with_name(f".{self.path.name}.{purpose}")
+        _remove(path)
+        path.touch(0o600)
+        try:
+            yield path
+        finally:
+            _remove(path)
 
+    def install(self, image: bytes, *, routine: bool = False) -> Path | None:
+        """`install_file` for an image in memory."""
+        with self.draft("installed") as draft:
+            draft.write_bytes(image)
+            return self.install_file(draft, routine=routine)
+
+    def install_file(self, image: Path, *, routine: bool = False) -> Path | None:
+        """Move an image into the place of the database, which nobody may have open. Use a `draft` for the image.
+
+        Returns the folder that holds the previous database. If both are equal, nothing changes.
         `routine`: the image has all that counts of the previous one, which is kept only until the next such call.
         """
-        same = False
-        with suppress(RingsteadError):
-            same = not routine and self.exists and self.image() == image
+        same = not routine and self.exists and self._equals(image)
         self.close()
         if same:
             return None
-        self.path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        files = [self.path.with_name(self.path.name + suffix) for suffix in ("", "-wal", "-shm")]
+        sync_file(image)
         kept = None
         if self.exists:
             kept = self._folder_for_replaced(routine)
-            for file in filter(Path.exists, files):
+            for file in filter(Path.exists, _files_of(self.path)):
                 shutil.move(file, kept)
-        for file in files:  # an old log would be replayed onto the new database
-            file.unlink(missing_ok=True)
-        write_whole(self.path, image)
+        _remove(self.path)  # an old log would be replayed onto the new database
+        os.replace(image, self.path)
+        sync_directory(self.path.parent)
         return kept
 
     def close(self) -> None:
@@ -118,6 +167,20 @@ class SqliteFile:
         if self._connection is not None:
             self._connection.close()
             self._connection = None
+
+    def _check(self, connection: sqlite3.Connection) -> None:
+        (verdict,) = connection.execute("PRAGMA quick_check(1)").fetchone()
+        if verdict != "ok":
+            raise RingsteadError(f"{self.path} is damaged: {verdict}")
+
+    def _equals(self, image: Path) -> bool:
+        """Whether a copy would have the same bytes. A damaged database equals nothing."""
+        with suppress(RingsteadError, sqlite3.Error), self.draft("compared") as copy:
+            size_query = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size"
+            if self._open().execute(size_query).fetchall() == [(image.stat().st_size,)]:
+                self.copy_to(copy)
+                return filecmp.cmp(copy, image, shallow=False)
+        return False
 
     def _folder_for_replaced(self, routine: bool) -> Path:
         if not routine:

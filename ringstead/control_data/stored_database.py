@@ -17,13 +17,15 @@ unchanged; blocks are encrypted, and checked against the head's digests.
 
 from __future__ import annotations
 
+import io
 import zlib
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Final, NamedTuple
+from typing import BinaryIO, Final, NamedTuple, TypeVar
 
 import msgpack
+import trio
 import xxhash
 
 from proxy.store.encryption.sealing import Sealer
@@ -36,9 +38,13 @@ from proxy.store.streams import BytesBody
 from ringstead.control_data.journal import Journal
 from ringstead.errors import RingsteadError
 
+T = TypeVar("T")
+
 CONTAINER: Final = b"\x00scheduler-database"
 BLOCK_BYTES: Final = 96 * 1024
 """Small enough to be written in one message."""
+BLOCKS_AT_ONCE: Final = 16
+"""They share the devices' syncs. This also bounds the memory that a copy takes."""
 FORMAT: Final = 1
 JOURNAL_FORMAT: Final = 2
 """The format of a head with a journal or a heartbeat. Release 0.3 can't read it."""
@@ -181,21 +187,72 @@ class StoredDatabase:
                     await self._store.delete_object(RESERVED_ACCOUNT, CONTAINER, block._replace(slot=slot).name)
 
     async def image(self, head: Head) -> bytes:
-        """The database that the head lists. Raises Unavailable if it was overwritten meanwhile."""
-        image = await self.journal.replay(head.journal_id, await self.read_blocks(head))
+        """`fetch` into memory, for small databases."""
+        image = io.BytesIO()
+        await self.fetch(head, image)
+        return image.getvalue()
+
+    async def fetch(self, head: Head, image: BinaryIO) -> None:
+        """Write the database that the head lists to a file. Raises Unavailable if it was overwritten meanwhile.
+
+        Blocks that the file has already are not read again, so a second attempt costs only what has changed.
+        """
+        await self.fetch_blocks(head, image)
+        await self.journal.replay(head.journal_id, image)
         if head.journal_id and ((now := await self.head()) is None or now.journal_id != head.journal_id):
             raise Unavailable(_CHANGED)
-        return image
 
-    async def read_blocks(self, head: Head) -> bytes:
-        """Read the database without its journal."""
-        pieces = []
-        for block in head.blocks:
-            _, data = await self._store.read_object(RESERVED_ACCOUNT, CONTAINER, block.name)
-            pieces.append(zlib.decompress(self._sealer.open(bytes(data), block.name)))
-            if xxhash.xxh3_128_digest(pieces[-1]) != block.digest:
+    async def fetch_blocks(self, head: Head, image: BinaryIO) -> None:
+        """`fetch` without the journal."""
+        missing = await trio.to_thread.run_sync(_missing_blocks, head.blocks, image)
+        for batch in batches(missing):
+            sealed = await for_each(self._read_block, batch)
+            await trio.to_thread.run_sync(self._put_into, image, batch, sealed)
+
+    async def _read_block(self, block: Block) -> bytes:
+        _, data = await self._store.read_object(RESERVED_ACCOUNT, CONTAINER, block.name)
+        return bytes(data)
+
+    def _put_into(self, image: BinaryIO, blocks: Sequence[Block], sealed: Sequence[bytes]) -> None:
+        for block, data in zip(blocks, sealed, strict=True):
+            piece = zlib.decompress(self._sealer.open(data, block.name))
+            if xxhash.xxh3_128_digest(piece) != block.digest:
                 raise Unavailable(_CHANGED)
-        return b"".join(pieces)
+            image.seek(block.number * BLOCK_BYTES)
+            image.write(piece)
+            if len(piece) < BLOCK_BYTES:
+                image.truncate()
+
+
+def _missing_blocks(blocks: Sequence[Block], image: BinaryIO) -> list[Block]:
+    """Cut off what the file has beyond the blocks, and return those that it lacks. Blocks."""
+    image.truncate(min(image.seek(0, io.SEEK_END), len(blocks) * BLOCK_BYTES))
+    image.seek(0)
+    return [block for block in blocks if xxhash.xxh3_128_digest(image.read(BLOCK_BYTES)) != block.digest]
+
+
+def batches(blocks: Sequence[Block]) -> list[Sequence[Block]]:
+    """Split blocks into the groups that are read, written or deleted at the same time."""
+    return [blocks[start : start + BLOCKS_AT_ONCE] for start in range(0, len(blocks), BLOCKS_AT_ONCE)]
+
+
+async def for_each(step: Callable[[Block], Awaitable[T]], blocks: Sequence[Block]) -> list[T]:
+    """Run a step for all blocks at the same time. When all have ended, return the results or raise the first error."""
+    results: dict[Block, T] = {}
+    errors: list[Exception] = []
+
+    async def run(block: Block) -> None:
+        try:
+            results[block] = await step(block)
+        except Exception as error:
+            errors.append(error)
+
+    async with trio.open_nursery() as nursery:
+        for block in blocks:
+            nursery.start_soon(run, block)
+    if errors:
+        raise errors[0]
+    return [results[block] for block in blocks]
 
 
 def _name(text: str) -> ObjectName:

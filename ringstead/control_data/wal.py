@@ -49,6 +49,14 @@ class Changes(NamedTuple):
                 image[offset : offset + len(page)] = page
             del image[self.size_bytes :]
 
+    def write_to(self, image: BinaryIO) -> None:
+        """Update an image from before, or from any time between, these commits. Blocks. Raises OSError."""
+        if self.pages:
+            for offset, page in self.pages:
+                image.seek(offset)
+                image.write(page)
+            image.truncate(self.size_bytes)
+
 
 def start_of_log(database: Path) -> Position:
     """The position before the first frame. Blocks. Raises OSError."""

@@ -518,8 +518,8 @@ async def _no_wait(commits: GroupCommit, version: object) -> None:
     """Changes are copied in the background."""
 
 
-async def _no_replay(journal: Journal, journal_id: int, image: bytes, renew: object = None) -> bytes:
-    return image
+async def _no_replay(journal: Journal, journal_id: int, image: object, renew: object = None) -> None:
+    """The image stays as its blocks have it."""
 
 
 @contextmanager
