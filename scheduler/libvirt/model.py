@@ -246,6 +246,8 @@ class SrReport:
     is_usable: bool = False
     """Only for the ring: its disk service hears most zones. A `problem` then says only that disks may be missing from the
     list, and each listed disk works if its own copies answer. Release 0.4 never sets it."""
+    is_share: bool = False
+    """Only for the ring: `disks` has only this host's share. See `scheduler.libvirt.report_changes`."""
 
     @property
     def serves(self) -> bool:
@@ -276,6 +278,8 @@ class Report:
     """The largest disk that its agent takes. The default is that of earlier versions."""
     knows_checksums: bool = False
     """Whether its release knows `RingConfig.checksums`."""
+    knows_changes: bool = False
+    """Whether its release answers `DescribeChanges`."""
 
 
 def local_sr(host: str) -> str:

@@ -32,6 +32,7 @@ from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.libvirt.definitions import Definition
 from scheduler.libvirt.locks import Locks
 from scheduler.libvirt.model import OVERHEAD_MIB, Disk, Guest, Slot, Vm, device_name, disk_prefix
+from scheduler.libvirt.report_changes import Reporter
 from scheduler.libvirt.wire import Access
 
 GIVE_WAY_S: Final = 3.0
@@ -83,6 +84,9 @@ class Host:
         """Ids of the servers whose guests may still be frozen or paused for a snapshot."""
         self._giving_way: dict[str, trio.CancelScope] = {}
         self.generation = uuid.uuid4().hex
+        self.share_generation = uuid.uuid4().hex
+        """Like `generation`, but it outlasts changes of the ring's disks outside this host's share."""
+        self.reporter = Reporter(uuid.uuid4().hex)
         self.next_change = trio.Event()
         self._machine: tuple[Any, Machine] | None = None
 
@@ -94,6 +98,11 @@ class Host:
 
     def changed(self) -> None:
         """Wake whoever waits for a change of the report."""
+        self.share_generation = uuid.uuid4().hex
+        self.list_changed()
+
+    def list_changed(self) -> None:
+        """Like `changed`, for disks on the ring outside this host's share."""
         self.generation = uuid.uuid4().hex
         self.next_change.set()
         self.next_change = trio.Event()

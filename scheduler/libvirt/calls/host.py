@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from scheduler.libvirt.model import Report
+from scheduler.libvirt.model import Disk, Report
 from scheduler.libvirt.wire import Call
 
 
@@ -16,8 +16,42 @@ class Describe(Call[Report]):
 
 
 @dataclass(frozen=True)
+class ReportChanges:
+    """See `scheduler.libvirt.report_changes`."""
+
+    version: str
+    report: Report
+    """Of its VMs and disks, it has only those that have changed. Of the ring's disks it has only the host's share."""
+    is_whole: bool = False
+    """The caller's version is not known, so this has everything."""
+    removed_vms: tuple[str, ...] = ()
+    """Uuids."""
+    removed_disks: tuple[tuple[str, str], ...] = ()
+    """SR and id. A disk on the ring may only have left the share."""
+    listed: tuple[Disk, ...] = ()
+    """What has changed in the list of all disks on the ring, if that was asked for."""
+    unlisted: tuple[str, ...] = ()
+    """The ids that have left that list."""
+    list_version: str = ""
+    """Differs after each change of that list, also if it was not asked for."""
+
+
+@dataclass(frozen=True)
+class DescribeChanges(Call[ReportChanges]):
+    """Like `Describe`, but only what has changed since a `ReportChanges.version`. Earlier releases refuse it."""
+
+    changes = False
+
+    since: str = ""
+    wants_list: bool = False
+    """Also send all disks on the ring. Only then does a change outside the host's share end the report's generation."""
+    wants_figures: bool = False
+    """Also send the disks that have only grown or shrunk."""
+
+
+@dataclass(frozen=True)
 class AwaitChange(Call[bool]):
-    """Whether the report is no longer of that generation, as soon as that is so or after `wait_s`."""
+    """Whether the report is no longer of that generation, as soon as that is so or after `wait_s`. Growth is no change."""
 
     changes = False
     cancellable = True

@@ -19,7 +19,7 @@ from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.machine import MIB
 from scheduler.libvirt.agent.reports.foreign import with_devices
 from scheduler.libvirt.agent.ring import ring_of, service_address
-from scheduler.libvirt.calls.host import AwaitChange, Describe, SetEnabled
+from scheduler.libvirt.calls.host import AwaitChange, Describe, DescribeChanges, ReportChanges, SetEnabled
 from scheduler.libvirt.model import Guest, Report, SrReport, Vm, VmReport
 from scheduler.libvirt.nvram import holds_tpm, lost_tpm
 
@@ -124,7 +124,14 @@ async def describe(host: Host, call: Describe, channel: Channel) -> Report:
         ring_config,
         disk_bytes_max=DISK_BYTES_MAX,
         knows_checksums=True,
+        knows_changes=True,
     )
+
+
+async def describe_changes(host: Host, call: DescribeChanges, channel: Channel) -> ReportChanges:
+    generation = host.generation if call.wants_list else host.share_generation
+    report = await describe(host, Describe(), channel)
+    return host.reporter.answer(call, replace(report, generation=generation))
 
 
 def _vm_report(host: Host, vm: Vm, domains: Mapping[str, DomainFacts], overhead_bytes: int) -> VmReport:
@@ -180,14 +187,22 @@ def _foreign(host: Host, uuid: str, domain: DomainFacts, overhead_bytes: int) ->
 
 
 async def await_change(host: Host, call: AwaitChange, channel: Channel) -> bool:
-    if host.generation == call.generation:
-        with trio.move_on_after(call.wait_s):
+    def has_changed() -> bool:
+        return call.generation not in (host.generation, host.share_generation)
+
+    with trio.move_on_after(call.wait_s):
+        while not has_changed():
             await host.next_change.wait()
-    return host.generation != call.generation
+    return has_changed()
 
 
 async def set_enabled(host: Host, call: SetEnabled, channel: Channel) -> None:
     await trio.to_thread.run_sync(lambda: host.set_identity(enabled=call.enabled))
 
 
-HANDLERS: Final[Handlers] = {Describe: describe, AwaitChange: await_change, SetEnabled: set_enabled}
+HANDLERS: Final[Handlers] = {
+    Describe: describe,
+    DescribeChanges: describe_changes,
+    AwaitChange: await_change,
+    SetEnabled: set_enabled,
+}

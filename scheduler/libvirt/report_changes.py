@@ -1,0 +1,216 @@
+"""A host's report as changes: the `Reporter` makes them, and the controller's `Mirror` puts them together. Pure.
+
+Problem: every host knows every disk on the ring, and guests make their disks grow all the time. Whole reports cost hosts
+times disks for each change.
+
+Idea: a host reports only its *share* of the ring's disks, and only what has changed since the version that the caller has.
+The few hosts that are asked to also send the list of all disks, in the same way. Growth is no change: it is sent when the
+caller asks for figures, and only for the share. See docs/decisions/hosts-report-changes.md.
+
+Invariants:
+- Changes that are applied to the mirror which asked for them give the host's report, except for figures.
+- A version that the host does not know, as after its restart, gets the whole report.
+- A share says nothing about the disks that it lacks. Only a list does.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, fields, replace
+from operator import attrgetter
+from typing import Final
+
+from scheduler.drivers.differences import differing
+from scheduler.drivers.replication import RING_SR, CopyFacts, Replication
+from scheduler.libvirt.calls.host import DescribeChanges, ReportChanges
+from scheduler.libvirt.change_log import ChangeLog
+from scheduler.libvirt.model import Disk, Report, VmReport
+
+_COPY_STATE: Final = attrgetter(*(each.name for each in fields(CopyFacts) if each.name != "used_bytes"))
+_SET_STATE: Final = attrgetter(*(each.name for each in fields(Replication) if each.name not in ("copies", "incoming")))
+
+
+def is_same_state(one: Disk, other: Disk) -> bool:
+    """Whether two reports of a disk differ at most in the room that it takes."""
+    if one != other:
+        return False
+    first, second = one.replication, other.replication
+    if first is None or second is None:
+        return first is second
+    return first == second or _state_of(first) == _state_of(second)
+
+
+def _state_of(copies: Replication) -> object:
+    return _SET_STATE(copies), [*map(_COPY_STATE, copies.copies)], copies.incoming and _COPY_STATE(copies.incoming)
+
+
+def is_in_share(disk: Disk, host: str, stores: Iterable[str]) -> bool:
+    """Whether a host answers for a disk on the ring: as its holder, or else with the first copy that answers."""
+    if disk.holder:
+        return disk.holder == host
+    answering = disk.replication.answering if disk.replication else ()
+    return bool(answering) and answering[0].sr in stores
+
+
+def _with_share(report: Report) -> tuple[Report, tuple[Disk, ...]]:
+    """Split a report into one with only the host's share of the ring, and the list of all disks there.
+
+    The disks of its VMs belong to the share in any case: the controller must know whether this host reaches them.
+    """
+    ring = next((sr for sr in report.srs if sr.facts.uuid == RING_SR), None)
+    if ring is None:
+        return report, ()
+    host, stores = report.host.uuid, {sr.facts.uuid for sr in report.srs}
+    used = {slot.disk_id for each in report.vms for slot in each.vm.media}
+    share = tuple(disk for disk in ring.disks if disk.disk_id in used or is_in_share(disk, host, stores))
+    srs = (replace(sr, disks=share, is_share=True) if sr is ring else sr for sr in report.srs)
+    return replace(report, srs=tuple(srs)), ring.disks
+
+
+class Reporter:
+    """Answers `DescribeChanges` for one host, to any number of callers."""
+
+    def __init__(self, run: str) -> None:
+        """`run` differs for each start of the agent."""
+        self._run = run
+        self._vms = ChangeLog[str, VmReport]()
+        self._disks = ChangeLog[tuple[str, str], tuple[str, Disk]]()
+        self._grown: set[tuple[str, str]] = set()
+        self._list = ChangeLog[str, Disk]()
+        self._listed: Sequence[Disk] = ()
+
+    def answer(self, call: DescribeChanges, report: Report) -> ReportChanges:
+        """Return what the caller lacks of this whole report. It is quickest if unchanged disks are the same objects."""
+        report, listed = _with_share(report)
+        self._note_vms(report)
+        self._note_disks(report, with_figures=call.wants_figures)
+        self._note_list(listed)
+        known = self._versions(call.since)
+        vms_since, disks_since, list_since = known or (None, None, None)
+        vms, removed_vms = self._vms.since(vms_since)
+        disks, removed_disks = self._disks.since(disks_since)
+        list_changes, list_removals = self._list.since(list_since) if call.wants_list else ([], [])
+        by_sr = defaultdict[str, list[Disk]](list)
+        for sr, disk in disks:
+            by_sr[sr].append(disk)
+        srs = tuple(replace(sr, disks=tuple(by_sr[sr.facts.uuid])) for sr in report.srs)
+        return ReportChanges(
+            version=f"{self._run} {self._vms.version} {self._disks.version} {self._list.version}",
+            report=replace(report, vms=tuple(vms), srs=srs),
+            is_whole=known is None,
+            removed_vms=tuple(removed_vms),
+            removed_disks=tuple(removed_disks),
+            listed=tuple(list_changes),
+            unlisted=tuple(list_removals),
+            list_version=f"{self._run} {self._list.version}",
+        )
+
+    def _versions(self, since: str) -> list[int] | None:
+        """Return the versions of the three logs; None if the changes since then are not known."""
+        run, *words = since.split(" ")
+        logs = self._vms, self._disks, self._list
+        if run != self._run or len(words) != len(logs) or not all(word.isdecimal() for word in words):
+            return None
+        versions = [int(word) for word in words]
+        return versions if all(log.knows(version) for log, version in zip(logs, versions, strict=True)) else None
+
+    def _note_vms(self, report: Report) -> None:
+        present = {each.vm.uuid: each for each in report.vms}
+        for key in sorted(self._vms.values.keys() - present.keys()):
+            self._vms.remove(key)
+        for key, now in present.items():
+            old = self._vms.values.get(key)
+            if old is None or (old, old.guest, old.stall) != (now, now.guest, now.stall):
+                self._vms.put(key, now)
+
+    def _note_disks(self, report: Report, *, with_figures: bool) -> None:
+        log = self._disks
+        present = {(sr.facts.uuid, disk.disk_id): disk for sr in report.srs for disk in sr.disks}
+        for key in sorted(log.values.keys() - present.keys()):
+            log.remove(key)
+        for key, now in present.items():
+            _, old = log.values.get(key, ("", None))
+            if old is now:
+                continue
+            if old is None or not is_same_state(old, now):
+                log.put(key, (key[0], now))
+                self._grown.discard(key)
+                continue
+            log.values[key] = key[0], now
+            if (old.used_bytes, old.replication) != (now.used_bytes, now.replication):
+                self._grown.add(key)
+        self._grown.intersection_update(present)
+        if with_figures:
+            for key in sorted(self._grown):
+                log.put(key, log.values[key])
+            self._grown.clear()
+
+    def _note_list(self, listed: Sequence[Disk]) -> None:
+        gone, come = differing(self._listed, listed)
+        self._listed = listed
+        for disk_id in sorted({disk.disk_id for disk in gone} - {disk.disk_id for disk in come}):
+            self._list.remove(disk_id)
+        for now in come:
+            old = self._list.values.get(now.disk_id)
+            if old is not None and is_same_state(old, now):
+                self._list.values[now.disk_id] = now
+            else:
+                self._list.put(now.disk_id, now)
+
+
+@dataclass(frozen=True)
+class DiskTable:
+    """Disks that keep their places while others change, so that `differing` finds a change quickly."""
+
+    disks: tuple[Disk, ...] = ()
+    places: Mapping[str, int] = field(default_factory=dict)
+    """By disk id."""
+
+    def changed(self, changed: Sequence[Disk], removed: Sequence[str]) -> DiskTable:
+        """Return the table after these changes. The last disk fills each gap."""
+        if not changed and not removed:
+            return self
+        disks, places = list(self.disks), dict(self.places)
+        for disk_id in removed:
+            if (place := places.pop(disk_id, None)) is not None:
+                last = disks.pop()
+                if place < len(disks):
+                    disks[place] = last
+                    places[last.disk_id] = place
+        for disk in changed:
+            place = places.setdefault(disk.disk_id, len(disks))
+            disks[place : place + 1] = [disk]
+        return DiskTable(tuple(disks), places)
+
+
+@dataclass(frozen=True)
+class Mirror:
+    """What a caller has of one host's report. The empty one asks for everything."""
+
+    version: str = ""
+    report: Report | None = None
+    tables: Mapping[str, DiskTable] = field(default_factory=dict)
+    """The disks of `report`, by SR."""
+    listed: DiskTable | None = None
+    """All disks on the ring, if the host was asked for them."""
+    list_version: str = ""
+
+    def question(self, *, wants_list: bool = False, wants_figures: bool = False) -> DescribeChanges:
+        lacks_list = wants_list and self.listed is None
+        return DescribeChanges("" if lacks_list else self.version, wants_list, wants_figures)
+
+    def after(self, call: DescribeChanges, changes: ReportChanges) -> Mirror:
+        """Return the mirror with the answer to its own `question`. What has not changed stays the same objects."""
+        base = Mirror() if changes.is_whole else self
+        vms = {each.vm.uuid: each for each in (*(base.report.vms if base.report else ()), *changes.report.vms)}
+        for key in changes.removed_vms:
+            vms.pop(key, None)
+        tables = {}
+        for sr in changes.report.srs:
+            removed = [disk_id for key, disk_id in changes.removed_disks if key == sr.facts.uuid]
+            tables[sr.facts.uuid] = base.tables.get(sr.facts.uuid, DiskTable()).changed(sr.disks, removed)
+        srs = tuple(replace(sr, disks=tables[sr.facts.uuid].disks) for sr in changes.report.srs)
+        report = replace(changes.report, vms=tuple(vms.values()), srs=srs)
+        listed = (base.listed or DiskTable()).changed(changes.listed, changes.unlisted) if call.wants_list else None
+        return Mirror(changes.version, report, tables, listed, changes.list_version)
