@@ -6,10 +6,11 @@ import sys
 from collections.abc import Collection, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO, Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
+from ringstead.commands.backup_source import BackupSource, open_backup, source_options
 from ringstead.commands.options import config_option, data_option
 from ringstead.commands.output import count_text
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
@@ -36,7 +37,6 @@ def backup_cluster(file: Path, data: Path, config: Path | None) -> None:
     from ringstead.commands.access import Target, open_store, run_command
     from ringstead.control_data import archive
     from ringstead.control_data.backup import collect
-    from ringstead.control_data.sqlite_file import write_whole
     from ringstead.node.location import node_file
     from ringstead.one_machine.layout import DataDirectory
 
@@ -57,9 +57,10 @@ def backup_cluster(file: Path, data: Path, config: Path | None) -> None:
     backup = run_command(gather)
     try:
         if piped:
-            click.echo(archive.dumps(backup), nl=False)
+            archive.write(backup, click.get_binary_stream("stdout"))
         else:
-            write_whole(file, archive.dumps(backup))
+            with archive.new_file(file) as written:
+                archive.write(backup, written)
     except OSError as error:
         raise RingsteadError(f"{file}: {error.strerror}") from error
     users = count_text(sum(one.kind == "users" for one in backup.records), "user")
@@ -71,7 +72,7 @@ def backup_cluster(file: Path, data: Path, config: Path | None) -> None:
 
 
 @click.command()
-@click.argument("file", type=click.File("rb"))
+@source_options
 @click.option("--only", type=click.Choice(PARTS, case_sensitive=False), multiple=True, help="Restore this part only.")
 @click.option("--replace", "overwrite", is_flag=True, help="Also replace settings and records that have changed.")
 @click.option("--dry-run", is_flag=True, help="Check the backup and show the plan.")
@@ -79,17 +80,24 @@ def backup_cluster(file: Path, data: Path, config: Path | None) -> None:
 @data_option
 @config_option
 def restore(
-    file: BinaryIO, only: tuple[str, ...], overwrite: bool, dry_run: bool, yes: bool, data: Path, config: Path | None
+    source: BackupSource,
+    only: tuple[str, ...],
+    overwrite: bool,
+    dry_run: bool,
+    yes: bool,
+    data: Path,
+    config: Path | None,
 ) -> None:
-    """Bring back what is missing from a FILE of `ringstead backup cluster` (- for a pipe).
+    """Bring back what is missing from a backup of control data.
+
+    SOURCE is a file, - for a pipe, or the folder or https://HOST/BUCKET whose newest backup is meant.
 
     Exit code 3: users and buckets are not restored yet. Start the cluster and run this again.
     """
-    from ringstead.control_data import archive
     from ringstead.control_data.restore import KEEP, moved
 
     context = click.get_current_context()
-    backup = archive.loads(file.read(archive.BYTES_MAX))
+    backup = context.with_resource(open_backup(source))
     named = config or context.get_parameter_source("data") is not click.core.ParameterSource.DEFAULT
     if named or (data / "cluster.toml").exists():
         backup = moved(backup, _folder(data, config))

@@ -191,14 +191,14 @@ def _find(backup: Backup, path: Path) -> SavedFile | None:
 def _load(backup: Backup, url: str) -> None:
     from ringstead.control_data import postgresql
 
-    postgresql.load(url, with_tasks_held(backup.scheduler, RESTORED))
+    postgresql.load(url, with_tasks_held(backup.scheduler_image(), RESTORED))
 
 
 def _install(backup: Backup, path: Path) -> None:
     like = _find(backup, backup.places.key_file)
     assert like is not None
     _make_folder(path.parent, like)
-    SqliteFile(path).install(with_tasks_held(backup.scheduler, RESTORED))
+    SqliteFile(path).install(with_tasks_held(backup.scheduler_image(), RESTORED))
     if marker_path(path).exists():
         write_marker(path, replace(read_marker(path), restored=True))
         _give(marker_path(path), like)

@@ -41,6 +41,7 @@ from proxy.store.encryption.keyring import (
     seal,
     unseal,
 )
+from proxy.store.encryption.recovery_key import SiteKey, current_site_key, site_secrets
 from proxy.store.encryption.secret_copies import SecretCopies
 from proxy.store.envelope import BucketEncryption, Encryption, Mode
 from proxy.store.listings.containers import CACHE_S, Containers
@@ -238,6 +239,24 @@ class KeyService:
         secrets = [self._new_secret(name) for name in stored.keyring.keys]
         await self._add(secrets, lambda keyring: keyring.rotated(secrets), master_key)
         return master_id(master_key)
+
+    async def site_key(self) -> SiteKey | None:
+        """The site key in force; None if the cluster has no recovery key. Raises Unavailable."""
+        return current_site_key((await self.stored(certain=True)).keyring)
+
+    async def set_site_key(self, key: SiteKey, *, replaces: SiteKey | None) -> None:
+        """Put a site key in force, if `replaces` still is. Earlier ones stay. Raises EncryptionRefused, Unavailable."""
+        earlier = site_secrets((await self.stored(certain=True)).keyring)
+        created_us = max([self._now_us(), *(one.created_us + 1 for one in earlier)])  # a clock may have been ahead
+        secret = key.as_secret(self._random_bytes(8), created_us)
+
+        def check(keyring: Keyring) -> Keyring:
+            others = {one.id: one for one in site_secrets(keyring) if one.id != secret.id}
+            if current_site_key(Keyring(secrets=others)) != replaces:
+                raise EncryptionRefused("another command has just made a recovery key")
+            return keyring
+
+        await self._add([secret], check)
 
     async def backup(self) -> tuple[bytes, str]:
         """The sealed keyring, with the key of SSE-S3 even if nothing uses it yet, and the id of its master key."""

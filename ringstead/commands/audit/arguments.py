@@ -14,7 +14,7 @@ from typing import Final
 import click
 
 HIDDEN: Final = "***"
-_SECRET: Final = re.compile("password|passphrase|secret|token|private_key|user_data|from_keys")
+_SECRET: Final = re.compile("password|passphrase|secret|token|private_key|user_data|from_keys|recovery_key")
 """Parameters with such a name are hidden whatever their type: a user may give the secret in place of its file."""
 _SHOWN: Final = frozenset({
     "account", "add", "address", "addresses", "allow", "allowed_address", "bandwidth", "bmc_user", "boot_volume",
@@ -38,6 +38,7 @@ _URL: Final = re.compile(r"([A-Za-z][\w+.-]*:/+)?(?:[^/?#]*@)?([\w.-]+|\[[0-9A-F
 _LOOKS_LIKE_URL: Final = re.compile(r":/|:.*@|\?.*=", re.DOTALL)
 _JOIN_TOKEN: Final = re.compile("rs1[a-z2-7]{26}", re.IGNORECASE)
 """Also where it was given in the place of another argument."""
+_RECOVERY_KEY: Final = re.compile(r"rk1(?:[- ]?[a-z0-9]{4}){9}", re.IGNORECASE)
 
 
 def arguments_text(given: Mapping[str, click.Parameter], values: Mapping[str, object]) -> str:
@@ -60,7 +61,7 @@ def _text(name: str, parameter: click.Parameter, value: object) -> str:
     if _SECRET.search(name) or not (is_plain or name in _SHOWN or isinstance(parameter, click.Argument)):
         return HIDDEN
     text = str(value)
-    if _JOIN_TOKEN.search(text):
+    if _JOIN_TOKEN.search(text) or _RECOVERY_KEY.search(text):
         return HIDDEN
     is_user_id = name in ("name", "user") and "/" not in text  # PROJECT:ann@example.org
     if name.endswith("url") or (_LOOKS_LIKE_URL.search(text) and not is_user_id):

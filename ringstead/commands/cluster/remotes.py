@@ -3,26 +3,25 @@
 from __future__ import annotations
 
 import json
-import os
-import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO, Final, TypeVar
+from typing import TYPE_CHECKING, BinaryIO, TypeVar
 
 import click
 
 from ringstead.commands.cluster.project_check import check_project
 from ringstead.commands.groups import Group
-from ringstead.commands.options import config_option, data_option, file_text, json_option
+from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import print_table
+from ringstead.commands.remote_server import ACCESS_KEY_VARIABLE as ACCESS_KEY_VARIABLE
+from ringstead.commands.remote_server import SECRET_KEY_VARIABLE as SECRET_KEY_VARIABLE
+from ringstead.commands.remote_server import remote_server
 from ringstead.errors import RingsteadError, UsageError
 
 if TYPE_CHECKING:
     from proxy.sites.service import Sites
 
 T = TypeVar("T")
-ACCESS_KEY_VARIABLE: Final = "RINGSTEAD_REMOTE_ACCESS_KEY"
-SECRET_KEY_VARIABLE: Final = "RINGSTEAD_REMOTE_SECRET_KEY"
 
 
 @click.group(cls=Group)
@@ -58,17 +57,7 @@ def add(
     Its keys come from $RINGSTEAD_REMOTE_ACCESS_KEY and $RINGSTEAD_REMOTE_SECRET_KEY, or from a prompt. They are tried, and
     stored encrypted. Without --project, only administrators can use the remote.
     """
-    from proxy.migration.sources import SourceBucket
-    from proxy.sites.remote_fields import FieldInvalid, parse_certificates, parse_keys, parse_region, parse_url
-
-    try:
-        url = parse_url(url)
-        region = parse_region(region or "", url)
-        ca = parse_certificates(file_text(ca_file), ca_file.name) if ca_file else ""
-        access_key, secret_key = parse_keys(*_keys())
-    except FieldInvalid as error:
-        raise UsageError(str(error)) from None
-    server = SourceBucket(url, "", access_key, secret_key, region=region, host_style=host_style, ca=ca)
+    server = remote_server(url, region, ca_file, host_style=host_style)
 
     async def run(sites: Sites) -> None:
         from proxy.sites.errors import RemoteError
@@ -79,7 +68,7 @@ def add(
             await sites.add_remote(name, server, projects, exists_ok=replace)
         except RemoteError as error:
             advice = "" if ";" in str(error) else "; check the address" + " and the keys" * bool(error.status)
-            raise RingsteadError(f"{url}: {error}{advice}") from error
+            raise RingsteadError(f"{server.url}: {error}{advice}") from error
 
     with_sites(data, config, run)
     click.echo(f"{name} accepts the keys; next: ringstead bucket replicate BUCKET --to {name}/BUCKET")
@@ -164,12 +153,3 @@ def with_sites(data: Path, config: Path | None, work: Callable[[Sites], Awaitabl
                 raise (RingsteadError if isinstance(error, RemoteError) else UsageError)(str(error)) from error
 
     return access.run_command(run)
-
-
-def _keys() -> tuple[str, str]:
-    access, secret = (os.environ.get(name, "").strip() for name in (ACCESS_KEY_VARIABLE, SECRET_KEY_VARIABLE))
-    if not (access and secret) and not sys.stdin.isatty():
-        raise UsageError(f"no keys for the remote: set {ACCESS_KEY_VARIABLE} and {SECRET_KEY_VARIABLE}")
-    access = access or click.prompt("Access key of the remote", err=True)
-    secret = secret or click.prompt("Secret key", hide_input=True, err=True)
-    return access, secret
