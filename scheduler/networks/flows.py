@@ -74,7 +74,6 @@ class Member:
     group_ids: tuple[str, ...] = ()
 
 
-@lru_cache(maxsize=4096)
 def compile_flows(nic: Member, rules: tuple[RuleRecord, ...], peers: tuple[Member, ...] = ()) -> tuple[Flow, ...]:
     """The flows of a NIC with these rules. `peers` are other NICs on its network. Unenforceable."""
     if reason := next(filter(None, map(_obstacle, rules)), ""):

@@ -143,8 +143,15 @@ class Layout:
             return protection
         return Protection.NONE
 
-    def nic(self, port: Port) -> WantedNic:
-        """The NIC that a port should be on XCP-ng. What XCP-ng cannot enforce is left out, so it allows less."""
+    def rules_of(self, port: Port) -> tuple[RuleRecord, ...]:
+        """Return the rules of all groups of a port."""
+        return tuple(rule for group in port.groups for rule in self.rules.get(group.id, ()))
+
+    def nic(self, port: Port, neighbours: Iterable[Port] | None = None) -> WantedNic:
+        """The NIC that a port should be on XCP-ng. What XCP-ng cannot enforce is left out, so it allows less.
+
+        `neighbours` are the ports on its network, if the caller has them at hand.
+        """
         mac, server_id = port.record.mac, port.record.server_id
         match self.protection(port):
             case Protection.NONE:
@@ -155,21 +162,26 @@ class Layout:
                 own += [link_local(mac)] if not own or any(":" in each for each in own) else []
                 return WantedNic(mac, (*own, *(self.translations(server_id) if server_id in self.routers else ())))
             case Protection.SECURITY_GROUPS:
-                rules = tuple(rule for group in port.groups for rule in self.rules.get(group.id, ()))
                 member = _member(port)
-                rules = enforceable_rules(rules) if member.address else ()
-                return WantedNic(
-                    mac, flows=compile_flows(member, rules, self._peers(port, rules)), address=member.address
-                )
+                rules = enforceable_rules(self.rules_of(port)) if member.address else ()
+                peers = _peers(port, rules, self.all_ports() if neighbours is None else neighbours)
+                return WantedNic(mac, flows=compile_flows(member, rules, peers), address=member.address)
 
-    def _peers(self, port: Port, rules: Iterable[RuleRecord]) -> tuple[Member, ...]:
-        named = {rule.remote_group_id for rule in rules} - {""}
-        return tuple(
-            _member(other)
-            for other in (self.all_ports() if named else ())
-            if other is not port and other.network.id == port.network.id and named.intersection(other.record.group_ids)
-            if _member(other).address and not other.record.member_mac  # a flow for a MAC holds on every VLAN
-        )
+
+def _peers(port: Port, rules: Iterable[RuleRecord], others: Iterable[Port]) -> tuple[Member, ...]:
+    named = {rule.remote_group_id for rule in rules} - {""}
+    return tuple(
+        peer
+        for other in (others if named else ())
+        if other is not port and other.network.id == port.network.id and named.intersection(other.record.group_ids)
+        if (peer := peer_of(other))
+    )
+
+
+def peer_of(port: Port) -> Member | None:
+    """Return a port as the flows of other NICs name it. None if they can't: a flow for a MAC holds on every VLAN."""
+    member = _member(port)
+    return member if member.address and not port.record.member_mac else None
 
 
 def _member(port: Port) -> Member:

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Final
+from weakref import WeakKeyDictionary
 
 import trio
 from sqlalchemy import Connection
@@ -26,6 +27,7 @@ from scheduler.drivers.network_plan import Cluster
 from scheduler.drivers.networking import Networking, networking_of
 from scheduler.networks import router_config
 from scheduler.networks.layout import Layout, read_layout
+from scheduler.networks.nic_cache import NicCache
 from scheduler.networks.operations.fabric import is_libvirt_only
 from scheduler.networks.operations.plan_source import RecordedPlan
 from scheduler.records import store
@@ -35,6 +37,8 @@ from scheduler.tasks.tools import Tools
 
 ANSWER_S_MAX: Final = 60.0
 """How long a request waits for the pools. The command line waits for 90 seconds."""
+_NIC_CACHES: Final = WeakKeyDictionary[Networking, NicCache]()
+"""Each is used under its pool's lock `updating`, and ends with the connection to the pool."""
 
 
 async def apply(tools: Tools, backend: Networking) -> None:
@@ -52,7 +56,8 @@ async def _update(backend: Networking, layout: Layout) -> None:
     guests = backend.guests() if layout.ports else {}
     here = {server_id: ports for server_id, ports in layout.ports.items() if server_id in guests}
     if here:
-        await backend.update_cards({key: [layout.nic(port) for port in ports] for key, ports in here.items()})
+        cache = _NIC_CACHES.setdefault(backend, NicCache())
+        await backend.update_cards(await cache.nics(layout, here))
     for router_id in layout.routers.keys() & here.keys():
         data = router_config.guest_data(router_config.plan_of(layout, router_id))
         if not data.items() <= guests[router_id].data.items():

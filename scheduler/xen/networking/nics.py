@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from functools import partial
 
+import trio
+
 from scheduler.drivers.hypervisor import Gone, HypervisorError, Refused
 from scheduler.drivers.networking import WantedNic
 from scheduler.xen.api.session import Value
@@ -45,6 +47,8 @@ class Nics:
     def __init__(self, context: Context, traffic: Traffic) -> None:
         self._context = context
         self._traffic = traffic
+        self._agreeing: dict[str, tuple[WantedNic, Record]] = {}
+        """By reference: the VIFs that needed no change in the last `update`. The pool's cache replaces changed records."""
 
     async def set(self, server_id: str, nics: Sequence[tuple[str, WantedNic]], remove: str = "") -> None:
         context = self._context
@@ -74,12 +78,21 @@ class Nics:
         """See `Networking.update_cards`. One NIC that fails does not hold up the others."""
         cache = await self._context.now()
         failure, changed = None, False
+        agreed, self._agreeing = self._agreeing, {}
         for vm in list(cache.table("VM").values()):
             server_id = "" if tags.is_snapshot(vm) else tags.server_of(vm, self._context.cluster)
             present = vifs_of(cache, vm)
             for nic in server_nics.get(server_id, ()):
+                if nic.mac not in present:
+                    continue
+                ref, vif = present[nic.mac]
+                last_nic, last_vif = agreed.get(ref, (None, None))
                 try:
-                    changed |= nic.mac in present and await self._update(server_id, nic, *present[nic.mac])
+                    # Encoding the flows costs as much as the NIC has peers.
+                    if (last_nic is nic and last_vif is vif) or not await self._update(server_id, nic, ref, vif):
+                        self._agreeing[ref] = nic, vif
+                    else:
+                        changed = True
                 except Gone:
                     continue
                 except HypervisorError as error:
@@ -91,6 +104,7 @@ class Nics:
 
     async def _update(self, server_id: str, nic: WantedNic, ref: str, vif: Record) -> bool:
         changed = False
+        await trio.lowlevel.checkpoint()
         for name, value in _fields(server_id, nic, mapping(vif, "other_config")).items():
             if value != (sorted(refs(vif, name)) if isinstance(value, list) else vif.get(name)):
                 await self._context.call(f"VIF.set_{name}", ref, value)

@@ -21,7 +21,6 @@ import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from functools import lru_cache
 from ipaddress import IPv4Address
 from typing import Final
 
@@ -62,7 +61,6 @@ def encode_flows(flows: tuple[Flow, ...]) -> str:
     return json.dumps(rows, separators=(",", ":"))
 
 
-@lru_cache(maxsize=4096)
 def decode_flows(written: str) -> tuple[Flow, ...]:
     """The reverse of `encode_flows`. Raises Refused."""
     try:
@@ -200,6 +198,7 @@ class Traffic:
         self._prefix = cookie_prefix(context.cluster)
         self._locks: defaultdict[tuple[str, str], trio.Lock] = defaultdict(trio.Lock)
         self._verified: dict[tuple[str, str], tuple[Switch, float]] = {}
+        self._flows: dict[tuple[str, str], tuple[Switch, dict[str, tuple[str, Flow]]]] = {}
         self._probed: dict[tuple[str, ...], tuple[str, float]] = {}
         self._problems: dict[tuple[str, str], str] = {}
         self._swept_pifs: set[str] = set()
@@ -299,15 +298,7 @@ class Traffic:
         present = await self._dump(host, parent)
         # Read after the dump: a flow that another controller has just added must not look stale.
         switch = switches(await self._context.now(), self._context.cluster).get(key, Switch())
-        # The plugin refuses a VLAN's bridge that has no port yet. A flow with a MAC does not need that bridge.
-        with_ports = {port[0] for port in switch.ports}
-        ports = hashlib.sha256(repr(sorted(switch.ports)).encode()).hexdigest()
-        wanted = {
-            self._cookie(bridge, flow, ports): (parent if flow.mac else bridge, flow)
-            for bridge, flows in sorted(switch.cards)
-            for flow in decode_flows(flows)
-            if flow.mac or bridge in with_ports
-        }
+        wanted = await self._wanted_flows(key, switch)
         same_ports = key in self._verified and self._verified[key][0].ports == switch.ports
         missing = {c: each for c, each in wanted.items() if c not in present or not (each[1].mac or same_ports)}
         steps = [(_turn(flow.priority, flow.allow, add=True), cookie) for cookie, (_, flow) in missing.items()]
@@ -322,6 +313,24 @@ class Traffic:
         self._verified[key] = switch, trio.current_time() + VERIFY_S
         if not wanted:
             del self._verified[key]
+            del self._flows[key]
+
+    async def _wanted_flows(self, key: tuple[str, str], switch: Switch) -> Mapping[str, tuple[str, Flow]]:
+        """Return a switch's flows by cookie, each with its bridge. They are kept until the switch changes."""
+        known, wanted = self._flows.get(key, (None, {}))
+        if known == switch:
+            return wanted
+        # The plugin refuses a VLAN's bridge that has no port yet. A flow with a MAC does not need that bridge.
+        with_ports = {port[0] for port in switch.ports}
+        ports = hashlib.sha256(repr(sorted(switch.ports)).encode()).hexdigest()
+        wanted = {}
+        for bridge, flows in sorted(switch.cards):
+            await trio.lowlevel.checkpoint()
+            for flow in decode_flows(flows):
+                if flow.mac or bridge in with_ports:
+                    wanted[self._cookie(bridge, flow, ports)] = key[1] if flow.mac else bridge, flow
+        self._flows[key] = switch, wanted
+        return wanted
 
     def _cookie(self, bridge: str, flow: Flow, ports: str) -> str:
         """`add-rule` first deletes the flows with its cookie. So a drop for new ports gets a new one, and leaves no gap."""

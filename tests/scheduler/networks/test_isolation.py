@@ -218,6 +218,7 @@ async def test_flows_of_released_versions_are_replaced_without_a_gap(
         web, steps = host.mac("web"), set()
         forgeries = {"locked": tcp(web, "10.2.0.9", PROXY, 3128), "web": tcp(UNKNOWN, WEB, ELSEWHERE, 25)}
         assert all(host.passes(*each) for each in forgeries.items())
+    keeper._NIC_CACHES.clear()  # as the restart at an upgrade does
     arriving = [tcp(FAR, source, WEB, port, to_mac=web) for source in ("10.9.9.9", ELSEWHERE) for port in (22, 25)]
     host.after_call = lambda: steps.add(tuple(host.passes("web", each, uplink=True) for each in arriving))
     await host.update()

@@ -12,7 +12,7 @@ import trio
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.servers.new_server import NewServer
-from scheduler.networks import router_agent, router_config
+from scheduler.networks import layout, router_agent, router_config
 from scheduler.networks.operations import keeper
 from scheduler.networks.operations.security_groups import NewRule
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
@@ -20,6 +20,7 @@ from scheduler.networks.ports import NewNic
 from scheduler.records.networks import Direction, Protection
 from scheduler.requests import hosts, networks, routers, server_changes, servers
 from scheduler.requests import security_groups as groups
+from scheduler.xen.networking import nics
 from scheduler.xensim.dispatch import serve
 from scheduler.xensim.model import guest, traffic
 from scheduler.xensim.model.database import Row
@@ -93,6 +94,22 @@ async def filtered_web(cloud: ServedCloud) -> None:
     await cloud.ask(groups.CreateSecurityGroup("web", "demo"))
     await cloud.ask(groups.AddRule("web", "demo", NewRule(ports=(80, 80))))
     await cloud.create("web", network="dmz", security_groups=["web"])
+
+
+async def test_unchanged_flows_are_not_computed_again(cloud: ServedCloud, monkeypatch: pytest.MonkeyPatch) -> None:
+    """In a group that admits its own members that would cost ports squared. A new member still reaches the others."""
+    await filtered_web(cloud)
+    await cloud.ask(groups.AddRule("web", "demo", NewRule(ports=(5432, 5432), remote_group="web")))
+    await cloud.create("peer", network="dmz", security_groups=["web"], zone=(await cloud.server("web")).zone)
+    server_id = (await cloud.server("web")).record.id
+    for _ in range(2):
+        await keeper.apply_for(cloud.controller.tools, [server_id])
+    assert open_ports(cloud, "10.1.0.3", find(cloud, "peer")[2][0]["MAC"]) == {80, 5432}
+    calls = []
+    monkeypatch.setattr(layout, "compile_flows", lambda *arguments: calls.append(arguments))
+    monkeypatch.setattr(nics, "encode_flows", calls.append)
+    await keeper.apply_for(cloud.controller.tools, [server_id])
+    assert calls == []
 
 
 async def test_nics_keep_their_addresses_and_locks(cloud: ServedCloud) -> None:
