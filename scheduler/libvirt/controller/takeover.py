@@ -48,6 +48,7 @@ from scheduler.libvirt.controller.hosts import Hosts, Link
 from scheduler.libvirt.controller.losses import LossDetector, outlook
 from scheduler.libvirt.controller.missed import Missed
 from scheduler.libvirt.controller.stalled import StallDetector, is_stalled
+from scheduler.libvirt.controller.takeover_lock import TakeoverLock
 from scheduler.libvirt.controller.verbs.hardware import require_fit
 from scheduler.libvirt.controller.verbs.servers import RELEASE_S
 from scheduler.libvirt.model import Disk, Vm
@@ -164,7 +165,7 @@ class Takeover:
         self._hosts = hosts
         self.loss_detector = LossDetector(hosts)
         self.stall_detector = StallDetector(hosts)
-        self._lock = trio.Lock()
+        self._lock = TakeoverLock()
         """Keeps `tidy` from undoing half a takeover."""
 
     # ----------------------------------------------------------------------------------------------------------- hosts
@@ -211,7 +212,7 @@ class Takeover:
     async def take_over(self, server_id: str, host: str) -> VmFacts:
         hosts = self._hosts
         await self._await_silence(server_id)
-        async with self._lock:
+        async with self._lock.alone():
             await self._catch_up()
             placed = await hosts.vm(server_id)
             if placed.host in self._silent_hosts(server_id, TAKE_OVER_AFTER_S):
@@ -225,33 +226,40 @@ class Takeover:
             return hosts.view.vm_facts(placed)
 
     async def fail_over(self, server_id: str, host: str) -> None:
+        async with self._lock.beside_others(server_id, self._catch_up):
+            has_stalled = await self._fail_over(server_id, host)
+        if has_stalled:
+            async with self._lock.alone():
+                await self._catch_up()  # ends the old guest
+
+    async def _fail_over(self, server_id: str, host: str) -> bool:
+        """Take a server from its host, and return whether that host still answers."""
         hosts = self._hosts
-        async with self._lock:
-            await self._catch_up()
-            placed = hosts.view.vms.get(server_id) or await hosts.vm(server_id)
-            if hosts.view.is_lost(placed.host) and is_on_ring(hosts.view, server_id):
-                placed = await self._end_arrivals(placed)
-            view, name = hosts.view, hosts.agent(placed.host).name
-            if placed.host != host and is_stalled(view, placed):
-                await self._take_stalled(placed, host)
-            elif view.is_live(placed.host):
-                if placed.host != host and placed.report.power is not PowerState.HALTED:
-                    raise WrongState(f"host {name} answers, and server {placed.vm.name} runs there")
-            elif not view.is_lost(placed.host):
-                raise TryAgain(f"host {name} does not count as lost now")
-            elif not is_on_ring(view, server_id):
-                raise Refused(f"not all disks of server {placed.vm.name} are on the ring")
-            else:
-                await self._take_over(placed, host, is_unasked=True)
+        placed = hosts.view.vms.get(server_id) or await hosts.vm(server_id)
+        if hosts.view.is_lost(placed.host) and is_on_ring(hosts.view, server_id):
+            placed = await self._end_arrivals(placed)
+        view, name = hosts.view, hosts.agent(placed.host).name
+        if placed.host != host and is_stalled(view, placed):
+            await self._take_stalled(placed, host)
+            return True
+        if view.is_live(placed.host):
+            if placed.host != host and placed.report.power is not PowerState.HALTED:
+                raise WrongState(f"host {name} answers, and server {placed.vm.name} runs there")
+        elif not view.is_lost(placed.host):
+            raise TryAgain(f"host {name} does not count as lost now")
+        elif not is_on_ring(view, server_id):
+            raise Refused(f"not all disks of server {placed.vm.name} are on the ring")
+        else:
+            await self._take_over(placed, host, is_unasked=True)
+        return False
 
     async def _take_stalled(self, placed: Placed, host: str) -> None:
-        """Take the disks first, and then end the old guest. If the takeover fails, that guest can still resume."""
+        """Take the disks, and leave the old guest. If the takeover fails, that guest can still resume."""
         if obstacle := self.stalled().get(placed.vm.server_id, "it has only just begun to wait for its disks"):
             raise TryAgain(f"server {placed.vm.name} stays for now: {obstacle}")
         if not is_on_ring(self._hosts.view, placed.vm.server_id):
             raise Refused(f"not all disks of server {placed.vm.name} are on the ring")
         await self._take_over(placed, host, is_unasked=True, has_stalled=True)
-        await self._catch_up()
 
     async def _await_silence(self, server_id: str) -> None:
         """Wait until the server's silent host has been so for long enough. Raises WrongState if it answers meanwhile."""
@@ -351,7 +359,7 @@ class Takeover:
         hosts = self._hosts
         if not any(link.dead or link.is_lost for link in hosts.links.values()) and not self._silent_hosts(server_id):
             return
-        async with self._lock:
+        async with self._lock.alone():
             await self._catch_up()
             view, silent = hosts.view, self._silent_hosts(server_id)
             if is_on_ring(view, server_id, unfinished_too=True):  # so that its build goes on elsewhere
@@ -377,7 +385,7 @@ class Takeover:
         hosts = self._hosts
         if (placed := hosts.view.vms.get(server_id)) is None or not self._is_out_of_reach(placed):
             return False
-        async with self._lock:
+        async with self._lock.alone():
             await hosts.check_deaths()
             link, disk = hosts.link(placed.host), await hosts.find_disk(disk_id)
             now = hosts.view.vms.get(server_id)
@@ -415,7 +423,7 @@ class Takeover:
 
     async def tidy(self) -> bool:
         """Finish what dead hosts have left open, and bring those that have returned up to date. False if that failed."""
-        async with self._lock:
+        async with self._lock.alone():
             try:
                 return not any(self._repairs()) or await self._catch_up()
             except HypervisorError:
