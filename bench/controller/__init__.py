@@ -1,0 +1,1 @@
+"""The controller among many libvirt hosts: `python -m bench.controller`."""
