@@ -24,7 +24,7 @@ import trio
 from scheduler.backups.manifest import Damaged, Manifest, decode
 from scheduler.backups.repository import BLOCKS_AT_ONCE, batches, gather, unpack_block
 from scheduler.backups.vhd import BLOCK_BYTES
-from scheduler.drivers.hypervisor import Progress
+from scheduler.drivers.hypervisor import Progress, Refused
 from scheduler.errors import SchedulerError
 from scheduler.records.backups import BackupRecord
 
@@ -111,7 +111,7 @@ class Replica:
                     progress(len(found) + number * BLOCKS_AT_ONCE / len(unread))
                     await gather(self.block, batch)
                     whole.update(batch)
-            except SchedulerError as error:
+            except (SchedulerError, Refused) as error:  # a bucket can refuse single objects
                 damage = str(error)
             found.append(Found(self._source_id, backup_id, record, missing_count, damage))
             progress(len(found))
@@ -163,11 +163,8 @@ def _checked_block(digest: bytes, packed: bytes) -> bytes:
 
 
 def _checked_manifest(source_id: str, backup_id: str, data: bytes) -> Manifest:
-    try:
-        manifest = decode(data, backup_id)
-        record = manifest.record
-        if (record.source_id, record.id, len(record.disks)) == (source_id, backup_id, len(manifest.blocks)):
-            return manifest
-    except (ValueError, TypeError, KeyError):
-        pass
-    raise Damaged(f"the manifest of backup {backup_id} does not describe that backup")
+    manifest = decode(data, backup_id)
+    record = manifest.record
+    if (record.source_id, record.id, len(record.disks)) != (source_id, backup_id, len(manifest.blocks)):
+        raise Damaged(f"the manifest of backup {backup_id} does not describe that backup")
+    return manifest

@@ -251,12 +251,15 @@ async def block_map(blocks: Blocks) -> BlockMap:
 
 
 def unpack_block(packed: bytes, digest: bytes) -> bytes:
-    """The data of a stored block. Raises Damaged."""
+    """Decompress a stored block, which is one frame. No more than a block is expanded. Raises Damaged."""
+    frame = zstd.ZstdDecompressor()
     try:
-        data = zstd.decompress(packed) if zstd.get_frame_info(packed).decompressed_size == BLOCK_BYTES else b""
+        is_block = zstd.get_frame_info(packed).decompressed_size == BLOCK_BYTES
+        data = frame.decompress(packed, BLOCK_BYTES + 1) if is_block else b""
     except zstd.ZstdError:
         data = b""
-    if hashlib.sha256(data).digest() != digest:
+    is_whole = frame.eof and not frame.unused_data
+    if not is_whole or hashlib.sha256(data).digest() != digest:
         raise Damaged(f"block {digest.hex()[:16]} of the backup does not match its checksum")
     return data
 

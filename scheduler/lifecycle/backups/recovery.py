@@ -16,10 +16,12 @@ Invariants:
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+import trio
 from sqlalchemy import Connection
 
 from scheduler.backups import policy
@@ -103,12 +105,14 @@ async def fetch_backup(job: Job) -> Outcome:
         replica = Replica(bucket, backup.source_id)
         if await repository.has_manifest(backup.id):
             manifest = await repository.read_manifest(backup.id)
-            reusable = manifest.digests()
+            digests = reusable = await trio.to_thread.run_sync(manifest.digests)
         else:
             manifest = await replica.manifest(backup.id)
             record = replace(backup, state=BackupState.AVAILABLE, contents=manifest.record.contents, fault="")
-            manifest, reusable = replace(manifest, record=record), await _reusable(job, backup, manifest.digests())
-        await repository.take_blocks(manifest.digests(), reusable, replica.block, job.progress)
+            manifest = replace(manifest, record=record)
+            digests = await trio.to_thread.run_sync(manifest.digests)
+            reusable = await _reusable(job, backup, digests)
+        await repository.take_blocks(digests, reusable, replica.block, job.progress)
     await job.tools.database.transact(job.fenced)
     await repository.write_manifest(manifest)  # one that was found may be on a single replica
     return Outcome()
@@ -119,8 +123,13 @@ async def _reusable(job: Job, backup: BackupRecord, digests: set[bytes]) -> set[
     found: set[bytes] = set()
     for other in sorted(policy.good(others), key=lambda each: abs(each.created_s - backup.created_s))[:NEIGHBOURS_MAX]:
         with suppress(Damaged):
-            found |= digests & (await repository_of(job.tools, other).read_manifest(other.id)).digests()
+            manifest = await repository_of(job.tools, other).read_manifest(other.id)
+            await trio.to_thread.run_sync(found.update, _shared(manifest, digests))
     return found
+
+
+def _shared(manifest: Manifest, digests: set[bytes]) -> Iterator[bytes]:
+    return (digest for disk in manifest.blocks for digest in disk.values() if digest in digests)
 
 
 async def seal_recovered(job: Job) -> Outcome:

@@ -80,6 +80,8 @@ async def test_a_members_bucket_does_not_pass_as_another_projects(memory_path, m
             ("x", {}),
             (ID[:-1] + "2", {"name": "\x1b"}),
             (ID[:-1] + "3", {"allowed": 1}),
+            (ID[:-1] + "4", {"created_s": 1e300}),
+            (ID[:-1] + "5", {"unknown": orjson.Fragment("[" * 1000 + "]" * 1000)}),
         ):
             await it.store.create_container("AUTH_other", f"database-{instance_id}".encode(), versioning)
             described = {**replace(it.record.description, instance_id=instance_id), **fields}

@@ -8,7 +8,6 @@ Invariants:
 
 from __future__ import annotations
 
-import math
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -41,6 +40,10 @@ DAY_S: Final = 86_400
 EXPORT_DAYS: Final = 3
 _BYTES_MAX: Final = 1 << 18
 _DAYS_MAX: Final = 36_500
+_DEPTH_MAX: Final = 16
+_SIZE_BYTES_MAX: Final = 1 << 62
+_TIME_S_MAX: Final = 1e11
+"""A later time can't be printed."""
 
 
 class Described(NamedTuple):
@@ -113,12 +116,24 @@ async def read_description(store: ObjectStore, account: str, bucket: bytes) -> D
     data, etag = await read_small(store, ObjectName(account, bucket, DESCRIPTION), _BYTES_MAX)
     try:
         stored = orjson.loads(data)
+        _check_depth(stored, _DEPTH_MAX)
         one, kept_since_s = RepositoryDescription.of(stored["instance"]), float(stored["kept_since_s"])
     except (ValueError, TypeError, KeyError, AttributeError, OverflowError):
         return None
-    has_times = all(map(math.isfinite, (kept_since_s, one.created_s, one.retention_set_s, one.deleted_s)))
-    is_valid = has_times and 0 <= one.retention_days <= _DAYS_MAX and bucket_of(one.instance_id) == bucket.decode()
+    times_s = (kept_since_s, one.created_s, one.retention_set_s, one.deleted_s)
+    has_times = all(abs(each) <= _TIME_S_MAX for each in times_s)
+    has_numbers = 0 <= one.retention_days <= _DAYS_MAX and 0 <= one.size_bytes <= _SIZE_BYTES_MAX
+    is_valid = has_times and has_numbers and bucket_of(one.instance_id) == bucket.decode()
     return Described(one, kept_since_s, etag) if is_valid else None
+
+
+def _check_depth(value: object, depth_max: int) -> None:
+    """Raise ValueError for JSON that is nested deeper. Storing or printing it would exhaust the stack."""
+    if isinstance(value, dict | list):
+        if not depth_max:
+            raise ValueError("nested too deeply")
+        for each in value.values() if isinstance(value, dict) else value:
+            _check_depth(each, depth_max - 1)
 
 
 async def write_description(store: ObjectStore, account: str, bucket: bytes, described: Described) -> None:
