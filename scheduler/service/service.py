@@ -42,6 +42,7 @@ from scheduler.references import other_owners
 from scheduler.requests.base import A, Request, Resource
 from scheduler.service.errors import explain, in_other_projects
 from scheduler.service.host_names import without_hosts
+from scheduler.service.request_limits import check_limits
 from scheduler.tasks.tools import Tools
 from scheduler.transactions.database_parts import PartGuard, is_guarded
 from scheduler.transactions.operations import NoPlace, TransactionContext
@@ -294,6 +295,8 @@ class CloudService:
         context = Context(*self._parts, caller, request.action, service=self, guard=None if request.is_read else guard)
         resource = request.resource
         context.require(resource.kind, resource.name, resource.project)
+        if not caller.admin:
+            check_limits(request)
         try:
             return await _perform(request, context)
         except ServiceError:
