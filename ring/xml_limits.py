@@ -17,6 +17,14 @@ from xml.parsers import expat
 NAMESPACE_CHARS_MAX: Final = 128
 
 
+class BeyondLimit(ValueError):
+    """The sender's: the document has too many elements and attributes, or a long name space."""
+
+
+class HasDocumentType(ValueError):
+    """The sender's: a document type can define entities, and name outside files."""
+
+
 def check_xml(document: bytes | str, nodes_max: int) -> None:
     """Raises ValueError for what is no XML, or has a document type, a long name space or too many elements and attributes.
 
@@ -28,10 +36,10 @@ def check_xml(document: bytes | str, nodes_max: int) -> None:
         nonlocal node_count
         node_count += 1 + len(attributes)
         if node_count > nodes_max:
-            raise ValueError(f"the document has more than {nodes_max:,} elements and attributes")
+            raise BeyondLimit(f"the document has more than {nodes_max:,} elements and attributes")
         for name, value in attributes.items():
             if name.startswith("xmlns") and len(value) > NAMESPACE_CHARS_MAX:
-                raise ValueError(f"a name space has more than {NAMESPACE_CHARS_MAX} characters")
+                raise BeyondLimit(f"a name space has more than {NAMESPACE_CHARS_MAX} characters")
 
     parser = expat.ParserCreate()
     parser.StartElementHandler = start
@@ -43,4 +51,4 @@ def check_xml(document: bytes | str, nodes_max: int) -> None:
 
 
 def _refuse_document_type(*_: object) -> NoReturn:
-    raise ValueError("a document type is not allowed")
+    raise HasDocumentType("a document type is not allowed")

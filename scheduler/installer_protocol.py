@@ -17,6 +17,7 @@ from __future__ import annotations
 import hashlib
 from dataclasses import asdict, dataclass, field, fields, is_dataclass
 from enum import StrEnum
+from functools import cache
 from types import NoneType, UnionType
 from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
 
@@ -241,13 +242,16 @@ def decode(kind: type[T], plain: object) -> T:
     return value
 
 
+_hints_of = cache(get_type_hints)
+
+
 def _decode(hint: Any, plain: object) -> Any:
     if isinstance(hint, UnionType) and NoneType in get_args(hint):
         return None if plain is None else _decode(get_args(hint)[0], plain)
     if get_origin(hint) is tuple and isinstance(plain, list | tuple):
         return tuple(_decode(get_args(hint)[0], each) for each in plain)
     if isinstance(hint, type) and is_dataclass(hint) and isinstance(plain, dict):
-        hints = get_type_hints(hint)
+        hints = _hints_of(hint)
         given = {each.name: _decode(hints[each.name], plain[each.name]) for each in fields(hint) if each.name in plain}
         try:
             return hint(**given)

@@ -40,6 +40,8 @@ WAIT_S_MAX: Final = 300.0
 """Ends a worker that is stopped or swapped out, and so uses no CPU time."""
 IDLE_S: Final = 120.0
 """Idle workers end after one or two of these. Starting one takes about half a second."""
+IN_LOOP_BYTES_MAX: Final = 64 << 10
+"""A parser whose cost is linear may read this much in the loop. Routine messages then start no worker."""
 
 _POOL: Final = trio.lowlevel.RunVar["ParserPool | None"]("parser pool", None)
 

@@ -1,4 +1,4 @@
-"""The filters of Gnocchi and Aodh, such as `{"and": [{"=": {"name": "web"}}, ...]}`, as predicates. Pure.
+"""The filters of Gnocchi and Aodh, such as `{"and": [{"=": {"name": "web"}}, ...]}`, as predicates.
 
 Invariants: a filter that compiles raises nothing when it is applied. Its size and depth are bounded.
 """
@@ -8,14 +8,16 @@ from __future__ import annotations
 import fnmatch
 import operator
 import re
-from collections.abc import Callable, Mapping
-from typing import Any, Final
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final, TypeVar
 
 import orjson
+import trio
 
 from ring.messages import short
 from scheduler.errors import RequestError
 
+T = TypeVar("T")
 Filter = Callable[[Mapping[str, Any]], bool]
 
 CHARACTERS_MAX: Final = 8192
@@ -23,6 +25,8 @@ TERMS_MAX: Final = 64
 """Bounds the depth too. One term with `in` takes a list of any length."""
 LIKE_CHARACTERS_MAX: Final = 512
 """In all patterns together. Matching takes a pattern's length times the text's."""
+_ITEMS_PER_PAUSE: Final = 200
+"""The costliest filter takes about 0.2 ms for an item."""
 COMPARISONS: Final = {"gt": ">", "lt": "<", "ge": ">=", "le": "<=", "eq": "=", "ne": "!="}
 _NAMES: Final = {sign: name for name, sign in COMPARISONS.items()} | {"==": "eq"}
 _LIKE_AS_GLOB: Final = str.maketrans({"%": "*", "_": "?", "*": "[*]", "?": "[?]", "[": "[[]"})
@@ -74,6 +78,17 @@ def parse_filter(
         return _condition(_NAMES.get(word, word), field, value)
 
     return (lambda _: True) if tree == {} else term(tree)
+
+
+async def passing(test: Callable[[T], bool], items: Iterable[T]) -> list[T]:
+    """Return the items that pass a test made of a filter. Other tasks run meanwhile."""
+    found = []
+    for count, item in enumerate(items, 1):
+        if test(item):
+            found.append(item)
+        if count % _ITEMS_PER_PAUSE == 0:
+            await trio.lowlevel.checkpoint()
+    return found
 
 
 def _only_item(node: object) -> tuple[str, Any]:

@@ -14,7 +14,7 @@ from functools import cache, cached_property
 from sqlalchemy import Connection
 
 from scheduler.alarms.decisions import Decision, Reading, decide_members, decide_threshold, reading
-from scheduler.alarms.filters import parse_filter
+from scheduler.alarms.filters import parse_filter, passing
 from scheduler.alarms.meters import METERS
 from scheduler.alarms.resources import FIELDS, as_resource
 from scheduler.drivers.fabric import FabricStatus
@@ -37,13 +37,13 @@ class _ProjectServers:
         self._changed = {key for key in before.keys() | by_id.keys() if before.get(key) is not by_id.get(key)}
         self._resource = cache(lambda key: as_resource(by_id[key]))
 
-    def watched_by(self, rule: AlarmRule) -> list[ServerRecord]:
+    async def watched_by(self, rule: AlarmRule) -> list[ServerRecord]:
         if rule.resource_id:
             return [self._by_id[rule.resource_id]] if rule.resource_id in self._by_id else []
         if rule.query not in self._selections:
             wanted, earlier = parse_filter(rule.query, FIELDS), self._earlier.get(rule.query)
             candidates = self._by_id.keys() if earlier is None else self._changed & self._by_id.keys()
-            found = {key for key in candidates if wanted(self._resource(key))}
+            found = set(await passing(lambda key: wanted(self._resource(key)), candidates))
             self._selections[rule.query] = found | ((earlier or set()) - self._changed)
         return [self._by_id[key] for key in sorted(self._selections[rule.query])]
 
@@ -70,7 +70,7 @@ class Observer:
         if alarm.type == MEMBER_HEALTH:
             fabric = self._fabric
             return await self._controller.tools.database.look_up(lambda each: self._of_members(each, alarm, fabric))
-        servers = self._projects[alarm.project].watched_by(alarm.rule) if alarm.project in self._projects else []
+        servers = await self._projects[alarm.project].watched_by(alarm.rule) if alarm.project in self._projects else []
         return decide_threshold(alarm.rule, [self._read(alarm.rule, each) for each in servers], alarm.state)
 
     def _read(self, rule: AlarmRule, server: ServerRecord) -> Reading:

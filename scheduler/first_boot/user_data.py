@@ -9,6 +9,8 @@ PowerShell) belongs to the guest and passes unchanged.
 
 PyYAML is slow: each value costs about 50 microseconds, and more for each bracket that is open around it. So the text is read
 once, and reading stops at the first limit that it passes. Aliases are counted as if expanded, which protects the guest.
+The largest cloud-config still takes a second. So the controller calls `accept_user_data` before the transaction that stores
+it. That parses it in a worker process, and remembers its digest, so that `check_user_data` need not parse it again.
 
 Rejected: libyaml. It is faster, but accepts tabs that the parser in cloud-init refuses.
 
@@ -17,6 +19,7 @@ Invariant: no message repeats the content, which often holds passwords.
 
 from __future__ import annotations
 
+import hashlib
 import re
 from base64 import b64decode
 from typing import Any, Final
@@ -39,23 +42,51 @@ _BASE64: Final = re.compile(rb"""["']?([A-Za-z0-9+/\s]*+)""")
 _KNOWN_FORMAT: Final = re.compile(rb'\x1f\x8b\x08|\{\s*"ignition"|[ -~\s]{0,4096}?mime-version:', re.IGNORECASE)
 _PRINTABLE: Final = re.compile(rb"[ -~\s]{6}")
 _YAML_TAG: Final = "tag:yaml.org,2002:"
+_ACCEPTED_MAX: Final = 10_000
+_ACCEPTED: Final[dict[bytes, None]] = {}
+"""The digests of the cloud-configs that a worker has found valid, the oldest first."""
+
+
+async def accept_user_data(data: bytes, project: str) -> bytes:
+    """Do what `check_user_data` does, with the YAML parsed in a worker process. RequestError, ServiceError."""
+    from scheduler.parser_pool import run_parser  # commands import this module, and trio takes long to load
+
+    checked, cloud_config = _converted(data)
+    if cloud_config and (digest := hashlib.sha256(cloud_config).digest()) not in _ACCEPTED:
+        await run_parser(_check_cloud_config, cloud_config, project=project, what="the user data")
+        _ACCEPTED[digest] = None
+        if len(_ACCEPTED) > _ACCEPTED_MAX:
+            del _ACCEPTED[next(iter(_ACCEPTED))]
+    return checked
 
 
 def check_user_data(data: bytes) -> bytes:
     """The user data as the guest gets it. RequestError."""
+    checked, cloud_config = _converted(data)
+    if cloud_config and hashlib.sha256(cloud_config).digest() not in _ACCEPTED:
+        _check_cloud_config(cloud_config)
+    return checked
+
+
+def _converted(data: bytes) -> tuple[bytes, bytes]:
+    """Return the user data as the guest gets it, and the cloud-config to parse, if it is one. RequestError.
+
+    The latter has its lines where the user's file has them, so that messages count those.
+    """
     check_size(data)
     plain = plain_utf8(data).lstrip()
     if _MULTIPART.match(plain):
-        return _with_mime_version(plain)
+        return _with_mime_version(plain), b""
     text = with_header_first(plain)
     if text is None:
         _refuse_base64(plain)
-        return data
+        return data, b""
     if text.startswith(CLOUD_CONFIG) and not text.lower().startswith((b"-archive", b"-jsonp"), len(CLOUD_CONFIG)):
-        _check_cloud_config(text, lines_removed=plain_utf8(data).count(b"\n") - text.count(b"\n"))
-        return text.replace(b"\r\n", b"\n")
+        removed_count = plain_utf8(data).count(b"\n") - text.count(b"\n")
+        return text.replace(b"\r\n", b"\n"), b"\n" * removed_count + text
     # A script with LF line ends may carry a binary payload, so the first line decides.
-    return text.replace(b"\r\n", b"\n") if text.partition(b"\n")[0].endswith(b"\r") else text
+    has_crlf = text.partition(b"\n")[0].endswith(b"\r")
+    return text.replace(b"\r\n", b"\n") if has_crlf else text, b""
 
 
 def check_size(data: bytes) -> None:
@@ -87,11 +118,10 @@ def _is_for_cloud_init(text: bytes) -> bool:
         return True
 
 
-def _check_cloud_config(text: bytes, lines_removed: int) -> None:
-    """No list or mapping is constructed, so aliases cannot expand. Messages count the lines of the user's file."""
-    if re.fullmatch(rb"#cloud-config(?:\\[rn]|[ \t]+\w+: )[^\r\n]*+\s*", text):
+def _check_cloud_config(text: bytes) -> None:
+    """Parse a cloud-config. No list or mapping is constructed, so aliases cannot expand. RequestError."""
+    if re.fullmatch(rb"\n*+#cloud-config(?:\\[rn]|[ \t]+\w+: )[^\r\n]*+\s*", text):
         raise RequestError("cloud-init would ignore this user data: it is all on one line; use real line breaks")
-    text = b"\n" * lines_removed + text
     try:
         document = yaml.compose(text_of(text), _LimitedLoader)
     except NotText as error:

@@ -10,9 +10,13 @@ is, and any other is converted. A wrong checksum means damage, which no conversi
 
 from __future__ import annotations
 
+import heapq
 import io
 import itertools
 import struct
+import sys
+from array import array
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -23,6 +27,7 @@ _FIXED: Final = 2
 _DIFFERENCING: Final = 4
 _UNUSED: Final = 0xFFFFFFFF
 _BLOCKS_MAX: Final = 1 << 22
+_SORTED_AT_ONCE: Final = 1 << 16
 _DYNAMIC: Final = 3
 _VERSION: Final = 0x10000
 _HEADER_BYTES: Final = 1024
@@ -73,20 +78,34 @@ def stream_fault(start: bytes, size_bytes: int) -> str:
         return "it is of an unknown version"
     if block_bytes < 8 * SECTOR_BYTES or block_bytes.bit_count() != 1 or count * block_bytes < disk_bytes:
         return "its blocks do not fit its size"
-    table = struct.unpack_from(f">{count}I", start, table_at)
-    used = {index: sector * SECTOR_BYTES for index, sector in enumerate(table) if sector != _UNUSED}
-    if (max(used, default=-1) + 1) * block_bytes > _round_up(disk_bytes, _GRAIN_BYTES):
+    table = _table(start[table_at : table_at + 4 * count])
+    last_index = next((index for index in reversed(range(count)) if table[index] != _UNUSED), -1)
+    if (last_index + 1) * block_bytes > _round_up(disk_bytes, _GRAIN_BYTES):
         return "a block lies beyond the end of the disk"
     stored_bytes = _bitmap_bytes(block_bytes) + block_bytes
-    parts = [
-        (header_at, _HEADER_BYTES),
-        (table_at, _round_up(4 * count, SECTOR_BYTES)),
-        *((offset, stored_bytes) for offset in sorted(used.values())),
-        (size_bytes - SECTOR_BYTES, SECTOR_BYTES),
-    ]
+    parts = itertools.chain(
+        [(header_at, _HEADER_BYTES), (table_at, _round_up(4 * count, SECTOR_BYTES))],
+        ((sector * SECTOR_BYTES, stored_bytes) for sector in _used_sectors(table)),
+        [(size_bytes - SECTOR_BYTES, SECTOR_BYTES)],
+    )
     if size_bytes % SECTOR_BYTES or any(at + length > after for (at, length), (after, _) in itertools.pairwise(parts)):
         return "its parts overlap or are out of order"
     return ""
+
+
+def _table(stored: bytes) -> array[int]:
+    """Read a block allocation table. As a tuple it would take ten times the memory."""
+    table = array("I", stored)
+    if sys.byteorder == "little":
+        table.byteswap()
+    return table
+
+
+def _used_sectors(table: array[int]) -> Iterator[int]:
+    """Return the blocks' places in order. They are sorted in parts, because a sort stops all threads."""
+    parts = (table[at : at + _SORTED_AT_ONCE] for at in range(0, len(table), _SORTED_AT_ONCE))
+    merged = heapq.merge(*(array("I", sorted(part)) for part in parts))
+    return itertools.takewhile(_UNUSED.__ne__, merged)
 
 
 def _is_intact(part: bytes, cookie: bytes, sum_at: int) -> bool:
@@ -152,7 +171,7 @@ def _first_block(file: BinaryIO, header_at: int, size_bytes: int) -> bytes:
     cookie, table_at, count, block_bytes = struct.unpack(">8s8xQ4xII", header)
     if cookie != b"cxsparse" or not 0 < count <= _BLOCKS_MAX or table_at + 4 * count > size_bytes:
         raise BadImage("its VHD header is damaged")
-    table = struct.unpack(f">{count}I", _at(file, table_at, 4 * count))
+    table = _table(_at(file, table_at, 4 * count))
     bitmap_bytes = _bitmap_bytes(block_bytes)
     last = max((sector * SECTOR_BYTES + bitmap_bytes for sector in table if sector != _UNUSED), default=0)
     if last >= size_bytes:

@@ -17,9 +17,9 @@ from typing import Final
 from urllib.parse import unquote
 from xml.etree.ElementTree import Element, ParseError
 
-from defusedxml import DefusedXmlException
 from defusedxml.ElementTree import fromstring
 
+from ring.xml_limits import BeyondLimit, HasDocumentType, check_xml
 from scheduler.server_import.machine import (
     DEVICES_MAX,
     BadFile,
@@ -34,6 +34,8 @@ from scheduler.server_import.machine import (
 
 BYTES_MAX: Final = 3 << 20
 """The size of a descriptor or manifest. Licence texts in many languages make the largest."""
+NODES_MAX: Final = 100_000
+"""Elements and attributes of a descriptor. VirtualBox writes a few hundred for each snapshot."""
 _CPU, _MEMORY, _IDE, _NIC, _OTHER_CONTROLLER = "3", "4", "5", "10", "20"
 _DISKS: Final = ("17", "31")
 _DRIVES: Final = ("14", "15", "16")
@@ -118,10 +120,14 @@ def parse(data: bytes) -> Descriptor:
 
 
 def _tree(data: bytes) -> Element:
+    text = decode(data).strip("\0\x1a \t\r\n")
     try:
-        root: Element = fromstring(decode(data).strip("\0\x1a \t\r\n"), forbid_dtd=True)
-    except DefusedXmlException:
+        check_xml(text, NODES_MAX)
+        root: Element = fromstring(text, forbid_dtd=True)
+    except HasDocumentType:
         raise BadFile("the descriptor has a DOCTYPE, which can name outside files; export the VM again") from None
+    except BeyondLimit as error:
+        raise BadFile(f"the descriptor is too complex: {error}; export the VM again") from None
     except (ParseError, ValueError) as error:
         raise damaged(f"the descriptor is not XML ({error})") from None
     for each in root.iter():

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final, Protocol
 
 from scheduler.images.reader import Piece, Reader
-from scheduler.server_import import ova, vma
+from scheduler.server_import import ova, ovf, vma
 from scheduler.server_import.machine import BadFile, Machine
 from scheduler.server_import.stream import Batch, uncompressed
 
@@ -40,6 +40,15 @@ def describe(head: bytes) -> Machine:
     content = uncompressed(Reader(pieces, "the file"))
     bounded = iter(lambda: content.read(_HEAD_CONTENT_BYTES_MAX - content.position), b"")
     return replace(_export(Reader(bounded, content.name)).machine, fingerprint=fingerprint(head))
+
+
+def describe_packed(head: bytes, packed: Sequence[str]) -> Machine:
+    """Describe an OVA that is being packed from these files, and check that no disk is missing. Raises BadFile."""
+    machine = describe(head)
+    if packed and ova.is_tar(head):
+        file = Reader([head], "the file")
+        ova.require_files(ovf.parse(ova.read_small(file, *next(ova.members(file)))), packed)
+    return machine
 
 
 def fingerprint(head: bytes) -> str:

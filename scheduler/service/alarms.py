@@ -16,7 +16,7 @@ from scheduler import references
 from scheduler.alarms import actions, events, history, resources
 from scheduler.alarms.evaluator import LOCK, Evaluator
 from scheduler.alarms.event_alarms import FIRINGS_MAX
-from scheduler.alarms.filters import parse_filter
+from scheduler.alarms.filters import parse_filter, passing
 from scheduler.alarms.firing import Firing
 from scheduler.alarms.observer import Observer
 from scheduler.alarms.outbox import Outbox, Send
@@ -246,7 +246,7 @@ async def list_alarm_history(request: ListAlarmHistory, context: Context) -> tup
 async def search_servers(request: SearchServers, context: Context) -> tuple[Mapping[str, Any], ...]:
     wanted = parse_filter(request.query, resources.FIELDS)
     servers = sorted(await _servers(context, context.searched(request.project)), key=lambda each: each.id)
-    return tuple(filter(wanted, map(resources.as_resource, context.visible("server", servers))))
+    return tuple(await passing(wanted, map(resources.as_resource, context.visible("server", servers))))
 
 
 async def _servers(context: Context, project: str) -> list[ServerRecord]:

@@ -14,6 +14,7 @@ from ringstead.api.core.cloud import references, searched_project
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
+from scheduler.alarms.filters import passing
 from scheduler.alarms.settings import RULES, SETTINGS, settings_of
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.records.alarms import ACTION_LISTS, AlarmHistoryRecord, AlarmRecord
@@ -86,13 +87,13 @@ async def list_alarms(call: Call) -> Response:
         elif field == "all_projects" and not call.admin:
             raise ApiError(403, "all_projects needs the role admin")
     wanted = filter_of([each for each in terms if each[0] != "all_projects"], _FILTERS)
-    return paged(call, list(filter(wanted, await _views(call, project))), _FIELDS, "alarm_id")
+    return paged(call, await passing(wanted, await _views(call, project)), _FIELDS, "alarm_id")
 
 
 @routes.post("/query/alarms", Rule.READER)
 async def query_alarms(call: Call) -> Response:
     wanted, order, limit = await body_query(call, _FIELDS)
-    found = list(filter(wanted, await _views(call, searched_project(call))))
+    found = await passing(wanted, await _views(call, searched_project(call)))
     return json_response(ordered(found, order, _FIELDS)[:limit])
 
 
@@ -168,7 +169,7 @@ async def _history(call: Call, alarm: AlarmRecord) -> list[Json]:
 @routes.get("/alarms/{alarm}/history", Rule.READER)
 async def show_history(call: Call) -> Response:
     entries = await _history(call, (await _find(call)).record)
-    return paged(call, list(filter(filter_of(url_terms(call), _ENTRY_FIELDS), entries)), _ENTRY_FIELDS, "event_id")
+    return paged(call, await passing(filter_of(url_terms(call), _ENTRY_FIELDS), entries), _ENTRY_FIELDS, "event_id")
 
 
 @routes.post("/query/alarms/history", Rule.READER)
@@ -178,7 +179,7 @@ async def query_history(call: Call) -> Response:
     order, found = order or [("timestamp", "desc")], list[Json]()
     for each in await call.ask(ListAlarms(searched_project(call))):
         try:
-            found += filter(wanted, await _history(call, each.record))
+            found += await passing(wanted, await _history(call, each.record))
         except ServiceError as error:
             if error.kind is not ErrorKind.NOT_FOUND:
                 raise

@@ -90,7 +90,7 @@ _STATUSES: Final = re.compile(
 _NO_FILTERS: Final = frozenset({*PAGING, "all_tenants", "project_id", "tenant_id"})
 
 
-def matching(call: Call, servers: Sequence[ServerSummary]) -> Sequence[ServerSummary]:
+async def matching(call: Call, servers: Sequence[ServerSummary]) -> Sequence[ServerSummary]:
     """The servers that pass the filters on their records."""
     if call.query.integer("limit", 1) == 0:  # unlike other lists, for which 0 is no limit
         servers = []
@@ -105,7 +105,8 @@ def matching(call: Call, servers: Sequence[ServerSummary]) -> Sequence[ServerSum
         if name in call.query:
             wanted = set(call.request.query_params.getlist(name))
             if name in _TEXTS or not all(map(_WORD.fullmatch, wanted)):
-                wanted = matching_texts(call.query, name, (text for server in servers for text in texts_of(server)))
+                texts = (text for server in servers for text in texts_of(server))
+                wanted = await matching_texts(call.query, name, texts, call.project)
             servers = [server for server in servers if not wanted.isdisjoint(texts_of(server))]
     return servers
 
@@ -155,8 +156,10 @@ def _test(query: Fields, name: str) -> Test:
         case "auto_disk_config" | "config_drive" | "locked":
             return lambda server: _VALUES[name](server) == query.flag(name)
         case "tags" | "tags-any" | "not-tags" | "not-tags-any":
-            tags, combine = text.split(","), any if name.endswith("any") else all
-            return lambda server: combine(tag in server.record.tags for tag in tags) != name.startswith("not")
+            tags, is_negated = set(text.split(",")), name.startswith("not")
+            if name.endswith("any"):
+                return lambda server: tags.isdisjoint(server.record.tags) == is_negated
+            return lambda server: tags.issubset(server.record.tags) != is_negated
         case "changes-since" | "changes-before":
             first_s, last_s = period(query)
             return lambda server: first_s <= (server.record.updated_s or server.record.created_s) <= last_s

@@ -6,7 +6,6 @@ import base64
 import hashlib
 from functools import partial
 
-import trio
 from starlette.responses import Response
 
 from ringstead.api.compute.versions import PREFIX, at_least, since
@@ -15,6 +14,7 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.lists import listing
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.first_boot import certificates, keys
+from scheduler.parser_pool import run_parser
 from scheduler.records.first_boot import KeyPairRecord
 from scheduler.requests.guests import CreateKeyPair, DeleteKeyPair, ListKeyPairs, ShowKeyPair
 
@@ -51,7 +51,7 @@ async def _create(call: Call) -> Response:
     public, more = body.text("public_key", "", chars_max=keys.TEXT_BYTES_MAX), {"user_id": call.user.full_name}
     if body.values.get("public_key") is None and is_x509:
         make = partial(certificates.generate, call.user.name, call.backend.clock())
-        public, more["private_key"] = await trio.to_thread.run_sync(make)
+        public, more["private_key"] = await run_parser(make, project=call.project, what="the new key")
     elif body.values.get("public_key") is None:
         key, more["private_key"] = keys.generate(body.text("name"))
         public = key.line

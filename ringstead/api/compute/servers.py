@@ -93,12 +93,12 @@ async def _list_details(call: Call) -> Json:
 
 
 async def _plain_page(call: Call, render: Callable[[list[ServerSummary]], Sequence[object]]) -> Json:
-    servers = matching(call, await call.ask(SummarizeServers(listed_project(call))))
+    servers = await matching(call, await call.ask(SummarizeServers(listed_project(call))))
     return listing_of(call, "servers", servers, lambda server: server.record.id, render)
 
 
 async def _page_by_views(call: Call) -> Json:
-    servers = matching(call, await call.ask(SummarizeServers(listed_project(call))))
+    servers = await matching(call, await call.ask(SummarizeServers(listed_project(call))))
     views = matching_views(call, server_views(call, servers))
     if call.query.text("sort_dir", "") == "asc":
         views.reverse()  # without a sort key, and for ties, the order is that of creation

@@ -17,6 +17,7 @@ T = TypeVar("T")
 
 PAGE_ITEMS_MAX: Final = 1000
 SORT_KEYS_MAX: Final = 16
+_TRUTHS: Final = {"true": True, "1": True, "false": False, "0": False}
 
 
 class Page(NamedTuple):
@@ -30,15 +31,16 @@ def filtered(call: Call, items: Iterable[Json], *names: str) -> list[Json]:
     """The items whose fields of these names equal what the query gives. A repeated parameter means any of its values."""
     for name in names:
         if wanted := set(call.request.query_params.getlist(name)):
-            items = [item for item in items if _matches(item.get(name), wanted)]
+            truths = {_TRUTHS.get(text.lower()) for text in wanted}
+            items = [item for item in items if _matches(item.get(name), wanted, truths)]
     return list(items)
 
 
-def _matches(value: object, wanted: set[str]) -> bool:
+def _matches(value: object, wanted: set[str], truths: set[bool | None]) -> bool:
     if isinstance(value, list):
-        return any(_matches(each, wanted) for each in value)
+        return any(_matches(each, wanted, truths) for each in value)
     if isinstance(value, bool):
-        return any(text.lower() in (str(value).lower(), str(int(value))) for text in wanted)
+        return value in truths
     return ("" if value is None else str(value)) in wanted
 
 

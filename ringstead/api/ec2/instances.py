@@ -213,7 +213,7 @@ async def _describe_status(call: Call, given: Fields) -> Json:
         if server.record.id in details
         if view["instanceState"]["name"] == "running" or given.flag("IncludeAllInstances", False)
     }
-    return page(given, "instanceStatusSet", views, _STATUS_FILTERS)
+    return await page(call, given, "instanceStatusSet", views, _STATUS_FILTERS)
 
 
 def _status(view: Json, server: ServerDetails) -> Json:

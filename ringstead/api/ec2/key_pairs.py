@@ -5,14 +5,13 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-import trio
-
 from ringstead.api.core.call import Call, Json, time_z
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.protocol import DONE, Actions
 from ringstead.api.ec2.resources import Kind, ec2_id, tag_set, wanted_tags
 from scheduler.first_boot.keys import generate, public_keys
+from scheduler.parser_pool import run_parser
 from scheduler.records.first_boot import KeyPairRecord
 from scheduler.requests.guests import CreateKeyPair, DeleteKeyPair, ListKeyPairs
 
@@ -61,7 +60,8 @@ async def _describe(call: Call, given: Fields) -> Json:
 @actions.add("CreateKeyPair", Rule.MEMBER, "KeyName KeyType TagSpecification", KeyFormat="pem")
 async def _create(call: Call, given: Fields) -> Json:
     rsa = given.choice("KeyType", ("ed25519", "rsa"), "ed25519") == "rsa"
-    public, private = await trio.to_thread.run_sync(partial(generate, given.text("KeyName"), rsa=rsa))
+    make = partial(generate, given.text("KeyName"), rsa=rsa)
+    public, private = await run_parser(make, project=call.project, what="the new key") if rsa else make()
     record = await call.ask(
         CreateKeyPair(given.text("KeyName"), call.project, public.line, metadata=wanted_tags(given, "key-pair"))
     )

@@ -10,12 +10,12 @@ import re
 import uuid
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from fnmatch import translate
 from typing import Final, Generic, TypeVar
 
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
+from ringstead.api.core.patterns import matching_globs
 from ringstead.api.ec2.protocol import as_text
 from scheduler.public_names import ec2_id as ec2_id
 
@@ -61,33 +61,37 @@ class Kind(Generic[R]):
         things = await self.load(call)
         named = [one for each, key in selectors.items() for one in self.chosen(things, given.texts(each), key)]
         views = {view[self.key]: view for _, view in named or things}
-        return page(given, name, views, self.filters)
+        return await page(call, given, name, views, self.filters)
 
 
-def page(given: Fields, name: str, views: Mapping[str, Json], filters: Mapping[str, str]) -> Json:
+async def page(call: Call, given: Fields, name: str, views: Mapping[str, Json], filters: Mapping[str, str]) -> Json:
     """The views that pass all filters. The token is the last key, so it outlasts deletions."""
     entries = given.parts("Filter")
     if sum(len(entry.texts("Value")) for entry in entries) > FILTER_VALUES_MAX:
         raise ApiError(400, f"filters can have {FILTER_VALUES_MAX} values together", "FilterLimitExceeded")
-    tests = [_test(entry, {**filters, **_TAG_FILTERS}) for entry in entries]
     after = given.text("NextToken", "", chars_max=1024)
-    keys = sorted(key for key, view in views.items() if key > after and all(test(view) for test in tests))
+    views = {key: view for key, view in views.items() if key > after}
+    for entry in entries:
+        views = await _passing(call, entry, views, {**filters, **_TAG_FILTERS})
+    keys = sorted(views)
     size = given.integer("MaxResults", len(keys), minimum=1, maximum=PAGE_ITEMS_MAX)
     return {name: [views[key] for key in keys[:size]], "nextToken": keys[size - 1] if len(keys) > size else None}
 
 
-def _test(entry: Fields, filters: Mapping[str, str]) -> Callable[[Json], bool]:
+async def _passing(call: Call, entry: Fields, views: Mapping[str, Json], filters: Mapping[str, str]) -> dict[str, Json]:
+    """The views that pass one filter."""
     name = entry.only("Name", "Value").text("Name", chars_max=300)
     if name not in filters and not name.startswith("tag:"):
         raise ApiError(400, f"the filter {name!r} is not supported; there are {', '.join(filters)} and tag:KEY")
-    patterns = [re.compile(translate(_as_glob(value))) for value in entry.texts("Value")]
 
-    def test(view: Json) -> bool:
+    def values_of(view: Json) -> Iterable[str]:
         tagged = (tag["value"] for tag in view.get("tagSet", ()) if tag["key"] == name[4:])
-        values = _at(view, filters[name].split(".")) if name in filters else tagged
-        return any(pattern.match(value) for value in values for pattern in patterns)
+        return _at(view, filters[name].split(".")) if name in filters else tagged
 
-    return test
+    values = {key: set(values_of(view)) for key, view in views.items()}
+    globs = [_as_glob(value) for value in entry.texts("Value")]
+    wanted = await matching_globs(globs, set[str]().union(*values.values()), call.project)
+    return {key: view for key, view in views.items() if not wanted.isdisjoint(values[key])}
 
 
 def _as_glob(value: str) -> str:

@@ -135,7 +135,7 @@ async def _describe(call: Call, given: Fields) -> Json:
             views |= {
                 f"{owner['resourceId']}/{tag['key']}": {**owner, **tag, "tagSet": [tag]} for tag in view["tagSet"]
             }
-    found = page(given, "tagSet", views, _FILTERS)
+    found = await page(call, given, "tagSet", views, _FILTERS)
     return {**found, "tagSet": [{**view, "tagSet": None} for view in found["tagSet"]]}
 
 

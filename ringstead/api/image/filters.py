@@ -9,10 +9,13 @@ from datetime import UTC, datetime
 from typing import Final
 
 from ringstead.api.core.call import Json
+from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 
 Test = Callable[[Json], object]
 
+FILTERS_MAX: Final = 200
+"""Each is applied to every image. An image has at most 128 tags."""
 _NO_FILTERS: Final = ("limit", "marker", "sort", "sort_key", "sort_dir", "member_status")
 _COMPARISONS: Final = {
     "gt": operator.gt,
@@ -28,6 +31,8 @@ def matching(images: Iterable[Json], query: list[tuple[str, str]]) -> list[Json]
     """The images that pass all filters. Hidden images are listed only on request. Raises ApiError."""
     default = [] if "os_hidden" in dict(query) else [("os_hidden", "false")]
     tests = [_test(name, text) for name, text in (*query, *default) if name not in _NO_FILTERS]
+    if len(tests) > FILTERS_MAX + len(default):
+        raise ApiError(400, f"a list of images takes at most {FILTERS_MAX} filters; write in:A,B for several values")
     return [image for image in images if all(test(image) for test in tests)]
 
 

@@ -15,6 +15,8 @@ from ringstead.api.core.call import Call, Json, time_z
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered, ordered, page
 
+SUBSTRINGS_MAX: Final = 16
+"""Each is searched for in every address."""
 _NO_FILTERS: Final = ("fields", "limit", "marker", "page_reverse", "sort_key", "sort_dir", "verbose")
 _TAG_FILTERS: Final[Mapping[str, Callable[[set[str], set[str]], bool]]] = {
     "tags": lambda wanted, tags: wanted <= tags,
@@ -34,13 +36,17 @@ def neutron_listing(call: Call, name: str, items: list[Json], *no_filters: str) 
         if shown and shown[end] is not items[end]:
             query = url.include_query_params(marker=shown[end]["id"], **more).query
             links.append({"rel": relation, "href": f"{call.url}{url.path}?{query}"})
-    return {name: [selected(call, item) for item in shown], **({f"{name}_links": links} if links else {})}
+    return {name: _selected(call, shown), **({f"{name}_links": links} if links else {})}
 
 
 def selected(call: Call, item: Json) -> Json:
     """With just the fields that the query names, if it names any."""
-    names = call.request.query_params.getlist("fields")
-    return {name: item[name] for name in names if name in item} if any(names) else item
+    return _selected(call, [item])[0]
+
+
+def _selected(call: Call, items: list[Json]) -> list[Json]:
+    names = set(call.request.query_params.getlist("fields"))
+    return [{name: value for name, value in item.items() if name in names} for item in items] if any(names) else items
 
 
 def _matching(call: Call, items: list[Json], no_filters: tuple[str, ...]) -> list[Json]:
@@ -73,11 +79,13 @@ def _time(text: str) -> str:
 
 
 def _with_address(ports: list[Json], terms: list[str]) -> list[Json]:
-    wanted: dict[str, list[str]] = {}
+    wanted: dict[str, set[str]] = {}
     for key, _, value in (term.partition("=") for term in terms):
         if key not in ("ip_address", "ip_address_substr", "subnet_id"):
             raise ApiError(400, "fixed_ips must be ip_address=..., ip_address_substr=... or subnet_id=...")
-        wanted.setdefault(key, []).append(value)
+        wanted.setdefault(key, set()).add(value)
+    if len(wanted.get("ip_address_substr", ())) > SUBSTRINGS_MAX:
+        raise ApiError(400, f"fixed_ips can have ip_address_substr at most {SUBSTRINGS_MAX} times")
 
     def matches(fixed: Json) -> bool:
         return all(

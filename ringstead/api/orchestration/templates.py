@@ -63,7 +63,7 @@ async def list_types(call: Call) -> Json:
     status = query.choice("support_status", ("SUPPORTED", "DEPRECATED", "UNSUPPORTED", "HIDDEN", "UNKNOWN"), "")
     kinds = await call.ask(ListResourceTypes())
     names = {one.name for one in kinds}
-    names = matching_texts(query, "name", names) if "name" in query else names
+    names = await matching_texts(query, "name", names, call.project) if "name" in query else names
     found = [one for one in kinds if one.name in names and status in ("", _support(one)["status"])]
     if query.flag("with_description", False):
         return {"resource_types": [{"resource_type": one.name, "description": one.description} for one in found]}

@@ -2,8 +2,8 @@
 
 Problem: the file itself says how much work its decryption takes, so a project could stall the controller with one.
 
-Idea: `parse` runs in a process of its own with a limit on CPU time and memory. This module is that program too, and
-imports nothing of Ringstead's. What it returns is encoded anew, so none of the user's text reaches HAProxy.
+Idea: `parse` runs in a worker process, with a limit on CPU time and memory. What it returns is encoded anew, so none of
+the user's text reaches HAProxy.
 
 Invariant: no certificate is dropped in silence, for clients reject an incomplete chain.
 """
@@ -11,14 +11,13 @@ Invariant: no certificate is dropped in silence, for clients reject an incomplet
 from __future__ import annotations
 
 import base64
-import json
 import re
-import resource
-import sys
 import warnings
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
+
+from scheduler.errors import ErrorKind, ServiceError
 
 if TYPE_CHECKING:  # commands import this module, and cryptography takes long to load
     from cryptography import x509
@@ -27,7 +26,6 @@ if TYPE_CHECKING:  # commands import this module, and cryptography takes long to
 FILE_BYTES_MAX: Final = 64 << 10
 CHAIN_MAX: Final = 10
 CPU_S_MAX: Final = 10
-MEMORY_BYTES_MAX: Final = 1 << 30
 RSA_BITS_MIN: Final = 2048
 """With a shorter key, Debian's OpenSSL would keep HAProxy from starting."""
 _CURVES: Final = ("secp256r1", "secp384r1", "secp521r1")
@@ -62,21 +60,18 @@ class Bundle:
     expires_s: float
 
 
-async def parse_apart(data: bytes, passphrase: str, cpu_s_max: int = CPU_S_MAX) -> Bundle:
-    """`parse` in a limited process. Raises BadCertificate."""
-    import trio
+async def parse_apart(data: bytes, passphrase: str, cpu_s_max: int = CPU_S_MAX, *, project: str = "") -> Bundle:
+    """Call `parse` in a worker process, in the project's turn. Raises BadCertificate, ServiceError."""
+    from scheduler.parser_pool import run_parser
 
     if len(data) > FILE_BYTES_MAX:
         raise BadCertificate(f"a certificate with its key and chain has at most {FILE_BYTES_MAX >> 10} KiB")
-    question = json.dumps([base64.b64encode(data).decode(), passphrase]).encode()
-    command = [sys.executable, "-P", __file__, str(cpu_s_max)]
-    done = await trio.run_process(command, stdin=question, capture_stdout=True, capture_stderr=True, check=False)
-    if done.returncode:
-        raise BadCertificate("the file can't be read with reasonable effort; convert it to PEM without a passphrase")
-    answer = json.loads(done.stdout)
-    if isinstance(answer, str):
-        raise BadCertificate(answer)
-    return Bundle(**{**answer, "domains": tuple(answer["domains"])})
+    try:
+        return await run_parser(parse, data, passphrase, project=project, what="the certificate", cpu_s_max=cpu_s_max)
+    except ServiceError as error:
+        if error.kind is not ErrorKind.INVALID:
+            raise
+    raise BadCertificate("the file can't be read with reasonable effort; convert it to PEM without a passphrase")
 
 
 def parse(data: bytes, passphrase: str = "") -> Bundle:
@@ -260,17 +255,3 @@ def _domains(certificate: x509.Certificate) -> tuple[str, ...]:
 
 def _shown(text: str) -> str:
     return "".join(filter(str.isprintable, text))[:255]
-
-
-def _main() -> None:
-    resource.setrlimit(resource.RLIMIT_CPU, (int(sys.argv[1]), int(sys.argv[1])))
-    resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
-    data, passphrase = json.load(sys.stdin)
-    try:
-        json.dump(asdict(parse(base64.b64decode(data), passphrase)), sys.stdout)
-    except BadCertificate as error:
-        json.dump(str(error), sys.stdout)
-
-
-if __name__ == "__main__":
-    _main()

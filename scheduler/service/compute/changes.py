@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from scheduler.first_boot.user_data import accept_user_data
 from scheduler.lifecycle.servers import change_operations as changes
 from scheduler.requests.answers.servers import ServerWork
 from scheduler.requests.server_changes import (
@@ -75,11 +76,13 @@ async def rebuild_server(request: RebuildServer, context: Context) -> ServerWork
         server = changes.note_server(transaction, server, request.notes)
         return changes.label_server(transaction, server, request.labels, request.description), task
 
+    await accept_user_data(request.first_boot.user_data, request.project)
     return await begin_work(context, work)
 
 
 @handles(RescueServer)
 async def rescue_server(request: RescueServer, context: Context) -> ServerWork:
+    await accept_user_data(request.first_boot.user_data, request.project)
     return await begin_work(
         context, lambda d: changes.rescue_server(d, request.name, request.project, request.image, request.first_boot)
     )

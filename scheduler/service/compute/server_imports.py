@@ -14,7 +14,6 @@ from dataclasses import replace
 from itertools import islice
 from typing import Final
 
-import trio
 from sqlalchemy import Connection
 
 from scheduler import references
@@ -34,6 +33,7 @@ from scheduler.networks import ports
 from scheduler.networks.addresses import parse_mac
 from scheduler.networks.errors import MacTaken
 from scheduler.networks.operations import hosts as network_hosts
+from scheduler.parser_pool import run_parser
 from scheduler.pools.placement_requests import request_of
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord, PortRecord
@@ -153,7 +153,7 @@ async def upload_import(request: UploadImport, context: Context) -> ServerDetail
             break
     if len(head) < min(HEAD_BYTES, request.size_bytes):
         raise RequestError("the upload was interrupted; import the file again")
-    machine = await trio.to_thread.run_sync(describe, bytes(head))
+    machine = await run_parser(describe, bytes(head), project=project, what="the file's description")
     begun = await BeginImport(request.wanted, machine).perform(context)
     await _await_task(context, begun.task_id)
     server_id, verbs = await _importing(context, begun.server_id, project)

@@ -17,6 +17,7 @@ from scheduler.drivers.hypervisor import VmFacts
 from scheduler.drivers.networking import GuestFacts
 from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.first_boot.servers import running_instance_id
+from scheduler.first_boot.user_data import accept_user_data
 from scheduler.lifecycle.adoption import takeover_operations
 from scheduler.lifecycle.failover.history import failovers
 from scheduler.lifecycle.observed.missing import shown_server
@@ -135,6 +136,7 @@ def built_server(transaction: TransactionContext, server: ServerRecord) -> Serve
 async def create_server(request: CreateServer, context: Context) -> ServerWork:
     wanted = await checked_server(context, request.wanted)
     await offering_hosts(context, wanted)
+    await accept_user_data(wanted.first_boot.user_data, wanted.project)
     answer = await begin_work(context, lambda transaction: creation_operations.create_server(transaction, wanted))
     await await_claim(context.controller, answer.task_id, f"server {wanted.name} is not created")
     return answer

@@ -17,6 +17,7 @@ from scheduler.bmc.login import BmcLogin
 from scheduler.errors import RequestError
 from scheduler.first_boot.guest import Guest, check_hostname, hostname_for
 from scheduler.first_boot.keys import KEYS_MAX, public_keys
+from scheduler.first_boot.user_data import accept_user_data, check_user_data
 from scheduler.lifecycle.failover.bmcs import hosts_of
 from scheduler.metal import installers
 from scheduler.metal.config_drive import ROOM_BYTES, seal_drives
@@ -217,6 +218,7 @@ async def deploy_machine(request: DeployMachine, context: Context) -> MachineDet
     image = await context.read(lambda each: references.find_image(each, request.image, request.project or None))
     check_image(image, machine.hardware.inventory)
     subject.check_disks([request.disk], request.erase_devices, image.disk_bytes + ROOM_BYTES)
+    await accept_user_data(request.user_data, request.project)
     guest = await context.read(lambda connection: _guest(connection, request, subject.shown, context.tools.new_id()))
     drives = seal_drives(context.secrets, guest, request.network_data, request.config_drive)
     await subject.check_start(subject.running_key, may_restart=machine.state is State.DEPLOYED)
@@ -231,8 +233,6 @@ async def deploy_machine(request: DeployMachine, context: Context) -> MachineDet
 
 
 def _guest(connection: Connection, request: DeployMachine, shown: MachineDetails, instance_id: str) -> Guest:
-    from scheduler.first_boot.user_data import check_user_data
-
     machine, interfaces = shown.record, []
     keys = tuple(dict.fromkeys(key.line for text in request.ssh_keys for key in public_keys(text)))
     if len(keys) > KEYS_MAX:

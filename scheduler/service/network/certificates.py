@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import Final
-from weakref import WeakValueDictionary
 
-import trio
 from sqlalchemy import Connection
 
 from scheduler import references
@@ -23,11 +20,6 @@ from scheduler.service.service import Context, handles
 from scheduler.transactions.new_records import add_record
 from scheduler.transactions.operations import InUse, TransactionContext
 
-_PARSING: Final = trio.Lock()
-"""One file is read at a time, so that many uploads can't fill the machine with processes."""
-_TURNS: Final[WeakValueDictionary[str, trio.Lock]] = WeakValueDictionary()
-"""By project. Each has one file in the queue for `_PARSING`, so its slow files delay another project's by one."""
-
 
 def _details(connection: Connection, records: list[CertificateRecord], **where: str) -> tuple[CertificateDetails, ...]:
     used = {
@@ -43,8 +35,7 @@ def _details(connection: Connection, records: list[CertificateRecord], **where: 
 @repeatable(CertificateRecord)
 async def create_certificate(request: CreateCertificate, context: Context) -> CertificateRecord:
     try:
-        async with _TURNS.setdefault(request.project, trio.Lock()), _PARSING:
-            bundle = await parse_apart(request.content, request.passphrase)
+        bundle = await parse_apart(request.content, request.passphrase, project=request.project)
     except BadCertificate as error:
         raise RequestError(str(error)) from None
 

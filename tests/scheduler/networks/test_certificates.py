@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat, pkcs7, pkcs12
 
 from scheduler.networks.balancers.certificates import BadCertificate, as_pem, parse, parse_apart
+from scheduler.parser_pool import open_parser_pool
 
 ROOT = trustme.CA()
 MIDDLE = ROOT.create_child_ca()
@@ -133,5 +134,6 @@ async def test_a_file_that_is_costly_to_decrypt_is_given_up():
     assert usual.endswith(b"\x02\x02\x08\x00")  # the MAC's 2,048 rounds; two bytes of its salt make room for more
     salt_bytes = 8 if usual[-14:-12] == b"\x04\x08" else 16
     costly = usual[: -salt_bytes - 5] + bytes([salt_bytes - 2]) + bytes(salt_bytes - 2) + b"\x02\x04\x7f\xff\xff\xff"
-    with pytest.raises(BadCertificate, match="reasonable effort"):
-        await parse_apart(costly, "", cpu_s_max=1)
+    async with open_parser_pool():
+        with pytest.raises(BadCertificate, match="reasonable effort"):
+            await parse_apart(costly, "", cpu_s_max=1)

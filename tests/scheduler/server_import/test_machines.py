@@ -113,3 +113,17 @@ def test_the_boot_disk_decides_the_bus(bus, firmware, chosen, becomes):
     """Unless the firmware cannot boot from it, or the user chooses another."""
     found = Machine("web", "VMware", 1, 256, firmware, (Disk("0", "a", 1 << 30, bus),))
     assert devices.bus_of(devices.hardware_for(found, chosen, "")) == becomes
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        (f'<Envelope xmlns="urn:{"n" * 1000}"><a/></Envelope>', "name space has more than"),
+        (f"<Envelope>{'<a/>' * ovf.NODES_MAX}</Envelope>", "elements and attributes"),
+    ],
+    ids=["name space", "elements"],
+)
+def test_a_descriptor_is_measured_before_its_tree_is_built(text, reason):
+    """The parser copies the name space into every element's name."""
+    with pytest.raises(BadFile, match=reason):
+        machine(text)

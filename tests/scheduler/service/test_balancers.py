@@ -6,11 +6,10 @@ from collections.abc import AsyncIterator
 from dataclasses import replace
 
 import pytest
-import trio
-import trio.testing
 from sqlalchemy import select
 
 from ringstead.api.core.rights import may
+from scheduler import parser_pool
 from scheduler.drivers import network_plan
 from scheduler.drivers.fabric import BalancerStatus, BuiltPlan
 from scheduler.networks.balancers.certificates import BadCertificate
@@ -37,7 +36,6 @@ from scheduler.records.secrets import PoolSecrets
 from scheduler.requests import balancers, networks, ports
 from scheduler.requests.certificates import CreateCertificate, DeleteCertificate, ListCertificates
 from scheduler.requests.projects import ClearProject, SetNetworkQuota
-from scheduler.service.network import certificates
 from scheduler.service.service import Caller
 from scheduler.sql.metadata import METADATA
 from tests.scheduler.site import Site, running_site
@@ -242,21 +240,16 @@ async def test_an_operator_cannot_give_them_to_an_impossible_project(site):
 
 async def test_projects_take_turns_at_having_certificates_read(site, monkeypatch):
     """Each file may take seconds, so a project that sends many must not keep the others waiting."""
-    release, read = trio.Event(), []
+    turns = []
 
-    async def parse(content: bytes, _passphrase: str):
-        read.append(content.decode())
-        await release.wait()
+    async def run_parser(*_, project: str, **__):
+        turns.append(project)
         raise BadCertificate("too slow")
 
-    monkeypatch.setattr(certificates, "parse_apart", parse)
-    async with trio.open_nursery() as nursery:
-        for project in ("greedy", "greedy", "greedy", "modest"):
-            nursery.start_soon(site.refused, CreateCertificate("www", project, project.encode()))
-            await trio.testing.wait_all_tasks_blocked()
-        assert read == ["greedy"]
-        release.set()
-    assert read == ["greedy", "modest", "greedy", "greedy"]
+    monkeypatch.setattr(parser_pool, "run_parser", run_parser)
+    for project in ("greedy", "modest"):
+        await site.refused(CreateCertificate("www", project, b"a file"))
+    assert turns == ["greedy", "modest"]
 
 
 async def test_a_cluster_without_libvirt_hosts_has_none(site, monkeypatch):

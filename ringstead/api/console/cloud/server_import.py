@@ -12,8 +12,6 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 
-import trio
-
 from ringstead.api.console.cloud import things
 from ringstead.api.console.cloud.new_server import STORAGES
 from ringstead.api.console.cloud.things import select
@@ -23,14 +21,13 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.call import read_body
 from ringstead.api.core.image_transfer import uploaded_pieces
 from scheduler.drivers.imports import import_verbs
-from scheduler.images.reader import Reader
 from scheduler.lifecycle.servers.import_operations import NO_NETWORK
+from scheduler.parser_pool import run_parser
 from scheduler.records.hardware import CHOICES
 from scheduler.requests.security_groups import ListSecurityGroups
 from scheduler.requests.server_imports import PlanImport, UploadImport
-from scheduler.server_import import ova, ovf
 from scheduler.server_import.machine import BadFile, Machine
-from scheduler.server_import.reading import HEAD_BYTES, describe
+from scheduler.server_import.reading import HEAD_BYTES, describe_packed
 from scheduler.service.compute.server_imports import NewImport
 
 routes = Routes()
@@ -73,15 +70,13 @@ def _wanted(visit: Visit, vm_name: str) -> NewImport:
     )
 
 
-def _machine(head: bytes, packed: Sequence[str]) -> Machine:
-    """`packed` names the files that the script has packed, so that a missing one is noticed before the upload."""
+async def _machine(visit: Visit) -> Machine:
+    """Describe the file whose beginning is the body. `packed` names the files that the script has packed."""
+    head, packed = await read_body(visit.request, HEAD_BYTES), _all(visit, "packed")
     try:
-        machine, file = describe(head), Reader([head], "the file")
-        if packed and ova.is_tar(head):
-            ova.require_files(ovf.parse(ova.read_small(file, *next(ova.members(file)))), packed)
+        return await run_parser(describe_packed, head, packed, project=visit.project, what="the file's description")
     except BadFile as error:
         raise Refused(f"The file can't be imported: {error}.", field="file") from None
-    return machine
 
 
 async def _network_choices(visit: Visit) -> things.Choices:
@@ -108,7 +103,7 @@ async def _file_fields(visit: Visit, machine: Machine, wanted: NewImport) -> lis
 
 @routes.query("/servers/import/plan", cloud(PlanImport.action), takes_file=True)
 async def show_plan(visit: Visit) -> Sequence[Block]:
-    machine = await trio.to_thread.run_sync(_machine, await read_body(visit.request, HEAD_BYTES), _all(visit, "packed"))
+    machine = await _machine(visit)
     wanted = _wanted(visit, machine.server_name)
     plan = await visit.ask(PlanImport(wanted, machine))
     if plan.problem and visit.flag("final"):

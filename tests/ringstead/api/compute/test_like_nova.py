@@ -29,16 +29,16 @@ NAMES = ("web-17", "web-a", "db.1", "c++", "a" * 255)
         (".*a" * 100 + "b", ""),
     ],
 )
-def test_filters_are_regular_expressions(pattern: str, found: str) -> None:
+async def test_filters_are_regular_expressions(pattern: str, found: str) -> None:
     """They match any part, and those on which `re` would backtrack for hours end."""
-    assert sorted(matching_texts(Fields({"name": pattern}), "name", NAMES)) == found.split()
+    assert sorted(await matching_texts(Fields({"name": pattern}), "name", NAMES, "demo")) == found.split()
 
 
 @pytest.mark.parametrize("pattern", ["(", r"(a)\1", "[[:digit:]]", "(|a){4000000000}b", "\\"])
-def test_a_pattern_that_cannot_be_evaluated_is_refused(pattern: str) -> None:
+async def test_a_pattern_that_cannot_be_evaluated_is_refused(pattern: str) -> None:
     """An empty list would say that nothing matches."""
     with pytest.raises(ApiError, match="regular expression"):
-        matching_texts(Fields({"name": pattern}), "name", NAMES)
+        await matching_texts(Fields({"name": pattern}), "name", NAMES, "demo")
 
 
 @pytest.mark.slow
