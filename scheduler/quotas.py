@@ -18,9 +18,9 @@ from sqlalchemy import Connection, func, select
 
 from scheduler.drivers.table import is_own_nodes
 from scheduler.errors import QuotaExceeded, RequestError, SchedulerError
-from scheduler.records import kinds, store
+from scheduler.records import kinds, project_bytes, store
 from scheduler.records.networks import NetworkQuotaRecord
-from scheduler.records.quota_table import COUNTED
+from scheduler.records.quota_table import COUNTED, RECORD_BYTES
 from scheduler.records.tables import SERVERS, SNAPSHOTS, TASKS, VOLUMES
 from scheduler.records.types import PoolRecord, TaskState
 
@@ -39,7 +39,15 @@ def limits_of(connection: Connection, project: str) -> Mapping[str, int]:
     return {} if quota is None else quota.limits
 
 
+def record_bytes_max(connection: Connection, project: str) -> int:
+    """How many bytes the project may have in the database."""
+    assert RECORD_BYTES.default is not None
+    return limits_of(connection, project).get(RECORD_BYTES.name, RECORD_BYTES.default)
+
+
 def count(connection: Connection, project: str, kind: str) -> int:
+    if kind == RECORD_BYTES.name:
+        return project_bytes.used_bytes(connection, project)
     if kind == "snapshots":
         return _count_snapshots(connection, project)
     if (through := COUNTED[kind].through) is None:

@@ -19,6 +19,7 @@ from sqlalchemy.exc import SQLAlchemyError
 from ringstead.control_data.sqlite_file import SqliteFile
 from ringstead.errors import RingsteadError
 from scheduler.errors import SchedulerError
+from scheduler.records.project_bytes import PROJECT_BYTES
 from scheduler.records.schema import open_database, sqlite_url
 from scheduler.sql.database import open_engine, with_snapshots
 from scheduler.sql.postgresql import allow_long_work
@@ -69,6 +70,7 @@ def load_from(url: str, image: Path) -> None:
 
 def _copy(source: Connection, target: Connection, names: list[str]) -> MetaData:
     """Make these tables of the target equal to the source's; -> the target's tables."""
+    names = [name for name in names if name != PROJECT_BYTES.name]  # the target's triggers fill it
     read, written = MetaData(), MetaData()
     read.reflect(source, only=names)
     written.reflect(target, only=names)

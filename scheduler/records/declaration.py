@@ -27,6 +27,9 @@ class Stored(NamedTuple):
     unique    lists of fields whose values no two rows share
     indexed   the fields that have an index each
     wide      the strings that may exceed 255 characters, and the integers that may exceed 32 bits
+    part_of   for records without a project: a field with the id of their owner, and that one's table. The field needs
+              an index. Their bytes count for the owner's project; see `scheduler.records.project_bytes`
+    project   the field with the project, if it has another name
     """
 
     record: str
@@ -34,6 +37,8 @@ class Stored(NamedTuple):
     unique: tuple[str, ...] = ()
     indexed: str = ""
     wide: str = ""
+    part_of: tuple[str, ...] = ()
+    project: str = "project"
 
 
 class Quota(NamedTuple):

@@ -12,6 +12,8 @@ from scheduler.records.declaration import Command, Kind, Listing, Owner, Quota, 
 
 NAME_IN_PROJECT: Final = ("project name",)
 """A value for `Stored.unique`: no project has the same name twice."""
+OF_STACK, OF_BALANCER = ("root_id stacks",), ("balancer_id balancers",)
+"""Values for `Stored.part_of`."""
 SERVERS, NETWORKS, BACKUPS, HOSTS = "Servers and volumes", "Networks", "Backups", "Hosts and zones"
 """Sections of `ringstead --help`."""
 
@@ -238,7 +240,12 @@ KINDS: Final = (
     ),
     Kind(
         "rule",
-        Stored("scheduler.records.networks.RuleRecord", "security_group_rules", indexed="group_id"),
+        Stored(
+            "scheduler.records.networks.RuleRecord",
+            "security_group_rules",
+            indexed="group_id",
+            part_of=("group_id security_groups",),
+        ),
         quota=Quota(
             "rules",
             20_000,
@@ -390,10 +397,18 @@ KINDS: Final = (
     Kind("chassis", Stored("scheduler.records.machines.ChassisRecord", "machine_chassis"), name="chassis"),
     # Parts of resources, and internal records.
     Kind("database", Stored("scheduler.records.databases.RepositoryRecord", "database_repositories")),
-    Kind("database secret", Stored("scheduler.records.databases.DatabaseSecretsRecord", "database_secrets")),
+    Kind(
+        "database secret",
+        Stored(
+            "scheduler.records.databases.DatabaseSecretsRecord", "database_secrets", part_of=("id database_instances",)
+        ),
+    ),
     Kind("installer", Stored("scheduler.records.machines.InstallerRecord", "machine_installers", wide="log")),
     Kind("database lease", Stored("scheduler.records.databases.DatabaseLeaseRecord", "database_leases")),
-    Kind("stack source", Stored("scheduler.records.stacks.StackSourceRecord", "stack_sources", indexed="root_id")),
+    Kind(
+        "stack source",
+        Stored("scheduler.records.stacks.StackSourceRecord", "stack_sources", indexed="root_id", part_of=OF_STACK),
+    ),
     Kind(
         "stack resource",
         Stored(
@@ -401,26 +416,55 @@ KINDS: Final = (
             "stack_resources",
             indexed="root_id stack_id kind nested_name reference_digest",
             wide="type reason",
+            part_of=OF_STACK,
         ),
     ),
     Kind(
         "stack event",
         Stored(
-            "scheduler.records.stacks.StackEventRecord", "stack_events", wide="resource_type physical_id reason path"
+            "scheduler.records.stacks.StackEventRecord",
+            "stack_events",
+            wide="resource_type physical_id reason path",
+            indexed="root_id",
+            part_of=(*OF_STACK, "root_id deleted_stacks"),
         ),
     ),
-    Kind("deleted stack", Stored("scheduler.records.stacks.DeletedStackRecord", "deleted_stacks", indexed="owner")),
+    Kind(
+        "deleted stack",
+        Stored("scheduler.records.stacks.DeletedStackRecord", "deleted_stacks", indexed="owner", project="owner"),
+    ),
     Kind("BMC", Stored("scheduler.records.bmcs.BmcRecord", "host_bmcs", wide="url verify")),
     Kind("list of failures", Stored("scheduler.records.host_failures.HostFailuresRecord", "host_failures")),
     Kind("record of guest services", Stored("scheduler.records.guest_services.GuestServicesRecord", "guest_services")),
-    Kind("history entry", Stored("scheduler.records.alarms.AlarmHistoryRecord", "alarm_history", ("alarm_id number",))),
-    Kind("message", Stored("scheduler.records.alarms.AlarmMessageRecord", "alarm_messages", indexed="alarm_id")),
+    Kind(
+        "history entry",
+        Stored(
+            "scheduler.records.alarms.AlarmHistoryRecord",
+            "alarm_history",
+            ("alarm_id number",),
+            part_of=("alarm_id alarms",),
+        ),
+    ),
+    Kind(
+        "message",
+        Stored(
+            "scheduler.records.alarms.AlarmMessageRecord",
+            "alarm_messages",
+            indexed="alarm_id",
+            part_of=("alarm_id alarms",),
+        ),
+    ),
     Kind("lease", Stored("scheduler.records.alarms.AlarmLeaseRecord", "alarm_leases")),
     Kind("cursor", Stored("scheduler.records.alarms.AlarmCursorRecord", "alarm_cursors")),
     Kind("deleted image", Stored("scheduler.records.deleted_images.DeletedImageRecord", "deleted_images")),
     Kind(
         "snapshot",
-        Stored("scheduler.records.types.SnapshotRecord", "snapshots", indexed="server_id volume_id"),
+        Stored(
+            "scheduler.records.types.SnapshotRecord",
+            "snapshots",
+            indexed="server_id volume_id",
+            part_of=("server_id servers", "volume_id volumes"),
+        ),
         quota=Quota("snapshots", help="Number of snapshots of volumes and servers."),
     ),
     Kind("zone record", Stored("scheduler.records.zones.ReportedZonesRecord", "reported_zones", wide="zones")),
@@ -428,23 +472,77 @@ KINDS: Final = (
         "limit",
         Stored("scheduler.records.volume_limits.TypeLimitsRecord", "volume_type_limits", wide="iops bytes_per_s"),
     ),
-    Kind("description of a backup", Stored("scheduler.records.backup_notes.BackupNotesRecord", "backup_notes")),
-    Kind("console token", Stored("scheduler.records.console_tokens.ConsoleTokenRecord", "console_tokens")),
-    Kind("first boot", Stored("scheduler.records.first_boot.FirstBootRecord", "first_boots", wide="sealed_password")),
-    Kind("listener", Stored("scheduler.records.balancers.ListenerRecord", "balancer_listeners", indexed="balancer_id")),
     Kind(
-        "member pool", Stored("scheduler.records.balancers.MemberPoolRecord", "balancer_pools", indexed="balancer_id")
+        "description of a backup",
+        Stored("scheduler.records.backup_notes.BackupNotesRecord", "backup_notes", part_of=("id backups",)),
     ),
-    Kind("member", Stored("scheduler.records.balancers.MemberRecord", "balancer_members", indexed="balancer_id")),
+    Kind(
+        "console token",
+        Stored(
+            "scheduler.records.console_tokens.ConsoleTokenRecord",
+            "console_tokens",
+            indexed="server_id",
+            part_of=("server_id servers",),
+        ),
+    ),
+    Kind(
+        "first boot",
+        Stored(
+            "scheduler.records.first_boot.FirstBootRecord",
+            "first_boots",
+            wide="sealed_password",
+            part_of=("id servers",),
+        ),
+    ),
+    Kind(
+        "listener",
+        Stored(
+            "scheduler.records.balancers.ListenerRecord",
+            "balancer_listeners",
+            indexed="balancer_id",
+            part_of=OF_BALANCER,
+        ),
+    ),
+    Kind(
+        "member pool",
+        Stored(
+            "scheduler.records.balancers.MemberPoolRecord", "balancer_pools", indexed="balancer_id", part_of=OF_BALANCER
+        ),
+    ),
+    Kind(
+        "member",
+        Stored(
+            "scheduler.records.balancers.MemberRecord", "balancer_members", indexed="balancer_id", part_of=OF_BALANCER
+        ),
+    ),
     Kind(
         "health monitor",
-        Stored("scheduler.records.balancers.MonitorRecord", "balancer_monitors", indexed="balancer_id", wide="path"),
+        Stored(
+            "scheduler.records.balancers.MonitorRecord",
+            "balancer_monitors",
+            indexed="balancer_id",
+            wide="path",
+            part_of=OF_BALANCER,
+        ),
     ),
-    Kind("address", Stored("scheduler.records.networks.AddressRecord", "addresses", indexed="subnet_id owner_id")),
+    Kind(
+        "address",
+        Stored(
+            "scheduler.records.networks.AddressRecord",
+            "addresses",
+            indexed="subnet_id owner_id",
+            part_of=("owner_id ports", "owner_id floating_ips"),
+        ),
+    ),
     Kind("network quota", Stored("scheduler.records.networks.NetworkQuotaRecord", "network_quotas")),
     Kind(
         "bandwidth limit",
-        Stored("scheduler.records.qos.BandwidthLimitRecord", "bandwidth_limits", unique=("policy_id direction",)),
+        Stored(
+            "scheduler.records.qos.BandwidthLimitRecord",
+            "bandwidth_limits",
+            unique=("policy_id direction",),
+            part_of=("policy_id qos_policies",),
+        ),
     ),
 )
 BY_NAME: Final = {kind.name: kind for kind in KINDS if kind.name}

@@ -25,4 +25,14 @@ _FIRST: Final = (
 """These keep their released order in output. A new quota needs no entry."""
 _DECLARED: Final = {kind.quota.name: kind.quota for kind in KINDS if kind.quota}
 COUNTED: Final = {name: _DECLARED[name] for name in _FIRST} | _DECLARED
-QUOTAS: Final = (*CLAIMED, *COUNTED.values())
+RECORD_BYTES: Final = Quota(
+    "record_bytes",
+    256 << 20,
+    unit_bytes=1,
+    label="records",
+    help="Size of the project's records in the controller's database, such as 1G.",
+)
+"""`scheduler.transactions.size_guard` checks it. The default holds 5,000 servers with 16 KiB of user data each."""
+OF_RECORDS: Final = COUNTED | {RECORD_BYTES.name: RECORD_BYTES}
+"""The quotas that `SetNetworkQuota` sets."""
+QUOTAS: Final = (*CLAIMED, *OF_RECORDS.values())

@@ -19,8 +19,10 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.schema import CreateColumn
 
 from scheduler.errors import SchedulerError
-from scheduler.records import store
+from scheduler.records import project_bytes, store
+from scheduler.records.networks import NetworkQuotaRecord
 from scheduler.records.pool_notes import POOL_NOTES
+from scheduler.records.quota_table import RECORD_BYTES
 from scheduler.sql.database import open_engine
 from scheduler.sql.postgresql import allow_long_work
 
@@ -99,14 +101,28 @@ def migrate(connection: Connection) -> None:
     config.set_main_option("script_location", _MIGRATIONS)
     config.attributes["connection"] = connection
     command.upgrade(config, "head")
+    had_sums = inspect(connection).has_table(project_bytes.PROJECT_BYTES.name)
     _add_what_is_missing(connection)
+    project_bytes.install(connection)
+    if not had_sums:
+        _leave_room_for_large_projects(connection)
+
+
+def _leave_room_for_large_projects(connection: Connection) -> None:
+    """Earlier releases had no quota of bytes. A project that has used half of the default gets twice what it has."""
+    for project, used in project_bytes.by_project(connection).items():
+        if 2 * used > (RECORD_BYTES.default or 0):
+            quota = store.find(connection, NetworkQuotaRecord, project)
+            limits = {RECORD_BYTES.name: 2 * used, **(quota.limits if quota else {})}
+            store.remove(connection, NetworkQuotaRecord, project)
+            store.add(connection, NetworkQuotaRecord(project, limits))
 
 
 def _add_what_is_missing(connection: Connection) -> None:
     """The tables, columns and indexes that have no revision. Such a column has a default, for an older release's rows."""
     present = inspect(connection).get_multi_columns()
     indexes = {index["name"] for found in inspect(connection).get_multi_indexes().values() for index in found}
-    for table in (*store.TABLES.values(), POOL_NOTES):
+    for table in (*store.TABLES.values(), POOL_NOTES, project_bytes.PROJECT_BYTES):
         if (columns := present.get((None, table.name))) is None:
             table.create(connection)
             continue

@@ -44,6 +44,7 @@ from scheduler.service.errors import explain, in_other_projects
 from scheduler.service.host_names import without_hosts
 from scheduler.service.request_limits import check_limits
 from scheduler.tasks.tools import Tools
+from scheduler.transactions import size_guard
 from scheduler.transactions.database_parts import PartGuard, is_guarded
 from scheduler.transactions.operations import NoPlace, TransactionContext
 
@@ -297,8 +298,11 @@ class CloudService:
         context.require(resource.kind, resource.name, resource.project)
         if not caller.admin:
             check_limits(request)
+        # The parts of a database instance are built, replaced and repaired by the controller.
+        is_free = request.is_read or caller.database_id or not size_guard.is_bounded(request.action)
         try:
-            return await _perform(request, context)
+            with size_guard.guarding("" if is_free else resource.project or ("" if caller.admin else caller.project)):
+                return await _perform(request, context)
         except ServiceError:
             raise
         except Exception as error:

@@ -22,8 +22,9 @@ from __future__ import annotations
 import sqlite3
 import threading
 import time
-from collections.abc import Awaitable, Callable, Hashable, Mapping
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from functools import partial
 from sqlite3 import SQLITE_BUSY, OperationalError
 from sqlite3 import Connection as SqliteConnection
@@ -51,6 +52,20 @@ THREADS_MAX: Final = 8
 RESULTS_MAX: Final = 1024
 """Results of cached reads that are kept until the next commit."""
 _ONE_CONNECTION: Final = {"pool_size": 1, "max_overflow": 0, "pool_timeout": None}
+
+Around = Callable[[Connection, Callable[[Connection], Any]], Any]
+"""Is given a transaction and its work. It runs the work and returns its result, or raises to roll it back."""
+_AROUND: Final[ContextVar[Around | None]] = ContextVar("around", default=None)
+
+
+@contextmanager
+def around_transactions(around: Around | None) -> Iterator[None]:
+    """Run this task's calls of `Database.transact` through a function, instead of through the present one."""
+    token = _AROUND.set(around)
+    try:
+        yield
+    finally:
+        _AROUND.reset(token)
 
 
 def open_engine(url: str, *, one_connection: bool = False) -> Engine:
@@ -143,6 +158,8 @@ class Database:
 
     async def transact(self, work: Callable[[Connection], T]) -> T:
         """Run `work` in one transaction, committed when it returns, rolled back when it raises."""
+        if (around := _AROUND.get()) is not None:
+            return cast("T", await self.block_briefly(partial(self._transact, lambda c: around(c, work))))
         return await self.block_briefly(partial(self._transact, work))
 
     async def look_up(self, read: Callable[[Connection], T]) -> T:

@@ -69,7 +69,7 @@ def quota(session: Session, project: str, **options: int | None) -> None:
 
 def _amount(row: Quota, value: int | None) -> str:
     if value is None:
-        return "no limit" if row.default is None or row.only_on_libvirt else f"{row.default} (default)"
+        return "no limit" if row.default is None or row.only_on_libvirt else f"{_amount(row, row.default)} (default)"
     if row.unit_bytes == 1 << 20:
         return f"{value}M"
     return short_size_text(value) if row.unit_bytes else str(value)

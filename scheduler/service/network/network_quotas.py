@@ -9,7 +9,7 @@ from scheduler.errors import RequestError
 from scheduler.networks import ports
 from scheduler.records import store
 from scheduler.records.networks import NetworkQuotaRecord
-from scheduler.records.quota_table import COUNTED
+from scheduler.records.quota_table import OF_RECORDS
 from scheduler.requests.answers.projects import NetworkQuota
 from scheduler.requests.projects import ListNetworkQuotas, SetNetworkQuota, ShowNetworkQuota
 from scheduler.service.service import Context, handles
@@ -18,7 +18,7 @@ from scheduler.transactions.operations import TransactionContext, check_name
 
 def _quota(connection: Connection, project: str) -> NetworkQuota:
     limits = quotas.limits_of(connection, check_name("project", project))
-    return NetworkQuota(limits, {kind: quotas.count(connection, project, kind) for kind in COUNTED})
+    return NetworkQuota(limits, {kind: quotas.count(connection, project, kind) for kind in OF_RECORDS})
 
 
 @handles(ShowNetworkQuota)
@@ -40,8 +40,8 @@ async def set_network_quota(request: SetNetworkQuota, context: Context) -> Netwo
         ports.lock(transaction.connection)
         before = _quota(transaction.connection, request.project)
         for kind, limit in request.limits.items():
-            if kind not in COUNTED or limit < -1:
-                raise RequestError(f"a quota is a number of {', '.join(COUNTED)}, or -1 for the default")
+            if kind not in OF_RECORDS or limit < -1:
+                raise RequestError(f"a quota is a number of {', '.join(OF_RECORDS)}, or -1 for the default")
             if request.check_use and 0 <= limit < before.used[kind]:
                 raise RequestError(f"project {request.project} has {before.used[kind]} {kind}, more than {limit}")
         limits = {kind: limit for kind, limit in {**before.limits, **request.limits}.items() if limit >= 0}

@@ -35,7 +35,7 @@ from ringstead.api.core.backend import Backend
 from ringstead.api.core.call import Call
 from ringstead.api.identity.projects import delete_empty_project
 from ringstead.settings.sizes import size_text
-from scheduler.records.quota_table import CLAIMED, COUNTED, QUOTAS
+from scheduler.records.quota_table import CLAIMED, OF_RECORDS, QUOTAS
 from scheduler.requests.projects import SetNetworkQuota, SetQuota, ShowNetworkQuota
 
 routes = Routes()
@@ -172,7 +172,8 @@ async def _limits(visit: Visit) -> list[Limit]:
         used, most = {**asdict(found.usage), **counted.used}, {**asdict(found.quota), **counted.limits}
         for one in QUOTAS:
             label = _LABELS.get(one.name, one.words[0].upper() + one.words[1:])
-            unset = "no limit" if one.default is None or one.only_on_libvirt else f"at most {one.default} by default"
+            default = size_text(one.default) if one.default and one.unit_bytes else one.default
+            unset = "no limit" if default is None or one.only_on_libvirt else f"at most {default} by default"
             limits.append(Limit(one.name, label, one.unit_bytes, used[one.name], most.get(one.name), unset))
     return limits
 
@@ -190,7 +191,7 @@ async def set_quota(visit: Visit) -> Done:
     edited = [one for one in sent if visit.text(one.name, "") != one.text(one.most)]
     wanted = {one.name: one.wanted(visit) for one in edited}
     items = dict(zip(("size", "objects"), ACCOUNT_QUOTA, strict=True))
-    counted = {key: value for key, value in wanted.items() if key in COUNTED}
+    counted = {key: value for key, value in wanted.items() if key in OF_RECORDS}
     for key, value in counted.items():
         if value < -1:  # before the other limits are set
             raise Refused("A quota is a number, or empty.", field=key)
