@@ -10,6 +10,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
 from typing import Final
 
 from scheduler.drivers.hypervisor import DiskFacts, HostFacts, PowerState, SrFacts, VmFacts
@@ -33,6 +34,8 @@ OVERHEAD_MIB: Final = {"kvm": 64, "xen": 16, "emulation": 128}
 """What the smallest VM takes beyond its own memory. Under emulation, QEMU took 104 MiB for a guest of 128 MiB."""
 USER_NETWORK: Final = "user-mode-network"
 """Stands for QEMU's own network among a host's bridges."""
+_NAMESPACE: Final = uuid.UUID("6f1f3c52-7a55-4f0e-9d43-52696e677374")
+POOL_UUID: Final = str(uuid.uuid5(_NAMESPACE, "pool"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -282,6 +285,13 @@ class Report:
     """Whether its release answers `DescribeChanges`."""
 
 
+@lru_cache(maxsize=4096)
+def network_uuid(bridge: str) -> str:
+    """Bridges of one name are one network."""
+    return str(uuid.uuid5(_NAMESPACE, f"bridge {bridge}"))
+
+
+@lru_cache(maxsize=4096)
 def local_sr(host: str) -> str:
     """The uuid of the storage that each host has from the start."""
     return str(uuid.uuid5(uuid.UUID(host), "local"))

@@ -167,7 +167,11 @@ class DiskTable:
     places: Mapping[str, int] = field(default_factory=dict)
     """By disk id."""
 
-    def changed(self, changed: Sequence[Disk], removed: Sequence[str]) -> DiskTable:
+    def get(self, disk_id: str) -> Disk | None:
+        place = self.places.get(disk_id)
+        return None if place is None else self.disks[place]
+
+    def changed(self, changed: Sequence[Disk], removed: Sequence[str] = ()) -> DiskTable:
         """Return the table after these changes. The last disk fills each gap."""
         if not changed and not removed:
             return self

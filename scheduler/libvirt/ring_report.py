@@ -1,19 +1,13 @@
-"""The storage `ring`, from what each host reports of it. Pure.
+"""The storage `ring`, from what each host reports of it. Pure. `scheduler.libvirt.merged_ring` decides on its disks.
 
-Problem: every host lists the ring's disks, but one that is cut off from its peers knows less than the others. No host
-knows how much room the ring has.
-
-Idea: the latest complete list says which disks exist. Each disk is taken from a host that reaches a majority of its copies.
-The size is that of the data that the stores could hold three times, in three zones, beside their reserves.
-
-Invariant: while no host that answers has a complete list, no disk that any host has reported disappears,
-unless the controller has deleted it.
+No host knows how much room the ring has. Its size is that of the data that the stores could hold three times, in three
+zones, beside their reserves.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -21,6 +15,7 @@ from scheduler.drivers.hypervisor import SrFacts
 from scheduler.drivers.replication import RING_SR, CopyState, reserve_bytes
 from scheduler.drivers.stalls import StallReason
 from scheduler.libvirt.model import Disk, SrReport, Vm, VmReport
+from scheduler.libvirt.report_changes import DiskTable
 from scheduler.placement.copies import MAJORITY
 from scheduler.placement.resources import ring_room
 
@@ -32,7 +27,7 @@ def reaches_disks(vm: Vm, ring: SrReport | None) -> bool:
     if ring is None or not ring.serves:
         return False
     wanted = {slot.disk_id for slot in vm.media if slot.sr == RING_SR}
-    return wanted <= {disk.disk_id for disk in ring.disks if _sight(disk) == MAJORITY}
+    return wanted <= {disk.disk_id for disk in ring.disks if sight_of(disk) == MAJORITY}
 
 
 def waits_for_ring(report: VmReport, ring: SrReport | None) -> bool:
@@ -43,22 +38,30 @@ def waits_for_ring(report: VmReport, ring: SrReport | None) -> bool:
     return any(slot.sr == RING_SR for slot in vm.media) and not reaches_disks(vm, ring)
 
 
-def _sight(disk: Disk) -> int:
-    """How many of a disk's copies the reporting host reached, up to a majority."""
+def sight_of(disk: Disk) -> int:
+    """Return how many of a disk's copies the reporting host reached, up to a majority."""
     return min(len(disk.replication.answering), MAJORITY) if disk.replication else 0
 
 
-def unconfirmed(disks: Iterable[Disk]) -> Iterator[Disk]:
-    """Disks from an old list. None of their copies is known to answer."""
-    for disk in disks:
-        old = disk.replication
-        copies = tuple(replace(copy, state=CopyState.AWAY, progress=None) for copy in old.copies) if old else ()
-        yield replace(disk, replication=old and replace(old, copies=copies))
+def unconfirmed(disk: Disk) -> Disk:
+    """Return a disk of an old report with all copies away, since none is known to answer."""
+    old = disk.replication
+    if old is None or all(copy.state is CopyState.AWAY for copy in old.copies):
+        return disk
+    copies = tuple(replace(copy, state=CopyState.AWAY, progress=None) for copy in old.copies)
+    return replace(disk, replication=replace(old, copies=copies))
 
 
 def with_last_disks(now: SrReport, last: SrReport) -> SrReport:
-    """One host's incomplete list, with the disks that only its last one has."""
-    return replace(now, disks=tuple({disk.disk_id: disk for disk in (*unconfirmed(last.disks), *now.disks)}.values()))
+    """Return the report of a host that hears too few stores, with the disks that only its last one has."""
+    present = {disk.disk_id for disk in now.disks}
+    return replace(now, disks=(*now.disks, *(unconfirmed(disk) for disk in last.disks if disk.disk_id not in present)))
+
+
+def with_last_listed(now: DiskTable, last: DiskTable) -> DiskTable:
+    """Return one host's incomplete list, with the disks that only its last one has."""
+    missing = sorted(last.places.keys() - now.places.keys())
+    return now.changed([unconfirmed(last.disks[last.places[disk_id]]) for disk_id in missing])
 
 
 def without_disk(report: SrReport, deleted: Disk) -> SrReport:
@@ -67,18 +70,14 @@ def without_disk(report: SrReport, deleted: Disk) -> SrReport:
     return replace(report, disks=tuple(disk for disk in report.disks if (disk.sr, disk.disk_id, disk.uuid) != key))
 
 
-def merged(live: Sequence[SrReport], silent: Sequence[SrReport], stores: Iterable[tuple[object, SrFacts]]) -> SrReport:
-    """From the reports of hosts that answer and of those that don't, each oldest first. Each store comes with its zone."""
-    live = sorted(live, key=lambda report: report.serves)  # a host that is cut off knows only old records
-    complete = [report for report in live if not report.problem]
-    reports = complete or [*(replace(report, disks=tuple(unconfirmed(report.disks))) for report in silent), *live]
-    latest = next((report for report in reversed(reports) if not report.problem), reports[-1])
-    disks = {disk.disk_id: disk for report in complete[-1:] or reports for disk in report.disks}
-    for report in reversed(complete or live):
-        for disk in report.disks:
-            chosen = disks.get(disk.disk_id)
-            if chosen is not None and chosen.uuid == disk.uuid and _sight(disk) > _sight(chosen):
-                disks[disk.disk_id] = disk
+def summary(live: Sequence[SrReport], silent: Sequence[SrReport], stores: Iterable[tuple[object, SrFacts]]) -> SrReport:
+    """Return the ring without its disks, from the reports of hosts that answer and of those that don't, each oldest first.
+
+    Each store comes with its zone.
+    """
+    reports = [*silent, *live]
+    latest = next((report for report in reversed(reports) if not report.problem), None)
+    latest = latest or next((report for report in reversed(live) if report.serves), reports[-1])
     sizes, free = Counter[object](), Counter[object]()
     for zone, store in stores:
         usable_bytes = store.size_bytes - reserve_bytes(store.size_bytes)
@@ -86,4 +85,4 @@ def merged(live: Sequence[SrReport], silent: Sequence[SrReport], stores: Iterabl
         free[zone] += max(0, usable_bytes - store.used_bytes)
     size_bytes = ring_room(sizes.values())
     facts = replace(latest.facts, size_bytes=size_bytes, used_bytes=size_bytes - ring_room(free.values()))
-    return replace(latest, facts=facts, disks=tuple(disks.values()))
+    return replace(latest, facts=facts, disks=(), is_share=False)

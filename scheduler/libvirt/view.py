@@ -6,24 +6,24 @@ record of the same VM or disk.
 Idea: of two records the higher epoch counts. A shared storage is taken from the latest report that could read it. A silent
 host's last report stands until it answers again.
 
-Invariant: silence never makes a VM or a disk disappear, and never makes a VM count as halted. Only `dead` does that.
+A view never changes. The next one is made from it, and works only on the VMs and disks that are other objects than before.
+Beyond that it passes once over the hosts, and copies the indexes that have changed.
+
+Invariants:
+- Silence never makes a VM or a disk disappear, and never makes a VM count as halted. Only `dead` does that.
+- A view that is made from an earlier one equals the one that is made from the reports alone.
 """
 
 from __future__ import annotations
 
-import uuid
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
+from itertools import chain
+from typing import Final
 
-from scheduler.drivers.hypervisor import (
-    AttachedDisk,
-    DiskFacts,
-    NetworkFacts,
-    PoolInventory,
-    PowerState,
-    SrFacts,
-    VmFacts,
-)
+from scheduler.drivers.differences import differing
+from scheduler.drivers.hypervisor import AttachedDisk, DiskFacts, PoolInventory, PowerState, VmFacts
 from scheduler.drivers.limits import VHD_BYTES_MAX
 from scheduler.drivers.replication import RING
 from scheduler.drivers.stalls import Stall, StallReason
@@ -31,7 +31,10 @@ from scheduler.drivers.traits import Traits
 from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.libvirt.calls.ring import RING_SR
 from scheduler.libvirt.definitions import Definition, in_use, newest, removed_srs
+from scheduler.libvirt.indexes import regrouped, updated
+from scheduler.libvirt.inventory import Inventories
 from scheduler.libvirt.machine_types import to_boot
+from scheduler.libvirt.merged_ring import MergedRing, Source
 from scheduler.libvirt.model import (
     DISKS_MAX,
     OVERHEAD_MIB,
@@ -47,11 +50,14 @@ from scheduler.libvirt.model import (
     local_sr,
     pci_addresses,
 )
-from scheduler.libvirt.ring_report import merged
+from scheduler.libvirt.model import POOL_UUID as POOL_UUID
+from scheduler.libvirt.model import network_uuid as network_uuid
+from scheduler.libvirt.report_changes import DiskTable, is_same_state
+from scheduler.libvirt.ring_report import summary
 
-_NAMESPACE = uuid.UUID("6f1f3c52-7a55-4f0e-9d43-52696e677374")
-POOL_UUID = str(uuid.uuid5(_NAMESPACE, "pool"))
-_NO_CHECKSUMS = "its release cannot keep the checksums of disks"
+_NO_CHECKSUMS: Final = "its release cannot keep the checksums of disks"
+_STEPS_MAX: Final = 256
+"""Over how many views `changed_since` is exact. A quiet pool of 100 hosts has about three a second."""
 
 
 @dataclass(frozen=True)
@@ -66,6 +72,8 @@ class Seen:
     dead: bool = False
     """It is known to be switched off."""
     is_lost: bool = False
+    listed: DiskTable | None = None
+    """All disks on the ring, if it is one of the hosts that list them."""
 
 
 @dataclass(frozen=True)
@@ -80,9 +88,13 @@ class Placed:
         return self.report.vm
 
 
-def network_uuid(bridge: str) -> str:
-    """Bridges of one name are one network."""
-    return str(uuid.uuid5(_NAMESPACE, f"bridge {bridge}"))
+@dataclass(frozen=True)
+class Changed:
+    """What may differ between two views. It also names what has appeared or is gone, and things of other owners."""
+
+    server_ids: frozenset[str] = frozenset()
+    """The servers whose records, disks or host have changed. Growth does not count here."""
+    disk_ids: frozenset[str] = frozenset()
 
 
 def stores_of(report: Report, added: Mapping[str, Definition]) -> list[str]:
@@ -102,7 +114,9 @@ def _with_unfit_hosts_marked(seen: Sequence[Seen]) -> Sequence[Seen]:
     upgraded = [each.report for each in seen if each.report.knows_checksums]
     if len(upgraded) == len(seen):
         return seen
-    copies = (disk.replication for report in upgraded for sr in report.srs for disk in sr.disks)
+    lists = (each.listed.disks for each in seen if each.listed and each.report.knows_checksums)
+    disks = chain(*lists, *(sr.disks for report in upgraded for sr in report.srs))
+    copies = (disk.replication for disk in disks)
     if not any(each.has_checksums for each in copies if each):
         return seen
 
@@ -113,10 +127,30 @@ def _with_unfit_hosts_marked(seen: Sequence[Seen]) -> Sequence[Seen]:
     return [each if each.report.knows_checksums else marked(each) for each in seen]
 
 
+def _ring_source(seen: Seen) -> Source | None:
+    """Return what a host has said of the ring. A note of an earlier release has the whole list in its report."""
+    ring = next((sr for sr in seen.report.srs if sr.facts.uuid == RING_SR), None)
+    if ring is None:
+        return None
+    return Source(ring, seen.listed if ring.is_share else DiskTable().changed(ring.disks), not seen.problem)
+
+
+def _disk_ids(placed: Placed) -> set[str]:
+    """Return the ids of all disks that a VM's record names."""
+    frozen = (disk_id for snapshot in placed.vm.snapshots for _, disk_id in snapshot.disks)
+    return {*(slot.disk_id for slot in placed.vm.media), *frozen}
+
+
+def _setting(seen: Seen | None) -> object:
+    """Return what the facts of a VM take from its host."""
+    return seen and (bool(seen.problem), seen.report.host.hypervisor, seen.report.host.machine_types)
+
+
 class View:
     """The VMs and disks of `owner`, each once."""
 
-    def __init__(self, owner: str, seen: Iterable[Seen]) -> None:
+    def __init__(self, owner: str, seen: Iterable[Seen], earlier: View | None = None) -> None:
+        """Whatever is the same object as in `earlier` is taken over from it."""
         self.owner = owner
         seen = _with_unfit_hosts_marked(list(seen))
         self.hosts = {each.report.host.uuid: each for each in sorted(seen, key=lambda each: each.order)}
@@ -127,55 +161,203 @@ class View:
         """The newest version of each, from silent hosts too."""
         removed = removed_srs(self.definitions)
         for host, each in self.hosts.items():
-            for sr in (sr for sr in each.report.srs if sr.facts.uuid not in removed):
-                self.reach.setdefault(sr.facts.uuid, []).extend([] if sr.problem else [host])
-                if not sr.problem or self.srs.get(sr.facts.uuid, sr).problem:
-                    self.srs[sr.facts.uuid] = sr
+            for sr in each.report.srs:
+                if sr.facts.uuid not in removed:
+                    self.reach.setdefault(sr.facts.uuid, []).extend([] if sr.problem else [host])
+                    if not sr.problem or self.srs.get(sr.facts.uuid, sr).problem:
+                        self.srs[sr.facts.uuid] = sr
         added = in_use(self.definitions)
         self.stores = {sr for each in self.hosts.values() for sr in stores_of(each.report, added)} - removed
         """See `SrFacts.is_store`."""
-        self.lists_ring = any(map(self.is_live, self.reach.get(RING_SR, ())))
-        """Whether a host that answers can list all disks on the ring. Only then does a missing one not exist."""
+        self._ring: MergedRing = self._merge_ring(earlier)
+        self.lists_ring = self._ring.is_complete
+        """Whether a host that answers has listed all disks on the ring. Only then does a missing one not exist."""
         if RING_SR in self.srs:
-            self.srs[RING_SR] = self._ring()
+            self.srs[RING_SR] = self._ring_storage(earlier)
             if not self.lists_ring:  # each disk still works if its own copies answer
-                reports = {host: self.ring_report(host) for host in self.hosts}
-                self.reach[RING_SR] = [host for host, report in reports.items() if report and report.serves]
-        self.records = [
-            Placed(host, replace(report, power=PowerState.HALTED) if each.dead else report)
-            for host, each in self.hosts.items()
-            for report in each.report.vms
-        ]
-        """All records, of any owner: also those that a move has left, or has only prepared."""
-        settled = [each for each in self.records if not each.vm.is_arriving_at(each.host)]
-        self._current = {each.vm.uuid: each for each in sorted(settled, key=lambda each: each.vm.epoch)}
-        ranked = sorted(self._current.values(), key=lambda each: (not each.vm.unfinished, each.vm.build))
-        self.vms = {each.vm.server_id: each for each in ranked if each.vm.owner == owner}
+                self.reach[RING_SR] = [host for host, each in self._ring.sources.items() if each.report.serves]
+        self._by_host: dict[str, tuple[Placed, ...]] = dict(earlier._by_host) if earlier else {}
+        self._by_server: dict[str, tuple[Placed, ...]] = earlier._by_server if earlier else {}
+        self._by_uuid: dict[str, tuple[Placed, ...]] = earlier._by_uuid if earlier else {}
+        self._by_disk: dict[str, tuple[Placed, ...]] = earlier._by_disk if earlier else {}
+        self._twins: set[str] = earlier._twins if earlier else set()
+        """The ids of the servers with several records. Among equal ones, the later report counts."""
+        self._current: dict[str, Placed] = earlier._current if earlier else {}
+        self.vms: dict[str, Placed] = earlier.vms if earlier else {}
         """By server id. Of two builds, the finished and then the later one."""
-        self.copies = [disk for sr in self.srs.values() for disk in sr.disks]
-        """All disks, of any owner: also those that a move has left, or is still filling."""
-        in_vms = {(slot.sr, slot.disk_id) for each in self.vms.values() for slot in each.vm.media}
-        best = sorted(
-            self.copies, key=lambda disk: ((disk.sr, disk.disk_id) in in_vms, not disk.unfinished, disk.epoch)
-        )
-        self.disks = {disk.disk_id: disk for disk in best if disk.owner == owner}
+        self._copies: dict[str, tuple[Disk, ...]] = earlier._copies if earlier else {}
+        self._by_user: dict[str, tuple[Disk, ...]] = earlier._by_user if earlier else {}
+        self.disks: dict[str, Disk] = earlier.disks if earlier else {}
         """By disk id."""
-        self._uuids = {(disk.sr, disk.disk_id): disk.uuid for disk in self.copies}
+        records = self._index_vms(earlier)
+        step = self._index_disks(earlier, records)
+        self._steps: tuple[Changed, ...] = (*earlier._steps[-_STEPS_MAX:], step) if earlier else (step,)
 
-    def _ring(self) -> SrReport:
-        reports = [(each, sr) for each in self.hosts.values() for sr in each.report.srs]
+    # ---------------------------------------------------------------------------------------------------------- making
+
+    def _merge_ring(self, earlier: View | None) -> MergedRing:
+        before, known = (earlier.hosts, earlier._ring.sources) if earlier else ({}, {})
+        sources = {}
+        for host, seen in self.hosts.items():
+            if source := known.get(host) if before.get(host) is seen else _ring_source(seen):
+                sources[host] = source
+        return MergedRing(sources, earlier._ring if earlier else None)
+
+    def _ring_storage(self, earlier: View | None) -> SrReport:
         stores = {
             sr.facts.uuid: (each.report.host.zone, self.srs[sr.facts.uuid].facts)
-            for each, sr in reports
+            for each in self.hosts.values()
+            for sr in each.report.srs
             if sr.facts.uuid in self.stores
         }
-        live = [sr for each, sr in reports if sr.facts.uuid == RING_SR and not each.problem]
-        silent = [sr for each, sr in reports if sr.facts.uuid == RING_SR and each.problem]
-        return merged(live, silent, stores.values())
+        live = [each.report for each in self._ring.sources.values() if each.is_live]
+        silent = [each.report for each in self._ring.sources.values() if not each.is_live]
+        if earlier is not None and earlier._ring.disks is self._ring.disks and RING_SR in earlier.srs:
+            disks = earlier.srs[RING_SR].disks
+        else:
+            disks = tuple(self._ring.disks.values())
+        return replace(summary(live, silent, stores.values()), disks=disks)
 
-    def ring_report(self, host: str) -> SrReport | None:
-        """Return what one host has last said of the ring."""
-        return next((sr for sr in self.hosts[host].report.srs if sr.facts.uuid == RING_SR), None)
+    def _index_vms(self, earlier: View | None) -> list[Placed]:
+        """Bring the indexes of VMs up to date. Returns the old and new records of those whose facts may have changed."""
+        before = earlier.hosts if earlier else {}
+        gone, come, affected = list[Placed](), list[Placed](), list[Placed]()
+        for host in {**before, **self.hosts}:
+            if (seen := self.hosts.get(host)) is before.get(host):
+                continue
+            old = self._by_host.pop(host, ())
+            if seen is not None:
+                self._by_host[host] = _records_of(seen, old)
+            removed, added = differing(old, self.records_on(host))
+            gone += removed
+            come += added
+            if _setting(seen) != _setting(before.get(host)):
+                affected += self.records_on(host)
+        self._by_server = regrouped(self._by_server, gone, come, lambda each: (each.vm.server_id,))
+        self._by_uuid = regrouped(self._by_uuid, gone, come, lambda each: (each.vm.uuid,))
+        self._by_disk = regrouped(self._by_disk, gone, come, _disk_ids)
+        twins = [each for server_id in sorted(self._twins) for each in self.records_of(server_id)]
+        return [*gone, *come, *affected, *self._choose_vms([*gone, *come, *twins])]
+
+    def _choose_vms(self, touched: Sequence[Placed]) -> list[Placed]:
+        """Decide anew which records count, for the VMs of these. Returns all records of the servers where that differs."""
+        if not touched:
+            return []
+        ranks = {host: rank for rank, host in enumerate(self.hosts)}
+        current: dict[str, Placed | None] = {}
+        for vm_uuid in dict.fromkeys(each.vm.uuid for each in touched):
+            settled = (each for each in self.records_of_vm(vm_uuid) if not each.vm.is_arriving_at(each.host))
+            current[vm_uuid] = max(settled, key=lambda each: (each.vm.epoch, ranks[each.host]), default=None)
+        related = [*touched, *(each for vm_uuid in current for each in self.records_of_vm(vm_uuid))]
+        differs = {
+            each.vm.server_id for each in related if current[each.vm.uuid] is not self._current.get(each.vm.uuid)
+        }
+        self._current = updated(self._current, current)
+        vms: dict[str, Placed | None] = {}
+        for server_id in dict.fromkeys(each.vm.server_id for each in related):
+            ours = (
+                each for each in self.records_of(server_id) if each.vm.owner == self.owner and self.is_current(each)
+            )
+            vms[server_id] = max(
+                ours,
+                key=lambda each: (not each.vm.unfinished, each.vm.build, each.vm.epoch, ranks[each.host]),
+                default=None,
+            )
+        differs.update(server_id for server_id, each in vms.items() if each is not self.vms.get(server_id))
+        self.vms = updated(self.vms, vms)
+        self._twins = {
+            each.vm.server_id
+            for each in related
+            if len(self.records_of(each.vm.server_id)) > 1 or len(self.records_of_vm(each.vm.uuid)) > 1
+        }
+        return [each for server_id in sorted(differs) for each in self.records_of(server_id)]
+
+    def _index_disks(self, earlier: View | None, records: Sequence[Placed]) -> Changed:
+        """Bring the indexes of disks up to date, after these records have changed. Returns all that this view changes."""
+        before = earlier.srs if earlier else {}
+        gone, come = list(self._ring.gone), list(self._ring.come)
+        for sr in {**before, **self.srs}:
+            old, new = before.get(sr), self.srs.get(sr)
+            if sr != RING_SR and old is not new:
+                removed, added = differing(old.disks if old else (), new.disks if new else ())
+                gone += removed
+                come += added
+        self._copies = regrouped(self._copies, gone, come, lambda disk: (disk.disk_id,))
+        self._by_user = regrouped(self._by_user, gone, come, lambda disk: {disk.attached_to, disk.server_id} - {""})
+        disk_ids = dict.fromkeys(disk.disk_id for disk in (*gone, *come))
+        disk_ids.update(dict.fromkeys(slot.disk_id for each in records for slot in each.vm.media))
+        self.disks = updated(self.disks, {disk_id: self._choose_disk(disk_id) for disk_id in disk_ids})
+        users = (each for disk_id in _changed_in_state(gone, come) for each in self._by_disk.get(disk_id, ()))
+        return Changed(frozenset(each.vm.server_id for each in (*records, *users)), frozenset(disk_ids))
+
+    def _choose_disk(self, disk_id: str) -> Disk | None:
+        """Return the copy that is the disk: the one in a VM, or else the finished one with the highest epoch."""
+        ours = [disk for disk in self.copies_of(disk_id) if disk.owner == self.owner]
+        if len(ours) <= 1:
+            return ours[0] if ours else None
+        vms = (each.vm for each in self._by_disk.get(disk_id, ()) if self.vms.get(each.vm.server_id) is each)
+        in_vms = {slot.sr for vm in vms for slot in vm.media if slot.disk_id == disk_id}
+        return max(ours, key=lambda disk: (disk.sr in in_vms, not disk.unfinished, disk.epoch, disk.sr))
+
+    # ------------------------------------------------------------------------------------------------------ looking up
+
+    def changed_since(self, earlier: View | None) -> Changed:
+        """Return what differs from another view. For None, a later or a much older one, that is everything in either."""
+        steps = []
+        for step in reversed(self._steps if earlier else ()):
+            if earlier is not None and step is earlier._steps[-1]:
+                break
+            steps.append(step)
+        else:
+            views = [self, earlier] if earlier else [self]
+            steps = [Changed(frozenset(each._by_server), frozenset(each._copies)) for each in views]
+        return Changed(
+            frozenset(chain.from_iterable(step.server_ids for step in steps)),
+            frozenset(chain.from_iterable(step.disk_ids for step in steps)),
+        )
+
+    @cached_property
+    def records(self) -> list[Placed]:
+        """All records, of any owner: also those that a move has left, or has only prepared. Prefer the look-ups below."""
+        return list(chain.from_iterable(map(self.records_on, self.hosts)))
+
+    def records_on(self, host: str) -> tuple[Placed, ...]:
+        """Return all records of one host."""
+        return self._by_host.get(host, ())
+
+    def records_of(self, server_id: str) -> tuple[Placed, ...]:
+        """Return all records with a server's id."""
+        return self._by_server.get(server_id, ())
+
+    def records_of_vm(self, vm_uuid: str) -> tuple[Placed, ...]:
+        """Return all records with a VM's uuid."""
+        return self._by_uuid.get(vm_uuid, ())
+
+    @cached_property
+    def copies(self) -> list[Disk]:
+        """All disks, of any owner: also those that a move has left, or is still filling. Prefer the look-ups below."""
+        return list(chain.from_iterable(sr.disks for sr in self.srs.values()))
+
+    def copies_of(self, disk_id: str) -> tuple[Disk, ...]:
+        """Return all disks with that id, on any storage."""
+        return self._copies.get(disk_id, ())
+
+    def disks_of(self, server_id: str) -> list[Disk]:
+        """Return all disks that a server owns or has attached, of any owner, by id."""
+        return sorted(self._by_user.get(server_id, ()), key=lambda disk: (disk.disk_id, disk.sr))
+
+    def ring_report(self, host: str, vm: Vm | None = None) -> SrReport | None:
+        """Return what one host has last said of the ring: its share, or else what it has reported of that VM's disks."""
+        if (source := self._ring.sources.get(host)) is None:
+            return None
+        if vm is None:
+            return source.report
+        found = (self.ring_reporters(slot.disk_id).get(host) for slot in vm.media if slot.sr == RING_SR)
+        return replace(source.report, disks=tuple(filter(None, found)))
+
+    def ring_reporters(self, disk_id: str) -> dict[str, Disk]:
+        """Return a disk on the ring as each host has last reported it, by host."""
+        return self._ring.reporters(disk_id)
 
     def is_live(self, host: str) -> bool:
         """Whether it answered the last call for its report."""
@@ -194,37 +376,14 @@ class View:
 
     def bridges(self) -> dict[str, str]:
         """The names of all hosts' bridges, by the uuid of their network. SWITCHED is none: only a port leads there."""
-        names = (name for each in self.hosts.values() for name in each.report.bridges)
+        names = dict.fromkeys(chain.from_iterable(each.report.bridges for each in self.hosts.values()))
         return {network_uuid(name): name for name in names if name != SWITCHED}
 
+    # ----------------------------------------------------------------------------------------------------------- facts
+
     def inventory(self, name: str) -> PoolInventory:
-        """See `Hypervisor.inventory`."""
-        reports = [each.report for each in self.hosts.values()]
-        hosts = (
-            replace(each.report.host, live=not each.problem, problem=each.problem, fenced=each.dead)
-            for each in self.hosts.values()
-        )
-        networks = (
-            NetworkFacts(network_uuid(b), b, b, frozenset(each.host.uuid for each in reports if b in each.bridges))
-            for b in sorted(self.bridges().values())
-        )
-        disks = [*map(self.disk_facts, self.copies), *(disk for sr in self.srs.values() for disk in sr.foreign)]
-        vms = [
-            *map(self.vm_facts, self._current.values()),
-            *self._snapshots(),
-            *(v for r in reports for v in r.foreign),
-        ]
-        return PoolInventory(
-            POOL_UUID,
-            name,
-            min((report.version for report in reports), default=""),
-            tuple(sorted(hosts, key=lambda host: host.name)),
-            tuple(sorted(map(self._sr_facts, self.srs), key=lambda sr: sr.name)),
-            tuple(networks),
-            tuple(sorted(disks, key=lambda disk: disk.uuid)),
-            tuple(sorted(vms, key=lambda vm: vm.uuid)),
-            traits=self.traits(),
-        )
+        """Make the whole inventory. `Inventories` makes only what has changed."""
+        return Inventories(name).of(self)
 
     def traits(self) -> Traits:
         """Where hosts differ, those that hold for all of them."""
@@ -241,21 +400,6 @@ class View:
             makes_vlans=False,
             moves_cds=True,
         )
-
-    def _sr_facts(self, sr: str) -> SrFacts:
-        problems = (
-            f"host {each.report.host.name}: {found.problem}"
-            for host, each in self.hosts.items()
-            for found in each.report.srs
-            if found.facts.uuid == sr and found.problem and host not in self.reach[sr]
-        )
-        facts = replace(self.srs[sr].facts, hosts=frozenset(self.reach[sr]), problems=tuple(sorted(problems)))
-        if sr == RING_SR and not self.lists_ring:
-            reports = (self.ring_report(host) for host in self.reach[sr] if self.is_live(host))
-            facts = replace(facts, unlisted=next((each.problem for each in reports if each), ""))
-        seen = (found.facts for uuid in self.reach[sr] for found in self.hosts[uuid].report.srs)
-        faults = {fault for each in seen if each.uuid == sr for fault in each.merge_faults}
-        return replace(facts, is_store=sr in self.stores, merge_faults=tuple(sorted(faults)))
 
     def disk_facts(self, disk: Disk) -> DiskFacts:
         """Another owner's disk, and a copy that is not the disk, only take room."""
@@ -316,26 +460,46 @@ class View:
         return stall
 
     def _attached(self, slot: Slot, device: str, plugged: bool, is_ours: bool) -> AttachedDisk:
-        return AttachedDisk(
-            self._uuids.get((slot.sr, slot.disk_id), ""), device, plugged, slot.disk_id if is_ours else ""
-        )
+        disk_uuid = next((disk.uuid for disk in self.copies_of(slot.disk_id) if disk.sr == slot.sr), "")
+        return AttachedDisk(disk_uuid, device, plugged, slot.disk_id if is_ours else "")
 
-    def _snapshots(self) -> Iterator[VmFacts]:
-        for vm in (each.vm for each in self.vms.values()):
-            for snapshot in vm.snapshots:
-                slots = (replace(slot, disk_id=frozen) for slot, frozen in snapshot.disks)
-                yield VmFacts(
-                    snapshot.uuid,
-                    snapshot.name,
-                    PowerState.HALTED,
-                    "",
-                    vm.memory_bytes,
-                    vm.vcpu_count,
-                    vm.server_id,
-                    snapshot.snapshot_id,
-                    unfinished=snapshot.unfinished,
-                    disks=tuple(self._attached(slot, "", False, True) for slot in slots),
-                )
+    def facts_of_server(self, server_id: str) -> Iterator[VmFacts]:
+        """Yield what the inventory has of a server: a VM for each build, and the snapshots."""
+        yield from map(self.vm_facts, filter(self.is_current, self.records_of(server_id)))
+        if (placed := self.vms.get(server_id)) is None:
+            return
+        vm = placed.vm
+        for snapshot in vm.snapshots:
+            slots = (replace(slot, disk_id=frozen) for slot, frozen in snapshot.disks)
+            yield VmFacts(
+                snapshot.uuid,
+                snapshot.name,
+                PowerState.HALTED,
+                "",
+                vm.memory_bytes,
+                vm.vcpu_count,
+                vm.server_id,
+                snapshot.snapshot_id,
+                unfinished=snapshot.unfinished,
+                disks=tuple(self._attached(slot, "", False, True) for slot in slots),
+            )
+
+
+def _records_of(seen: Seen, earlier: Iterable[Placed]) -> tuple[Placed, ...]:
+    """Return a host's records. Those whose report is the same object are kept."""
+    host, kept = seen.report.host.uuid, {id(each.report): each for each in earlier}
+    reports = (replace(each, power=PowerState.HALTED) if seen.dead else each for each in seen.report.vms)
+    return tuple(kept.get(id(each)) or Placed(host, each) for each in reports)
+
+
+def _changed_in_state(gone: Iterable[Disk], come: Iterable[Disk]) -> Iterator[str]:
+    """Yield the ids of the disks that have done more than grow."""
+    old = {(disk.sr, disk.disk_id): disk for disk in gone}
+    for disk in come:
+        before = old.pop((disk.sr, disk.disk_id), None)
+        if before is None or not is_same_state(before, disk):
+            yield disk.disk_id
+    yield from (disk_id for _, disk_id in old)
 
 
 def is_on_ring(view: View, server_id: str, *, unfinished_too: bool = False) -> bool:
@@ -343,8 +507,9 @@ def is_on_ring(view: View, server_id: str, *, unfinished_too: bool = False) -> b
 
     A silent host's last report may lack a volume that was attached just then, so the disks' own records count too.
     """
-    vms = [each.vm for each in view.records if each.vm.server_id == server_id]
-    srs = {slot.sr for vm in vms for slot in vm.media} | {disk.sr for disk in view.copies if disk.user == server_id}
+    vms = [each.vm for each in view.records_of(server_id)]
+    srs = {slot.sr for vm in vms for slot in vm.media}
+    srs.update(disk.sr for disk in view.disks_of(server_id) if disk.user == server_id)
     return srs == {RING_SR} and not any(
         (vm.unfinished and not unfinished_too) or (vm.move and vm.move.copied) for vm in vms
     )

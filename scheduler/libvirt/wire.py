@@ -156,6 +156,11 @@ def _unpack_error(body: bytes) -> HypervisorError:
     return kinds.get(name, Refused)(message, code)
 
 
+def is_unknown_call(error: HypervisorError, call: Call[Any]) -> bool:
+    """Whether an agent has refused a call because its release lacks it. Earlier releases say so only in words."""
+    return isinstance(error, Refused) and f"which lacks {type(call).__name__};" in str(error)
+
+
 def split_address(address: str) -> tuple[str, int]:
     """`HOST:PORT` or `[IPV6]:PORT`. Raises ValueError."""
     host, _, port = address.rpartition(":")

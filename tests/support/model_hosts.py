@@ -19,13 +19,14 @@ from scheduler.claims.sql import SqlClaims
 from scheduler.drivers.hypervisor import HostFacts, PowerState, Unreachable
 from scheduler.drivers.network_plan import NetworkPlan
 from scheduler.drivers.notes import MemoryNotes
-from scheduler.libvirt.calls.host import AwaitChange, Describe
+from scheduler.libvirt.calls.host import AwaitChange, DescribeChanges
 from scheduler.libvirt.calls.marks import ReadMarks, WriteMarks
 from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, ExchangeSignals, Identity, NetworkStatus
 from scheduler.libvirt.controller.driver import LibvirtPool
 from scheduler.libvirt.controller.hosts import Member
 from scheduler.libvirt.model import Nic, Report, Vm, VmReport
 from scheduler.libvirt.network.signals import SignalQueue
+from scheduler.libvirt.report_changes import Reporter
 from scheduler.libvirt.wire import NO_ANSWER, SILENCE_S, Access, Agent, Call, pack, unpack
 from scheduler.lifecycle.controller import Controller, ControllerSettings
 from scheduler.pools.chooser import RingChooser, TrackedClaims
@@ -64,6 +65,7 @@ class ModelHost:
     network_agent: Agent | None = None
     """A real one, which then gets the plan."""
     signals: SignalQueue = field(default_factory=SignalQueue)
+    reporter: Reporter = field(default_factory=lambda: Reporter(uuid.uuid4().hex))
     calls: list[tuple[Call, NetworkPlan]] = field(default_factory=list)
 
     @property
@@ -88,8 +90,8 @@ class ModelHost:
             await trio.sleep(SILENCE_S)
             raise Unreachable(f"host {self.name} does not answer", NO_ANSWER)
         match call:
-            case Describe():
-                return self.report()
+            case DescribeChanges():
+                return self.reporter.answer(call, self.report())
             case AwaitChange():
                 await trio.sleep(1)
                 return True

@@ -23,7 +23,7 @@ from typing import Any
 from ringstead.processes.control import ask, control_path
 
 CONTROLLER = "controller"
-_READS = ("Describe", "ReadMarks")
+_READS = ("Describe", "DescribeChanges", "ReadMarks")
 
 
 @dataclass(frozen=True)

@@ -41,7 +41,7 @@ def stale_macs(report: Report, view: View) -> tuple[str, ...]:
     Reports from before or during a migration make neither of its hosts stale.
     """
     host = report.host.uuid
-    records = (each for each in view.records if each.host == host)
+    records = view.records_on(host)
     valid = {each.vm.uuid for each in records if view.is_current(each) or view.is_live(host) or each.vm.move}
     nics = (nic for each in report.vms if each.vm.uuid not in valid for nic in each.vm.nics)
     return tuple(sorted({nic.mac for nic in nics if nic.bridge == SWITCHED}))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import replace
 
 import trio
 
@@ -51,6 +50,7 @@ from scheduler.libvirt.controller.verbs.snapshots import Snapshots
 from scheduler.libvirt.controller.verbs.storage import Storages
 from scheduler.libvirt.controller.verbs.task_marks import TaskMarks
 from scheduler.libvirt.controller.verbs.volumes import Volumes
+from scheduler.libvirt.inventory import Inventories
 from scheduler.libvirt.wire import Access
 
 
@@ -63,6 +63,7 @@ class LibvirtPool:
         """`cluster` is the id that everything made is marked with. Does no I/O."""
         self.name = name
         self.hosts = Hosts(cluster, access, members, notes)
+        self._inventories = Inventories(name)
         self.volumes = Volumes(self.hosts)
         self.snapshots = Snapshots(self.hosts, self.volumes)
         self.reverts: RevertVerbs = self.snapshots
@@ -106,11 +107,11 @@ class LibvirtPool:
 
     async def inventory(self, *, fresh: bool = False) -> PoolInventory:
         if fresh or not self.hosts.is_followed:
-            await self.hosts.refresh()
+            await self.hosts.refresh(wants_figures=True)
             await self.hosts.read_failures()
         self.hosts.require_any()
         marks = await self.task_marks.recent(fresh=fresh)
-        return replace(self.hosts.view.inventory(self.name), task_marks=marks)
+        return self._inventories.of(self.hosts.view, marks)
 
     async def find_server(self, server_id: str) -> VmFacts | None:
         found = await self.hosts.find_vm(server_id)

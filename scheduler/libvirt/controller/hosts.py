@@ -2,8 +2,9 @@
 
 Problem: only the hosts know what exists, and any of them can be silent, also when the controller starts.
 
-Idea: each host is followed by a call that returns when something has changed. Its report is then read again, and stored in
-the notes. A verb confirms what it finds with a new report, and reads another after its call.
+Idea: each host is followed by a call that returns when something has changed. The changes of its report are then read, and
+it is stored in the notes. A verb confirms what it finds with a new report, and reads another after its call. A report has
+only the host's share of the ring's disks. If the host knows of other changes there, a lister's report is read too.
 
 Invariants:
 - A report replaces only one that was asked for earlier, and only one of the same host. Links go by name and hosts by uuid,
@@ -15,11 +16,13 @@ from __future__ import annotations
 
 import itertools
 import math
+import uuid
 import zlib
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from operator import is_
 from typing import Any, Final, TypeVar
 
 import structlog
@@ -29,23 +32,28 @@ from scheduler.drivers.hypervisor import Gone, HypervisorError, NextHost, NextSr
 from scheduler.drivers.notes import Notes
 from scheduler.drivers.replication import RING_SR
 from scheduler.libvirt.calls.disks import DeleteDisk
-from scheduler.libvirt.calls.host import AwaitChange, Describe
+from scheduler.libvirt.calls.host import AwaitChange, Describe, DescribeChanges, ReportChanges
+from scheduler.libvirt.controller.listers import COMPLETE, choose_listers, fitness
 from scheduler.libvirt.controller.missed import Missed, caught_up
 from scheduler.libvirt.model import Disk, Report, SrReport, Vm, VmReport
 from scheduler.libvirt.probe import machine_answers
-from scheduler.libvirt.ring_report import with_last_disks, without_disk
+from scheduler.libvirt.report_changes import DiskTable, Mirror, Reporter
+from scheduler.libvirt.ring_report import with_last_disks, with_last_listed, without_disk
 from scheduler.libvirt.view import Placed, Seen, View
-from scheduler.libvirt.wire import NO_ANSWER, UNIX, Access, Agent, Call, pack, unpack
+from scheduler.libvirt.wire import NO_ANSWER, UNIX, Access, Agent, Call, is_unknown_call, pack, unpack
 
 A = TypeVar("A")
 
 REREAD_S: Final = 30.0
-"""How often a report is read while nothing changes: disks fill up without an event."""
+"""How often a report is read while nothing changes, and how often it has figures: disks fill up without an event."""
 RETRY_S: Final = 1.0
 SETTLE_S: Final = 0.2
 """Changes come in bursts, and a verb reads the report by itself."""
 REPORT_S_MAX: Final = 60.0
 MEMBERS_EVERY_S: Final = 1.0
+LISTERS_EVERY_S: Final = 1.0
+NEXT_LISTER_S: Final = 1.0
+"""How long a verb waits for one lister before it asks the next one too."""
 _NOTE: Final = "host/"
 _MISSED: Final = "missed/"
 _LEFT: Final = f"{UNIX}/nonexistent/it-has-left-the-cluster"
@@ -75,6 +83,16 @@ class Link:
 
     agent: Agent
     report: Report | None = None
+    listed: DiskTable | None = None
+    """See `Seen.listed`. It is never stored: each disk is in the note of the host whose share has it."""
+    is_lister: bool = False
+    mirror: Mirror = field(default_factory=Mirror)
+    """What the host has sent. `report` and `listed` also have what the controller expects or remembers."""
+    stand_in: Reporter | None = None
+    """Makes the changes for an agent of an earlier release, from its whole reports."""
+    figures_due_s: float = -math.inf
+    awaited: str | None = None
+    """The generation whose end the follower is waiting for."""
     order: int = 0
     problem: str = "not reached yet"
     answers: bool = False
@@ -102,6 +120,39 @@ class Link:
     """Neither the controller nor the other hosts hear it: see `scheduler.libvirt.controller.losses`. Only its follower calls
     it."""
     calls: list[trio.CancelScope] = field(default_factory=list)
+    _seen: tuple[tuple[object, ...], Seen] | None = None
+
+    def seen(self) -> Seen:
+        """Return the host's last report for the view. It is the same object until the link changes."""
+        assert self.report is not None
+        basis = self.report, self.missed, self.order, self.problem, self.dead, self.is_lost, self.listed
+        if self._seen is None or not all(map(is_, basis, self._seen[0])):
+            report = caught_up(self.report, self.missed)
+            self._seen = basis, Seen(report, self.order, self.problem, self.dead, self.is_lost, self.listed)
+        return self._seen[1]
+
+    async def read_changes(self, *, wants_figures: bool) -> Mirror:
+        """Return the mirror with the host's changes. Raises HypervisorError."""
+        mirror = self.mirror
+        call = mirror.question(wants_list=self.is_lister or self.listed is not None, wants_figures=wants_figures)
+        return mirror.after(call, await self._answer(call))
+
+    async def _answer(self, call: DescribeChanges) -> ReportChanges:
+        if (stand_in := self.stand_in) is None:
+            try:
+                return await self.agent.call(call)
+            except HypervisorError as error:
+                if not is_unknown_call(error, call):
+                    raise
+            stand_in = Reporter(uuid.uuid4().hex)
+        report = await self.agent.call(Describe())
+        self.stand_in = None if report.knows_changes else stand_in
+        return stand_in.answer(call, report)
+
+    @property
+    def is_quiet(self) -> bool:
+        """Whether the host would have told its follower of any change since its last report."""
+        return not self.problem and self.report is not None and self.awaited == self.report.generation
 
     @contextmanager
     def until_lost(self) -> Iterator[None]:
@@ -132,7 +183,11 @@ class Hosts:
         self.links: dict[str, Link] = {}
         """By name."""
         self._orders = itertools.count(1)
-        self._view: View | None = None
+        self._view = View(owner, ())
+        self._is_view_current = False
+        self._list_due = 0
+        """A list that was asked for after this order has all changes on the ring that any report has hinted at."""
+        self._appointing = trio.Lock()
         self._updating = trio.Lock()
         self._members: dict[str, Agent] | None = None
         self._noting_failure = trio.Lock()
@@ -140,12 +195,9 @@ class Hosts:
     @property
     def view(self) -> View:
         """The view of the last reports."""
-        if self._view is None:
-            links = self.links.values()
-            self._view = View(
-                self.owner,
-                (Seen(caught_up(k.report, k.missed), k.order, k.problem, k.dead, k.is_lost) for k in links if k.report),
-            )
+        if not self._is_view_current:
+            self._view = View(self.owner, (link.seen() for link in self.links.values() if link.report), self._view)
+            self._is_view_current = True
         return self._view
 
     @property
@@ -155,7 +207,7 @@ class Hosts:
 
     def changed(self) -> None:
         """Call this after changing a link."""
-        self._view = None
+        self._is_view_current = False
 
     def set_lost(self, link: Link, *, is_lost: bool) -> None:
         """Record the verdict on a silent host. Nothing waits for a lost one any longer."""
@@ -173,6 +225,7 @@ class Hosts:
             await self.refresh()
         task_status.started()
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._keep_listers)
             while True:
                 with suppress(HypervisorError):
                     await self._update_members()
@@ -252,6 +305,7 @@ class Hosts:
         async with old.noting:
             await self.notes.write(_NOTE + old.agent.name, None)
             old.report, old.dead, old.fenced_boot, old.noted = None, False, "", None
+            old.listed, old.is_lister = None, False
         self.changed()
 
     async def _follow(self, link: Link, scope: trio.CancelScope) -> None:
@@ -269,31 +323,39 @@ class Hosts:
     async def _await_change(self, link: Link, generation: str) -> bool:
         """False if a verb has read the changed report meanwhile."""
         with suppress(HypervisorError):
-            if await link.agent.call(AwaitChange(generation, REREAD_S)):
+            link.awaited = generation
+            try:
+                has_changed = await link.agent.call(AwaitChange(generation, REREAD_S))
+            finally:
+                link.awaited = None
+            if has_changed:
                 await trio.sleep(SETTLE_S)
                 return link.report is None or link.report.generation == generation
         return True
 
-    async def _read(self, link: Link, *, even_if_lost: bool = False) -> None:
-        order, name = next(self._orders), link.agent.name
-        report, problem, answers = None, f"host {name} did not finish its report in {REPORT_S_MAX:.0f} s", True
+    async def _read(self, link: Link, *, even_if_lost: bool = False, wants_figures: bool = False) -> None:
+        order, name, now_s = next(self._orders), link.agent.name, trio.current_time()
+        wants_figures |= now_s >= link.figures_due_s
+        mirror, problem, answers = None, f"host {name} did not finish its report in {REPORT_S_MAX:.0f} s", True
         try:
             with trio.move_on_after(REPORT_S_MAX):
                 with nullcontext() if even_if_lost else link.until_lost():
-                    found = await link.agent.call(Describe())
-                if order > link.order:
-                    await self._identify(link, found)
-                report, problem = found, ""
+                    found = await link.read_changes(wants_figures=wants_figures)
+                if order > link.order and found.report is not None:
+                    await self._identify(link, found.report)
+                mirror, problem = found, ""
         except HypervisorError as error:
             problem, answers = str(error), error.code != NO_ANSWER
         if order < link.order:
             return
         if problem and not link.problem:
             log.warning("a host cannot be used", host=name, reason=problem)
-        link.was_away |= report is None or (link.report is not None and link.report.boot != report.boot)
-        if report is not None:
-            link.expected = {key: each for key, each in link.expected.items() if each[1] > order}
-            link.report, link.order = _with_expected(_with_last_known(report, link.report), link), order
+        if mirror is None:
+            link.was_away = True
+        else:
+            self._take(link, mirror, order)
+            if wants_figures:
+                link.figures_due_s = now_s + REREAD_S
         link.problem, link.answers, link.dead = problem, answers, link.dead and not answers
         link.silent_since_s = math.inf if answers else min(link.silent_since_s, trio.current_time())
         link.is_death_checked &= link.dead
@@ -304,12 +366,97 @@ class Hosts:
         except HypervisorError as error:  # the next report tries again
             log.warning("a host's report was not stored", host=name, reason=str(error))
 
+    def _take(self, link: Link, mirror: Mirror, order: int) -> None:
+        """Make a new report the link's."""
+        report, listed = mirror.report, mirror.listed
+        assert report is not None
+        ring = next((sr for sr in report.srs if sr.facts.uuid == RING_SR), None)
+        has_complete_list = listed is not None and ring is not None and not ring.problem
+        if not has_complete_list and mirror.list_version != link.mirror.list_version:
+            self._list_due = next(self._orders)
+        if not has_complete_list and listed is not None and link.listed is not None:
+            listed = with_last_listed(listed, link.listed)
+        link.was_away |= link.report is not None and link.report.boot != report.boot
+        link.expected = {key: each for key, each in link.expected.items() if each[1] > order}
+        link.report = _with_expected(_with_last_known(report, link.report), link)
+        link.mirror, link.listed, link.order = mirror, listed, order
+
+    # --------------------------------------------------------------------------------------------------------- listers
+
+    async def _keep_listers(self) -> None:
+        while True:
+            await self._appoint_listers()
+            await trio.sleep(LISTERS_EVERY_S)
+
+    async def _appoint_listers(self) -> None:
+        """Choose the listers, and read the new ones. Former ones keep sending their lists until another is complete."""
+        async with self._appointing:
+            tried = set[str]()
+            while new := [
+                each for each in self._choose_listers() if each.listed is None and each.agent.name not in tried
+            ]:
+                tried.update(each.agent.name for each in new)
+                async with trio.open_nursery() as nursery:
+                    for link in new:
+                        nursery.start_soon(self._read, link)
+            links = self.links.values()
+            if any(link.is_lister and self._is_complete(link) for link in links):
+                for link in (link for link in links if link.listed is not None and not link.is_lister):
+                    link.listed, link.mirror = None, replace(link.mirror, listed=None)
+                    self.changed()
+
+    def _choose_listers(self) -> list[Link]:
+        known = [(link.report.host.uuid, link) for link in self.links.values() if link.report]
+        chosen = choose_listers(self.view, {host for host, link in known if link.is_lister})
+        for host, link in known:
+            link.is_lister = host in chosen and not link.problem
+        return [link for _, link in known if link.is_lister]
+
+    def _fitness(self, link: Link) -> int:
+        return fitness(self.view, link.report.host.uuid) if link.report and link.listed is not None else 0
+
+    def _is_complete(self, link: Link) -> bool:
+        return self._fitness(link) == COMPLETE
+
+    async def _read_list(self) -> None:
+        """Bring the ring's disks up to date with what the hosts knew at their last reports. One good lister is enough."""
+        if RING_SR not in self.view.srs:
+            return
+        due = self._list_due
+
+        def listers() -> list[Link]:
+            """Return the best ones, first those that have answered last."""
+            rated = [(self._fitness(link), link) for link in self.links.values() if link.listed is not None]
+            best = max((rating for rating, _ in rated), default=0)
+            return sorted((link for rating, link in rated if rating == best > 0), key=lambda link: -link.order)
+
+        def is_done() -> bool:
+            return any(link.order > due for link in listers())
+
+        async def read(link: Link, ended: trio.Event) -> None:
+            await self._read(link)
+            ended.set()
+            if is_done():
+                nursery.cancel_scope.cancel()
+
+        if not is_done():
+            async with trio.open_nursery() as nursery:
+                for link in listers():
+                    nursery.start_soon(read, link, ended := trio.Event())
+                    with trio.move_on_after(NEXT_LISTER_S):
+                        await ended.wait()
+        if not self.view.lists_ring:
+            await self._appoint_listers()
+
+    # ----------------------------------------------------------------------------------------------------------- notes
+
     async def note(self, link: Link) -> None:
         """Store what is known of a host, unless only its figures have changed. Raises TryAgain."""
         async with link.noting:
             if link.was_away and not link.problem:
                 # Controllers that differ in this would undo each other's network plans for good.
-                stored = _restored(Link(link.agent), await self.notes.read())
+                key = _NOTE + link.agent.name
+                stored = _restored(Link(link.agent), {key: await self.notes.read_one(key) or b""})
                 link.was_away, link.fenced_boot = False, stored.fenced_boot or link.fenced_boot
                 self.changed()
             if (report := link.report) is not None:
@@ -382,8 +529,15 @@ class Hosts:
         finally:
             link.expected[vm.uuid] = expected, next(self._orders)
 
-    async def refresh(self, hosts: Iterable[str] | None = None, *, even_if_lost: bool = False) -> View:
-        """With new reports of these hosts, or of all. Hosts that are known to be silent are left to their followers."""
+    # --------------------------------------------------------------------------------------------------------- reading
+
+    async def refresh(
+        self, hosts: Iterable[str] | None = None, *, even_if_lost: bool = False, wants_figures: bool = False
+    ) -> View:
+        """Return the view with new reports of these hosts, or of all, and with the ring's disks as they know them.
+
+        Hosts that are known to be silent are left to their followers. Without `wants_figures`, disks may have grown since.
+        """
         await self._update_members()
         if hosts is None:
             links = [link for link in self.links.values() if link.answers or link.following is None]
@@ -393,8 +547,23 @@ class Hosts:
             links = [link for link in self.links.values() if link.report and link.report.host.uuid in wanted]
         async with trio.open_nursery() as nursery:
             for link in links:
-                nursery.start_soon(partial(self._read, link, even_if_lost=even_if_lost))
+                nursery.start_soon(partial(self._read, link, even_if_lost=even_if_lost, wants_figures=wants_figures))
+        await self._read_list()
         return self.view
+
+    async def refresh_changed(self) -> View:
+        """Like `refresh_all`, but without the hosts that would have announced a change. So it costs what has changed.
+
+        A change of the last moment may be missing, and so may the work of a call that has not ended. So nothing may be
+        deleted or taken over because this view lacks it.
+        """
+        await self._update_members()
+        links = self.links.values()
+        if not any(link.is_quiet for link in links) or any(link.following is None for link in links):
+            return await self.refresh_all()
+        return await self.refresh(
+            [link.report.host.uuid for link in links if link.report and link.answers and not link.is_quiet]
+        )
 
     # --------------------------------------------------------------------------------------------------------- calling
 
@@ -426,9 +595,11 @@ class Hosts:
         except HypervisorError as error:
             if call.changes and error.code != NO_ANSWER:
                 await self._read(link)
+                await self._read_list()
             raise
         if call.changes:
             await self._read(link)
+            await self._read_list()
         return answer
 
     async def delete_disk(self, disk: Disk) -> None:
@@ -437,10 +608,12 @@ class Hosts:
         A disk on the ring leaves all reports at once. An incomplete list would keep it, as one that may be on silent hosts.
         """
         await self.call(self.host_of_disk(disk), DeleteDisk(disk.sr, disk.disk_id, disk.uuid))
-        if disk.sr == RING_SR:
-            for link in self.links.values():
-                if link.report is not None:
-                    link.report = replace(link.report, srs=tuple(without_disk(sr, disk) for sr in link.report.srs))
+        reporters = self.view.ring_reporters(disk.disk_id) if disk.sr == RING_SR else {}
+        for link in (self.link(host) for host, each in reporters.items() if each.uuid == disk.uuid):
+            if link.report is not None:
+                link.report = replace(link.report, srs=tuple(without_disk(sr, disk) for sr in link.report.srs))
+            if link.listed is not None:
+                link.listed = link.listed.changed((), [disk.disk_id])
             self.changed()
 
     # --------------------------------------------------------------------------------------------------------- finding
@@ -450,8 +623,13 @@ class Hosts:
         if not self.view.is_live(host) and not (await self.refresh([host] if self.view.hosts else None)).is_live(host):
             raise NextHost(self.link(host).problem)
 
-    async def find_vm(self, server_id: str) -> Placed | None:
-        """A server's VM as its host has it now, or had it last if that is silent. Raises Unreachable if all hosts are."""
+    async def find_vm(self, server_id: str, *, to_create: bool = False) -> Placed | None:
+        """A server's VM as its host has it now, or had it last if that is silent. Raises Unreachable if all hosts are.
+
+        With `to_create`, None only leads to a creation. Then an unknown server is not sought on hosts that are quiet.
+        """
+        if to_create and server_id not in self.view.vms and server_id not in (await self.refresh_changed()).vms:
+            return None
         if (known := self.view.vms.get(server_id)) is not None and self.view.is_live(known.host):
             found = (await self.refresh([known.host])).vms.get(server_id)
             if found is not None and found.host == known.host and found.vm.move is None:
@@ -464,11 +642,13 @@ class Hosts:
             raise Gone(f"the pool has no server {server_id}")
         return found
 
-    async def find_disk(self, disk_id: str) -> Disk | None:
-        """A disk as its storage has it now, or had it last if that is away."""
+    async def find_disk(self, disk_id: str, *, to_create: bool = False) -> Disk | None:
+        """A disk as its storage has it now, or had it last if that is away. See `find_vm` for `to_create`."""
+        if to_create and disk_id not in self.view.disks and disk_id not in (await self.refresh_changed()).disks:
+            return None
         if (known := self.view.disks.get(disk_id)) is not None:
             live = [host for host in self.view.reach[known.sr] if self.view.is_live(host)]
-            found = (await self.refresh(live[:1])).disks.get(disk_id)
+            found = (await self.refresh([known.holder] if known.holder in live else live[-1:])).disks.get(disk_id)
             if live and found is not None and found.sr == known.sr:
                 return found
         return (await self.refresh_all()).disks.get(disk_id)

@@ -52,7 +52,7 @@ def is_stalled(view: View, placed: Placed) -> bool:
         return False
     if not waits_for_ring(placed.report, view.ring_report(placed.host)):
         return False
-    return any(reaches_disks(placed.vm, view.ring_report(host)) for host in view.hosts if view.is_live(host))
+    return any(reaches_disks(placed.vm, view.ring_report(host, placed.vm)) for host in view.hosts if view.is_live(host))
 
 
 def judge(stall: HostStall, server_since_s: float, now_s: float, after_s: float) -> str:

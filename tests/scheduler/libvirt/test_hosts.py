@@ -9,13 +9,14 @@ from scheduler.drivers.fencing import Signs
 from scheduler.drivers.hypervisor import Gone, PowerState, Unreachable, VmFacts, WrongState
 from scheduler.drivers.notes import MemoryNotes
 from scheduler.drivers.replication import RING_SR
-from scheduler.libvirt.calls.host import Describe
+from scheduler.libvirt.calls.host import DescribeChanges
 from scheduler.libvirt.calls.moves import EndMove
 from scheduler.libvirt.calls.servers import DestroyVm
 from scheduler.libvirt.calls.takeover import DiscardLeftover, TakeOver
 from scheduler.libvirt.controller.hosts import Hosts, Member
 from scheduler.libvirt.controller.missed import Missed
 from scheduler.libvirt.controller.takeover import TAKE_OVER_AFTER_S, Takeover
+from scheduler.libvirt.report_changes import Reporter
 from scheduler.libvirt.wire import NO_ANSWER, Access, Agent
 from tests.scheduler.libvirt.test_view import MOVE, ROOT, VM, seen, storage
 
@@ -38,14 +39,18 @@ class Site:
 
 @pytest.fixture
 def site(monkeypatch):
-    made = Site()
+    made, reporters = Site(), {address: Reporter(address) for address in ("unix:/a", "unix:/b")}
 
     async def call(agent, call, *_):
         if call.changes:
             made.changes.append(call)
         if agent.address not in made.reports:
             raise Unreachable("silent", NO_ANSWER)
-        return made.reports[agent.address] if isinstance(call, Describe) else None
+        return (
+            reporters[agent.address].answer(call, made.reports[agent.address])
+            if isinstance(call, DescribeChanges)
+            else None
+        )
 
     monkeypatch.setattr(Agent, "call", call)
     return made

@@ -76,7 +76,7 @@ class Building:
 
     async def create(self, spec: ServerSpec, host: str, progress: Progress) -> VmFacts:
         hosts = self._hosts
-        if (present := await hosts.find_vm(spec.server_id)) is not None:
+        if (present := await hosts.find_vm(spec.server_id, to_create=True)) is not None:
             if not present.vm.unfinished:
                 return hosts.view.vm_facts(present)
             if present.vm.build > spec.build:
@@ -141,11 +141,12 @@ class Building:
     async def destroy(self, server_id: str) -> None:
         """See `Hypervisor.destroy_server`. Its home comes last: the server stays known for as long as anything is left."""
         hosts = self._hosts
-        view = await hosts.refresh_all()
-        records = [each for each in view.records if (each.vm.server_id, each.vm.owner) == (server_id, hosts.owner)]
+        await hosts.find_vm(server_id)  # unless its home has it, this reads all hosts
+        view = await hosts.refresh_changed()
+        records = [each for each in view.records_of(server_id) if each.vm.owner == hosts.owner]
         for placed in sorted(records, key=view.is_current):
             await hosts.call(placed.host, DestroyVm(server_id))
-        left = [d for d in hosts.view.copies if d.owner == hosts.owner and server_id in (d.server_id, d.attached_to)]
+        left = [disk for disk in hosts.view.disks_of(server_id) if disk.owner == hosts.owner]
         if not hosts.view.lists_ring and any(disk.sr == RING_SR for disk in left):
             raise TryAgain("no host can list all disks on the ring, so some of the server's may be missed")
         for host in sorted({hosts.host_of_disk(disk) for disk in left}):
@@ -154,7 +155,7 @@ class Building:
     async def remove(self, vm_uuid: str) -> None:
         """See `Hypervisor.remove_vm`."""
         view = await self._hosts.refresh_all()
-        records = [each for each in view.records if each.vm.uuid == vm_uuid]
+        records = view.records_of_vm(vm_uuid)
         is_foreign = any(vm.uuid == vm_uuid for seen in view.hosts.values() for vm in seen.report.foreign)
         if is_foreign or any(each.vm.owner != view.owner for each in records):
             raise Refused(f"VM {vm_uuid} is not this cluster's")

@@ -38,7 +38,8 @@ def disks_to_copy(view: View, vm: Vm, target: str, wanted: Mapping[str, str]) ->
     Raises NextSr.
     """
     lies = {slot.disk_id: slot.sr for slot in vm.media}
-    own = {d.snapshot_of or d.disk_id: d.sr for d in view.disks.values() if d.server_id == vm.server_id}
+    disks = (disk for disk in view.disks_of(vm.server_id) if view.disks.get(disk.disk_id) is disk)
+    own = {disk.snapshot_of or disk.disk_id: disk.sr for disk in disks if disk.server_id == vm.server_id}
     first = next((wanted.get(slot.disk_id, slot.sr) for slot in vm.slots if slot.disk_id in own), "")
     copied = []
     for disk_id, old in sorted({**own, **lies}.items()):
@@ -116,4 +117,5 @@ class Migrations:
 
     @staticmethod
     def _is_open(view: View, move: Move) -> bool:
-        return any(each.vm.move is not None and each.vm.move.move_id == move.move_id for each in view.records)
+        records = (*view.records_on(move.source), *view.records_on(move.target))
+        return any(each.vm.move is not None and each.vm.move.move_id == move.move_id for each in records)

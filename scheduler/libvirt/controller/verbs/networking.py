@@ -15,6 +15,7 @@ from scheduler.libvirt.calls.nics import SetNics
 from scheduler.libvirt.controller.hosts import Hosts
 from scheduler.libvirt.controller.verbs.fabric import HostFabric
 from scheduler.libvirt.controller.verbs.servers import RELEASE_S
+from scheduler.libvirt.indexes import updated
 from scheduler.libvirt.model import guest_device
 from scheduler.libvirt.view import Placed, View
 from scheduler.records.networks import Protection
@@ -63,13 +64,16 @@ class BridgeNetworking(Networking):
         self.updating = trio.Lock()
         self.release_s = RELEASE_S
         self._hosts = hosts
-        self._guests: tuple[View, dict[str, GuestFacts]] | None = None
+        self._guests: tuple[View | None, dict[str, GuestFacts]] = None, {}
 
     def guests(self) -> Mapping[str, GuestFacts]:
         view = self._hosts.view
-        if self._guests is None or self._guests[0] is not view:
-            whole = {key: placed for key, placed in view.vms.items() if not placed.vm.unfinished}
-            self._guests = view, {key: guest_facts(view, placed) for key, placed in whole.items()}
+        earlier, guests = self._guests
+        if view is not earlier:
+            changed = {key: view.vms.get(key) for key in view.changed_since(earlier).server_ids}
+            whole = {key: placed for key, placed in changed.items() if placed and not placed.vm.unfinished}
+            facts = {key: guest_facts(view, whole[key]) if key in whole else None for key in sorted(changed)}
+            self._guests = view, updated(guests, {key: new for key, new in facts.items() if new != guests.get(key)})
         return self._guests[1]
 
     async def cannot_enforce(self, protection: Protection, *, network: str = "", device: str = "") -> Mapping[str, str]:

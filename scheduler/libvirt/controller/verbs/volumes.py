@@ -44,7 +44,7 @@ class Volumes:
         if server_id:
             disk = replace(disk, server_id=server_id, attached_to=server_id, holder=host)
         send: _Send = partial(self._hosts.call, host) if report else self._hosts.agent(host).call
-        is_new = all(each.disk_id != disk.disk_id for each in self._hosts.view.copies)
+        is_new = not self._hosts.view.copies_of(disk.disk_id)
         call = MakeDisk(disk, is_new=is_new)
         if spec.image is not None:
             made = await self._from_image(replace(call, image_id=spec.image_id), spec.image, send, progress)
@@ -86,7 +86,7 @@ class Volumes:
         return view.disk_facts(seen)
 
     async def create(self, spec: DiskSpec, progress: Progress) -> DiskFacts:
-        found = await self._hosts.find_disk(spec.disk_id)
+        found = await self._hosts.find_disk(spec.disk_id, to_create=True)
         if found is not None and not found.unfinished:
             return self.facts(found)
         if found is not None and found.sr != spec.sr:

@@ -37,7 +37,7 @@ from scheduler.libvirt.agent.servers import building, stalls, takeover
 from scheduler.libvirt.agent.storage.ring import RingStorage
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.calls.disks import DeleteDisk, MakeDisk
-from scheduler.libvirt.calls.host import AwaitChange, Describe, SetEnabled
+from scheduler.libvirt.calls.host import AwaitChange, Describe, DescribeChanges, SetEnabled
 from scheduler.libvirt.calls.marks import ReadMarks, WriteMarks
 from scheduler.libvirt.calls.moves import EndMove, MoveVm
 from scheduler.libvirt.calls.servers import Power
@@ -46,6 +46,7 @@ from scheduler.libvirt.locks import Locks
 from scheduler.libvirt.model import Disk, Move, Report, SrReport, Vm, VmReport, local_sr
 from scheduler.libvirt.pausing import DiskAccess, GuestAction
 from scheduler.libvirt.probe import PROBE_S
+from scheduler.libvirt.report_changes import Reporter
 from scheduler.libvirt.ring_disks import peers
 from scheduler.libvirt.ring_disks.witness import Witness
 from scheduler.libvirt.wire import CONNECT_S, NO_ANSWER, SILENCE_S, Call
@@ -133,6 +134,7 @@ class Host:
         """At its last tick. So its guests may run for a second after it thaws."""
         self.side, self.boot, self.run, self.digest = 0, 1, 1, ""
         self.witness, self.vms, self.locks = Witness(), Records(), Locks()
+        self.reporter = Reporter(self.name)
         self.guests: dict[str, Guest] = {}
         self.endings: dict[str, Ending] = {}
         self.ring = ModelRing(self)
@@ -149,6 +151,7 @@ class Host:
         """Guests stay."""
         self.stop_disk_service(in_order=in_order)
         self.has_agent = False
+        self.reporter = Reporter(f"{self.name}-{self.site.world.next_number()}")
         for scope in self._work:
             scope.cancel()
 
@@ -296,6 +299,7 @@ class Host:
             ring_address=self.name,
             ring_config=self.digest,
             knows_checksums=True,
+            knows_changes=not self.is_old,
         )
 
     # ----------------------------------------------------------------------------------------------------------- calls
@@ -343,6 +347,13 @@ class Host:
         match call:
             case Describe():
                 return await self._describe()
+            case DescribeChanges() if self.is_old:
+                raise Refused(
+                    f"host {self.name} runs an earlier version of Ringstead, which lacks DescribeChanges; upgrade it"
+                )
+            case DescribeChanges():
+                report = await self._describe()
+                return self.reporter.answer(call, report)
             case ReadMarks() | WriteMarks() | SetEnabled():
                 return ()
             case ring.ListSilentHosts():
