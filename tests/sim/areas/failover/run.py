@@ -109,6 +109,18 @@ class Episodes:
         if self.site.starts or any(disk.epoch for disk in self.site.disks.values()):
             raise Violation(f"healthy servers were taken over, and {self.site.starts} restarted")
 
+    async def _return_before_the_call(self) -> None:
+        """The victim returns while a target has not served a takeover. Other targets have served theirs by then."""
+        await trio.sleep(1)
+        epochs = {key: disk.epoch for key, disk in self.site.disks.items()}
+        self.victim.heal()
+        await trio.sleep(self.random.uniform(5, 20))
+        await self.heal(60)
+        await trio.sleep(5)
+        is_taken = epochs != {key: disk.epoch for key, disk in self.site.disks.items()}
+        if is_taken or (self.site.starts and not any(epochs.values())):
+            raise Violation(f"healthy servers were taken over, and {self.site.starts} restarted")
+
     async def loss(self) -> None:
         await self.cloud.create("never", self.victim, restart="never")
         await self._settle()
@@ -178,9 +190,7 @@ class Episodes:
         """The target serves the call when the server's host has long been back."""
         self._lose(self.victim, "is cut off")
         await self._strike(TakeOver, how="is frozen")
-        self.victim.heal()
-        await trio.sleep(self.random.uniform(5, 20))
-        await self._require_no_restart()
+        await self._return_before_the_call()
 
     async def short_loss(self) -> None:
         """The host returns, or the controller is replaced, at about the time of the takeover."""
@@ -269,9 +279,7 @@ class Episodes:
         self.site.strike = hang
         self._stall(self.victim)
         await self.cloud.until_none(STALLED_S_MAX, lambda: [] if hung else ["no TakeOver"])
-        self.victim.heal()
-        await trio.sleep(self.random.uniform(5, 20))
-        await self._require_no_restart()
+        await self._return_before_the_call()
 
     async def troubled_rescue(self) -> None:
         """The stalled host, the target or the controller fails during the takeover."""
