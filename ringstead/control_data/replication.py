@@ -29,10 +29,11 @@ import fcntl
 import json
 import math
 import os
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import asdict, dataclass, replace
 from functools import partial
+from itertools import zip_longest
 from pathlib import Path
 from typing import Final
 
@@ -41,9 +42,18 @@ import trio
 
 from proxy.store.model import PreconditionFailed, StoreError, Unavailable
 from ringstead.control_data.held_tasks import TAKEN_OVER, end_leases, hold_tasks
+from ringstead.control_data.journal import PAGES_MAX
+from ringstead.control_data.snapshots import Snapshots
 from ringstead.control_data.sqlite_file import SqliteFile, sync_file, write_whole
-from ringstead.control_data.stored_database import Head, StoredDatabase, blocks_of
-from ringstead.control_data.wal import Position, read_changes
+from ringstead.control_data.stored_database import (
+    BLOCK_BYTES,
+    Block,
+    Head,
+    StoredDatabase,
+    batches,
+    blocks_with,
+    for_each,
+)
 from ringstead.errors import RingsteadError
 
 log = structlog.get_logger("ringstead.controller")
@@ -110,11 +120,10 @@ def write_marker(database: Path, marker: Marker) -> None:
 
 @dataclass(frozen=True, slots=True)
 class _JournalEnd:
-    """Where the next entry goes, and where its changes begin in SQLite's log."""
+    """Where the next entry goes."""
 
     journal_id: int
     index: int
-    position: Position
 
 
 class Replication:
@@ -146,6 +155,7 @@ class Replication:
         self.journaling = False
         """Whether commits must wait for `copy`. It begins when the cluster's data format allows it, and never ends."""
         self._may_journal = may_journal
+        self._snapshots = Snapshots(file, BLOCK_BYTES)
         self._end: _JournalEnd | None = None
         self._claim: Head | None = None
         """The head by which this process has fenced the last holder."""
@@ -153,7 +163,7 @@ class Replication:
         self._stored = stored
         self._now_s = now_s
         self._random_bytes = random_bytes
-        self._seen_s = self._copied_s = now_s()
+        self._seen_s = self._copied_s = self._progress_s = now_s()
         self._seen_changing = False
         self._renewed_s = -math.inf
         self._copied_version: int | None = None
@@ -178,6 +188,11 @@ class Replication:
     def lag_s(self) -> float:
         """All that was committed longer ago than this is in the store; counted from the start until the first copy."""
         return self._now_s() - self._copied_s
+
+    @property
+    def stalled_s(self) -> float:
+        """For how long no copy has ended, and none has stored a block. A large image takes minutes."""
+        return self._now_s() - max(self._copied_s, self._progress_s)
 
     @property
     def holder_overdue(self) -> bool:
@@ -221,6 +236,7 @@ class Replication:
         async with self._locked():
             marker, asked_s = read_marker(self.file.path), self._now_s()
             self._end = self._copied_version = None
+            self._snapshots = Snapshots(self.file, BLOCK_BYTES)
             try:
                 head = await self._read()
                 if head is not None and (heartbeat := await self._stored.heartbeat(head)) > self.heartbeat:
@@ -320,13 +336,12 @@ class Replication:
     async def _append(self, end: _JournalEnd) -> bool:
         """Store the new commits in the journal; False if that takes a new image."""
         self._end = None
-        if (found := await trio.to_thread.run_sync(read_changes, self.file.path, end.position)) is None:
+        if (changes := await trio.to_thread.run_sync(self._snapshots.changes, PAGES_MAX)) is None:
             return False
-        changes, position = found
         if changes.pages:
             if not (await self._stored.journal.append(end.journal_id, end.index, changes) and await self._counts(end)):
                 return False
-            end = _JournalEnd(end.journal_id, end.index + 1, position)
+            end = _JournalEnd(end.journal_id, end.index + 1)
             self._new_token_s = min(self._new_token_s, self._now_s() + TOKEN_AGE_S_MAX)
         self._end = end
         return True
@@ -338,24 +353,35 @@ class Replication:
 
     async def _upload(self, head: Head) -> Head:
         """Store an image, and begin a new journal. `head` was just written."""
-        self._end, journal_id = None, head.timestamp if self.journaling else 0
-        if journal_id:
-            image, position = await trio.to_thread.run_sync(self.file.image_with_position)
-            end = _JournalEnd(journal_id, 0, position)
-        else:
-            image, end = await trio.to_thread.run_sync(self.file.image), None
-        old, new = set(head.blocks), await trio.to_thread.run_sync(blocks_of, image, head)
-        for block in new:
-            if block not in old:
-                if not await self._stored.write_block(block, image) and journal_id:
+        self._end, journal_id, old = None, head.timestamp if self.journaling else 0, head.blocks
+        try:
+            new = blocks_with(await trio.to_thread.run_sync(self._snapshots.begin_image), head)
+            changed = [block for block, before in zip_longest(new, old) if block and block != before]
+            for batch in batches(changed):
+                if not await self._write_blocks(batch) and journal_id:
                     raise Unavailable("too few devices answer to store the scheduler's database")
-                if self._renewal_due():
-                    head = await self._write(head)
+                head = await self._note_progress(head)
+        finally:
+            self._snapshots.end()
         head = await self._write(replace(head, blocks=new, journal_id=journal_id, complete=bool(journal_id)))
         await self._note(replace(read_marker(self.file.path), restored=False))
-        self._end = end
-        await self._stored.discard([block for block in old.difference(new) if block.term != head.term])
+        self._end = _JournalEnd(journal_id, 0) if journal_id else None
+        replaced = [old[block.number] for block in changed if block.number < len(old)]
+        for batch in batches([*(block for block in replaced if block.term != head.term), *old[len(new) :]]):
+            await self._stored.discard(batch)
+            head = await self._note_progress(head)
         return head
+
+    async def _write_blocks(self, blocks: Sequence[Block]) -> bool:
+        """Store blocks of the image that was begun. Returns whether a majority of their primaries has each."""
+        pieces = await trio.to_thread.run_sync(self._snapshots.blocks, [block.number for block in blocks])
+        piece_of = dict(zip(blocks, pieces, strict=True))
+        return all(await for_each(lambda block: self._stored.write_piece(block, piece_of[block]), blocks))
+
+    async def _note_progress(self, head: Head) -> Head:
+        """Keep the lease during a long copy. Returns the head as it is afterwards."""
+        self._progress_s = self._now_s()
+        return await self._write(head) if self._renewal_due() else head
 
     def _require_copy(self) -> None:
         if text := self.no_copy_text:
@@ -379,6 +405,7 @@ class Replication:
     async def _fetch(self, head: Head, image: Path) -> Head:
         """Write the stored database to a file, as a successor needs it. Returns the head as it is afterwards."""
         may_lack_changes, has_stopped = bool(head.lease_s) and not head.complete, head.automatic
+        await trio.to_thread.run_sync(self.file.copy_file_to, image)  # its unchanged blocks need not be fetched
         with image.open("r+b") as file:
             await self._stored.fetch_blocks(head, file)
             await trio.to_thread.run_sync(sync_file, image)  # this takes long, so before the lease begins

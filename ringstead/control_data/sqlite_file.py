@@ -9,7 +9,7 @@ kept beside the new one.
 
 from __future__ import annotations
 
-import filecmp
+import hashlib
 import os
 import shutil
 import sqlite3
@@ -20,13 +20,14 @@ from pathlib import Path
 from typing import Final
 
 from ring.durable import sync_directory
-from ringstead.control_data.wal import Position, read_changes, start_of_log
 from ringstead.errors import RingsteadError
 from ringstead.settings.config import ControllerConfig
 
 IMAGE_BYTES_MAX: Final = 1024**3
 """The largest image that is held in memory."""
 _URL_PREFIX: Final = "sqlite:///"
+_HEADER_BYTES: Final = 100
+_SIZE_QUERY: Final = "SELECT page_size, page_count FROM pragma_page_size, pragma_page_count"
 _SUFFIXES: Final = ("", "-wal", "-shm", "-journal")
 """A database, and the files that SQLite keeps beside it."""
 
@@ -59,6 +60,12 @@ def sync_file(path: Path) -> None:
         os.fsync(file.fileno())
 
 
+def _digest_after_header(image: Path) -> bytes:
+    with open(image, "rb") as file:
+        file.seek(_HEADER_BYTES)
+        return hashlib.file_digest(file, "sha256").digest()
+
+
 def _files_of(database: Path) -> list[Path]:
     return [database.with_name(database.name + suffix) for suffix in _SUFFIXES]
 
@@ -74,6 +81,7 @@ class SqliteFile:
     def __init__(self, path: Path) -> None:
         self.path = path
         self._connection: sqlite3.Connection | None = None
+        self._descriptor: int | None = None
 
     @property
     def exists(self) -> bool:
@@ -112,16 +120,36 @@ class SqliteFile:
         except sqlite3.Error as error:
             raise RingsteadError(f"{self.path} cannot be copied to {image}: {error}") from error
 
-    def image_with_position(self) -> tuple[bytes, Position]:
-        """An image, and where the commits after it are in the write-ahead log."""
-        self.version()  # the log stays while a connection is open
-        start = start_of_log(self.path)
-        image = bytearray(self.image())
-        if (found := read_changes(self.path, start)) is None:
-            return bytes(image), Position(b"")
-        changes, position = found
-        changes.apply(image)
-        return bytes(image), position
+    @contextmanager
+    def reading(self) -> Iterator[tuple[int, int]]:
+        """Hold a read transaction. Yields the size of a page, and the number of pages."""
+        try:
+            connection = self._open()
+            connection.execute("BEGIN")
+            try:
+                yield connection.execute(_SIZE_QUERY).fetchall()[0]
+            finally:
+                connection.rollback()
+        except sqlite3.Error as error:
+            raise RingsteadError(f"{self.path} cannot be read: {error}") from error
+
+    def check(self) -> None:
+        """Let SQLite check the whole database, as the disk has it."""
+        try:
+            self._open().execute("PRAGMA shrink_memory")
+            self._check(self._open())
+        except sqlite3.Error as error:
+            raise RingsteadError(f"{self.path} cannot be read: {error}") from error
+
+    def read(self, offset: int, size_bytes: int) -> bytes:
+        """Bytes of the file itself, without its log.
+
+        The file stays open until `close`, which must come after this process's other connections have been closed:
+        closing it ends their locks.
+        """
+        if self._descriptor is None:
+            self._descriptor = os.open(self.path, os.O_RDONLY | os.O_CLOEXEC)
+        return os.pread(self._descriptor, size_bytes, offset)
 
     @contextmanager
     def draft(self, purpose: str) -> Iterator[Path]:
@@ -134,6 +162,12 @@ class SqliteFile:
             yield path
         finally:
             _remove(path)
+
+    def copy_file_to(self, draft: Path) -> None:
+        """Copy the file as it is, without its log and unchecked, if it can be read. Nobody may have it open."""
+        self.close()
+        with suppress(OSError):
+            shutil.copyfile(self.path, draft)
 
     def install(self, image: bytes, *, routine: bool = False) -> Path | None:
         """`install_file` for an image in memory."""
@@ -167,6 +201,9 @@ class SqliteFile:
         if self._connection is not None:
             self._connection.close()
             self._connection = None
+        if self._descriptor is not None:
+            os.close(self._descriptor)
+            self._descriptor = None
 
     def _check(self, connection: sqlite3.Connection) -> None:
         (verdict,) = connection.execute("PRAGMA quick_check(1)").fetchone()
@@ -174,12 +211,13 @@ class SqliteFile:
             raise RingsteadError(f"{self.path} is damaged: {verdict}")
 
     def _equals(self, image: Path) -> bool:
-        """Whether a copy would have the same bytes. A damaged database equals nothing."""
-        with suppress(RingsteadError, sqlite3.Error), self.draft("compared") as copy:
-            size_query = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size"
-            if self._open().execute(size_query).fetchall() == [(image.stat().st_size,)]:
-                self.copy_to(copy)
-                return filecmp.cmp(copy, image, shallow=False)
+        """Whether a copy would have the same bytes after its header, which has counters. A damaged one equals nothing."""
+        with suppress(RingsteadError), self.draft("compared") as copy:
+            with self.reading() as (page_bytes, page_count):
+                if page_bytes * page_count != image.stat().st_size:
+                    return False
+            self.copy_to(copy)
+            return _digest_after_header(copy) == _digest_after_header(image)
         return False
 
     def _folder_for_replaced(self, routine: bool) -> Path:

@@ -100,14 +100,19 @@ class Head:
         return self.holder.rpartition(" on ")[2]
 
 
-def blocks_of(image: bytes, head: Head) -> tuple[Block, ...]:
+def blocks_with(digests: Sequence[bytes], head: Head) -> tuple[Block, ...]:
     """The blocks of a new image: those of the head where nothing changed, free slots elsewhere."""
     blocks = []
-    for number, start in enumerate(range(0, len(image), BLOCK_BYTES)):
-        digest = xxhash.xxh3_128_digest(image[start : start + BLOCK_BYTES])
+    for number, digest in enumerate(digests):
         old = head.blocks[number] if number < len(head.blocks) else Block("", number, 1, b"")
         blocks.append(old if old.digest == digest else Block(head.term, number, 1 - old.slot, digest))
     return tuple(blocks)
+
+
+def blocks_of(image: bytes, head: Head) -> tuple[Block, ...]:
+    """`blocks_with` for an image in memory."""
+    starts = range(0, len(image), BLOCK_BYTES)
+    return blocks_with([xxhash.xxh3_128_digest(image[start : start + BLOCK_BYTES]) for start in starts], head)
 
 
 class StoredDatabase:
@@ -119,7 +124,7 @@ class StoredDatabase:
         self._ballots = Ballots(store.cluster)
         self._heartbeat = 0
         self._known: Head | None = None
-        """The last head that was read, if it has a heartbeat: then it seldom changes."""
+        """The last head that was read or written. One with a heartbeat seldom changes, so it is not even fetched again."""
         self.journal = Journal(store.cluster, self._sealer, lambda index: _name(f"journal/{index}"))
         self.now_us = store.now_us
 
@@ -127,7 +132,9 @@ class StoredDatabase:
         """None if no controller has written one. Raises RingsteadError for a later format."""
         known = self._known
         try:
-            record = await self._store.records.read(_HEAD, known_etag=known.etag if known else "")
+            record = await self._store.records.read(
+                _HEAD, known_etag=known.etag if known and known.has_heartbeat else ""
+            )
         except Unavailable as error:
             if is_locked(error):
                 raise
@@ -135,7 +142,7 @@ class StoredDatabase:
         if record.data is None:
             return None
         if known and known.etag == record.etag:
-            return known
+            return known if known.has_heartbeat else replace(known, timestamp=record.timestamp)
         version, *values = msgpack.unpackb(record.data, use_list=False)
         if version not in (FORMAT, JOURNAL_FORMAT):
             raise RingsteadError(
@@ -144,7 +151,7 @@ class StoredDatabase:
         term, token, holder, lease_s, automatic, blocks, *later = values
         blocks = tuple(Block(*block) for block in blocks)
         head = Head(term, token, holder, lease_s, automatic, blocks, record.etag, record.timestamp, *later)
-        self._known = head if head.has_heartbeat else None
+        self._known = head
         return head
 
     async def write_head(self, head: Head) -> Head:
@@ -154,7 +161,7 @@ class StoredDatabase:
         fields = (JOURNAL_FORMAT, *values, *later) if head.has_heartbeat or head.journal_id else (FORMAT, *values)
         record = await self._store.records.replace(_HEAD, head.etag, msgpack.packb(fields))
         head = replace(head, etag=record.etag, timestamp=record.timestamp)
-        self._known = head if head.has_heartbeat else None
+        self._known = head if fields[0] == JOURNAL_FORMAT else Head(*values, record.etag, record.timestamp)
         return head
 
     async def heartbeat(self, head: Head) -> int:
@@ -170,21 +177,26 @@ class StoredDatabase:
 
         await self._ballots.bid(attempt, self._heartbeat)
 
-    async def write_block(self, block: Block, image: bytes) -> bool:
-        """Store that block of the image. Returns whether a majority of its primaries has it, without handoffs."""
-        start = block.number * BLOCK_BYTES
-        data = self._sealer.seal(zlib.compress(image[start : start + BLOCK_BYTES], 1), block.name)
+    async def write_piece(self, block: Block, piece: bytes) -> bool:
+        """Store a block's content. Returns whether a majority of its primaries has it, without handoffs."""
+        data = self._sealer.seal(await trio.to_thread.run_sync(zlib.compress, piece, 1), block.name)
         info = await self._store.put_object(
             RESERVED_ACCOUNT, CONTAINER, block.name, BytesBody(data), PutObjectRequest()
         )
         return not info.consistency.degraded
 
+    async def write_block(self, block: Block, image: bytes) -> bool:
+        """`write_piece` for an image in memory."""
+        start = block.number * BLOCK_BYTES
+        return await self.write_piece(block, image[start : start + BLOCK_BYTES])
+
     async def discard(self, blocks: Sequence[Block]) -> None:
-        """Delete both slots of blocks that earlier terms wrote and the head no longer lists."""
-        for block in blocks:
-            for slot in (0, 1):
-                with suppress(NoSuchObject):
-                    await self._store.delete_object(RESERVED_ACCOUNT, CONTAINER, block._replace(slot=slot).name)
+        """Delete both slots of blocks that the head no longer lists in either, all at the same time."""
+        await for_each(self._delete, [block._replace(slot=slot) for block in blocks for slot in (0, 1)])
+
+    async def _delete(self, block: Block) -> None:
+        with suppress(NoSuchObject):
+            await self._store.delete_object(RESERVED_ACCOUNT, CONTAINER, block.name)
 
     async def image(self, head: Head) -> bytes:
         """`fetch` into memory, for small databases."""

@@ -219,8 +219,7 @@ class Failover:
 
     async def _renew_lease(self) -> None:
         replication = self._replication
-        # A disk that hangs reports no problem. Neither does a long copy, which gets more time.
-        while not (replication.journaling and replication.lag_s > STALL_S_MAX * (1 if self._problem else 3)):
+        while not (replication.journaling and self._is_stalled()):
             try:
                 await replication.renew()
                 self._arm_watchdog()
@@ -234,6 +233,12 @@ class Failover:
         self._give_way()
         problem = self._problem or "the copy does not end"
         self._end(f"the database could not be stored for {STALL_S_MAX:g} s ({problem}); the controller stops")
+
+    def _is_stalled(self) -> bool:
+        """A disk that hangs reports no problem. Neither does SQLite's check of a large database, which gets more time."""
+        if self._problem and self._replication.lag_s > STALL_S_MAX:
+            return True
+        return self._replication.stalled_s > 3 * STALL_S_MAX
 
     def _arm_watchdog(self) -> None:
         if self._watchdog is not None:

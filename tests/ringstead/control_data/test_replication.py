@@ -41,8 +41,8 @@ class Breaking(StoredDatabase):
         self._count()
         return written
 
-    async def write_block(self, block: Block, image: bytes) -> bool:
-        on_majority = await super().write_block(block, image)
+    async def write_piece(self, block: Block, piece: bytes) -> bool:
+        on_majority = await super().write_piece(block, piece)
         self.block_count += 1
         self._count()
         return on_majority
