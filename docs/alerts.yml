@@ -206,6 +206,13 @@ groups:
         annotations:
           summary: Some database instances have late or failed backups, a nearly full disk, or a stuck change
           description: "`ringstead status` names them, and says why."
+      - alert: RingsteadControllerDatabaseLarge
+        expr: max(ringstead_controller_database_bytes{engine="sqlite"}) > 536870912
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The controller's database has more than half of the 1 GiB that SQLite is meant for
+          description: "`ringstead status` names the largest projects."
       - alert: RingsteadServersFailedOver
         expr: max(ringstead_cloud_recent_failovers) > 0
         labels: {severity: warning}

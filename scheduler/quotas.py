@@ -26,6 +26,7 @@ from scheduler.records.types import PoolRecord, TaskState
 
 KINDS: Final[Mapping[str, type[Any]]] = {kind.quota.name: kind.record for kind in kinds.KINDS if kind.quota}
 """The records that each quota counts."""
+NEAR_SHARE: Final = 0.9
 _RELEASED_REFUSALS: Final = {
     "certificates": (SchedulerError, "project {project} has {limit} certificates; delete the expired ones"),
     "subnet_pools": (RequestError, "a project has at most {limit} subnet pools"),
@@ -43,6 +44,17 @@ def record_bytes_max(connection: Connection, project: str) -> int:
     """How many bytes the project may have in the database."""
     assert RECORD_BYTES.default is not None
     return limits_of(connection, project).get(RECORD_BYTES.name, RECORD_BYTES.default)
+
+
+def near_record_bytes_max(connection: Connection) -> dict[str, tuple[int, int]]:
+    """The projects that have used most of their quota of bytes: how many they have, and may have."""
+    limits = {each.id: each.limits.get(RECORD_BYTES.name) for each in store.all_of(connection, NetworkQuotaRecord)}
+    near = {}
+    for project, used in sorted(project_bytes.by_project(connection).items()):
+        limit = RECORD_BYTES.default if limits.get(project) is None else limits[project]
+        if limit is not None and used >= NEAR_SHARE * limit:
+            near[project] = used, limit
+    return near
 
 
 def count(connection: Connection, project: str, kind: str) -> int:

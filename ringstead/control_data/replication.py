@@ -154,6 +154,8 @@ class Replication:
         """The highest that was read for that head."""
         self.journaling = False
         """Whether commits must wait for `copy`. It begins when the cluster's data format allows it, and never ends."""
+        self.follows_crash = False
+        """Whether the last database that was fetched is of a holder that had not released its lease."""
         self._may_journal = may_journal
         self._snapshots = Snapshots(file, BLOCK_BYTES)
         self._end: _JournalEnd | None = None
@@ -391,6 +393,7 @@ class Replication:
         """Replace this machine's database by the stored one. Returns the head as it is afterwards."""
         if not head.blocks:
             return head
+        self.follows_crash = head.lease_s > 0
         with self.file.draft("fetched") as image:
             head = await self._fetch(head, image)
             if not self.file.exists:

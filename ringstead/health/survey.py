@@ -60,6 +60,7 @@ _OF_CONTROLLER: Final = (
     "chains-growing", "servers-importing", "volumes-lost", "images-lost",
     "single-copy-volumes", "servers-left-off", "address-conflict", "node-ports", "machine-failed",
     "database-down", "database-stuck", "database-archive", "database-backup", "database-disk", "database-test",
+    "records-large", "project-records",
 )  # fmt: skip
 _OF_NODES: Final = (
     "node-down",

@@ -100,12 +100,6 @@ def sqlite_write_counts(connection: Connection) -> tuple[int, ...]:
     return tuple(connection.exec_driver_sql("SELECT data_version, total_changes() FROM pragma_data_version").one())
 
 
-def lengthen_sqlite_log(connection: Connection) -> None:
-    """Let the write-ahead log grow as large as the database. Replication reads the whole file for each new log."""
-    pages = (connection.exec_driver_sql(f"PRAGMA {name}").scalar_one() for name in ("page_count", "wal_autocheckpoint"))
-    connection.exec_driver_sql(f"PRAGMA wal_autocheckpoint = {max(pages)}").close()
-
-
 def _open_sqlite(url: str, pool: Mapping[str, Any]) -> Engine:
     # `isolation_level` None: the driver begins nothing by itself.
     options = {"isolation_level": None, "timeout": LOCK_TIMEOUT_S, "cached_statements": STATEMENTS_MAX}
@@ -113,7 +107,7 @@ def _open_sqlite(url: str, pool: Mapping[str, Any]) -> Engine:
 
     @event.listens_for(engine, "connect")
     def set_pragmas(connection: SqliteConnection, _: Any) -> None:
-        _use_write_ahead_log(connection)
+        _prepare_file(connection)
         connection.execute("PRAGMA synchronous = FULL")
         connection.execute("PRAGMA foreign_keys = ON")
 
@@ -126,11 +120,13 @@ def _begin_writing(dbapi_connection: PoolProxiedConnection) -> None:
     dbapi_connection.cursor().execute("BEGIN IMMEDIATE")
 
 
-def _use_write_ahead_log(connection: SqliteConnection) -> None:
-    """Switch the journal, waiting for others: this is the one statement that SQLite refuses at once where it has to wait."""
+def _prepare_file(connection: SqliteConnection) -> None:
+    """Let a new file shrink (`space.py`), and switch the journal. SQLite refuses these at once where it has to wait."""
     deadline_s = time.monotonic() + LOCK_TIMEOUT_S
     while True:
         try:
+            if connection.execute("PRAGMA page_count").fetchall() == [(0,)]:
+                connection.execute("PRAGMA auto_vacuum = INCREMENTAL")
             connection.execute("PRAGMA journal_mode = WAL")
             return
         except OperationalError as error:

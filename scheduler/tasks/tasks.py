@@ -149,8 +149,8 @@ def give_back_all(connection: Connection, owner: str) -> int:
     ).rowcount
 
 
-def forget_closed(connection: Connection, before_s: float) -> int:
-    """Remove tasks that ended before that time. How many.
+def forget_closed(connection: Connection, before_s: float, *, project: str = "", count_max: int | None = None) -> int:
+    """Remove tasks that ended before that time: those of all projects, or of one. How many.
 
     Those that made backups or snapshots of volumes tell their order, and stay with them.
     """
@@ -159,7 +159,10 @@ def forget_closed(connection: Connection, before_s: float) -> int:
     closed = and_(TASKS.c.state != TaskState.OPEN.value, TASKS.c.finished_s < before_s)
     orders_backup = and_(TASKS.c.kind == "backup", TASK_BACKUP.in_(select(BACKUPS.c.id)))
     orders_snapshot = and_(TASKS.c.kind == "volume-snapshot", TASK_SNAPSHOT.in_(select(SNAPSHOTS.c.id)))
-    return connection.execute(delete(TASKS).where(closed, ~orders_backup, ~orders_snapshot)).rowcount
+    old = select(TASKS.c.id).where(closed, ~orders_backup, ~orders_snapshot).limit(count_max).correlate(None)
+    if project:
+        old = old.where(TASKS.c.project == project)
+    return connection.execute(delete(TASKS).where(TASKS.c.id.in_(old))).rowcount
 
 
 def with_data(task: TaskRecord, data: Mapping[str, Any]) -> TaskRecord:

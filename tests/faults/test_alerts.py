@@ -16,8 +16,9 @@ import pytest
 import requests
 import trustme
 
-from ringstead.services.controller.figures import health_families
+from ringstead.services.controller.figures import database_families, health_families
 from scheduler.lifecycle.health.report import CloudHealth
+from scheduler.sql.space import Space
 from tests.faults.test_full_disk import small_disk  # noqa: F401
 from tests.support.cluster import TestCluster, free_port
 from tests.support.sizes import full_size_only
@@ -43,6 +44,7 @@ OF_SERVERS = {
     "ServersUnprotected",
     "DatabasesAtRisk",
 }
+OF_DATABASE = {"ControllerDatabaseLarge"}
 OF_POOLS = {"HostSilent", "StorageFull"}
 """Tried on given series too."""
 
@@ -148,6 +150,19 @@ def test_the_alerts_on_servers_fire_for_the_controllers_series(tmp_path: Path, c
         for name in OF_SERVERS
     ]
     check_alerts(tmp_path, OF_SERVERS, series, expected * count)
+
+
+@pytest.mark.parametrize(
+    ("is_sqlite", "size_mib", "fires"), [(True, 500, False), (True, 600, True), (False, 600, False)]
+)
+def test_the_alert_on_the_controllers_database_fires_at_half_of_sqlites_limit(
+    tmp_path: Path, is_sqlite: bool, size_mib: int, fires: bool
+) -> None:
+    """PostgreSQL has no such limit."""
+    (family,) = database_families(Space(is_sqlite, size_mib << 20), "c")
+    series = {f'{family.name}{{engine="{labels["engine"]}"}}': f"{value}x20" for labels, value in family.samples}
+    alert = 'ALERTS{alertname="RingsteadControllerDatabaseLarge", alertstate="firing", severity="warning"}'
+    check_alerts(tmp_path, OF_DATABASE, series, [alert] if fires else [])
 
 
 def test_the_alerts_on_policies_fire_for_missing_fragments(tmp_path: Path) -> None:
@@ -273,7 +288,9 @@ def test_each_fault_raises_its_alert(small_disk: Path, tmp_path: Path) -> None: 
                     assert prometheus.query(expression), panel["title"]
             (small_disk / "filler").unlink()
             faults_of_processes(cluster, prometheus, ask)
-        on_series = OF_SEVERAL_MACHINES | OF_POOLS | OF_SERVERS | OF_RING_DISKS | OF_RING_STORES | OF_POLICIES
+        on_series = (
+            OF_DATABASE | OF_SEVERAL_MACHINES | OF_POOLS | OF_SERVERS | OF_RING_DISKS | OF_RING_STORES | OF_POLICIES
+        )
         assert prometheus.caused | on_series == set(re.findall(r"alert: Ringstead(\w+)", RULES.read_text()))
     finally:
         cluster.kill_all()

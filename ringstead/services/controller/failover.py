@@ -96,6 +96,11 @@ class Failover:
         head = self._replication.seen
         return head.node if head and head.lease_s else ""
 
+    @property
+    def follows_crash(self) -> bool:
+        """Whether this controller has taken the database from one that did not stop in order."""
+        return self._replication.follows_crash
+
     def operations(self) -> dict[str, Operation]:
         """The operations for the control socket, in both roles."""
         return {

@@ -27,6 +27,7 @@ from scheduler.requests.answers.hosts import HostStats, ServerStats, StorageUsag
 from scheduler.requests.stats import ListHostStats, ListServerStats, ListStorageUsage, ShowCloudHealth
 from scheduler.requests.storage import ShowRingHealth
 from scheduler.service.service import CloudService
+from scheduler.sql import space
 
 WRITE_S: Final = 10.0
 SERVERS_PER_FILE: Final = 500
@@ -63,7 +64,8 @@ async def leave_cloud_figures(cloud: CloudService, folder: Path, controller: str
             health = await cloud.ask(OPERATOR, ShowCloudHealth())
         except ServiceError as error:
             raise SchedulerError(str(error)) from error  # the runner would take it for a defect
-        await trio.to_thread.run_sync(files.write, hosts, storage, servers, ring, health)
+        database = await cloud.tools.database.transact(space.measure)
+        await trio.to_thread.run_sync(files.write, hosts, storage, servers, ring, health, database)
 
     try:
         await cloud.tools.jobs.repeat("metrics", run_once, WRITE_S)
@@ -84,10 +86,12 @@ class _Files:
         servers: Sequence[ServerStats],
         ring: RingHealth | None = None,
         health: CloudHealth | None = None,
+        database: space.Space | None = None,
     ) -> None:
         shared = [*host_families(hosts, self._controller), *storage_families(storage, hosts, self._controller)]
         shared += ring_families(ring, self._controller) if ring else []
         shared += health_families(health, self._controller) if health else []
+        shared += database_families(database, self._controller) if database else []
         leave(self._folder, self._name, shared, time.time())
         measured, written = [each for each in servers if each.load], set()
         for first in range(0, len(measured), SERVERS_PER_FILE):
@@ -159,6 +163,13 @@ def health_families(health: CloudHealth, controller: str) -> list[Family]:
     for key, family in totals.items():
         family.add({**health.counts, **health.totals}.get(key, 0), controller=controller)
     return [servers, short, *totals.values()]
+
+
+def database_families(database: space.Space, controller: str) -> list[Family]:
+    """The size of the controller's own database."""
+    size = Family("ringstead_controller_database_bytes", "Size of the controller's database.", GAUGE)
+    size.add(database.size_bytes, engine="sqlite" if database.is_sqlite else "postgresql", controller=controller)
+    return [size]
 
 
 def ring_families(ring: RingHealth, controller: str) -> list[Family]:

@@ -22,6 +22,7 @@ from urllib.parse import urlsplit
 import structlog
 import trio
 from sqlalchemy import Engine
+from sqlalchemy.exc import DBAPIError
 
 from old_imports import renamed_in
 from proxy.identity.identity import Identity
@@ -76,6 +77,7 @@ from scheduler.images.allow_list import AllowList
 from scheduler.libvirt.controller.connect import ClusterHosts
 from scheduler.libvirt.wire import Access
 from scheduler.lifecycle.controller import Controller, ControllerSettings
+from scheduler.lifecycle.database_space import keep_small
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.servers.default_flavors import DEFAULT_FLAVORS
 from scheduler.networks.operations.subnets import VLAN_MAX
@@ -93,7 +95,8 @@ from scheduler.requests.images import CreateFlavor, ListFlavors
 from scheduler.requests.pools import AddPool, ListPools
 from scheduler.service.alarms import run_alarms
 from scheduler.service.service import CloudService
-from scheduler.sql.database import Database, lengthen_sqlite_log
+from scheduler.sql import space
+from scheduler.sql.database import Database
 from scheduler.tasks.executor import ExecutorSettings
 from scheduler.tasks.tasks import database_clock
 from scheduler.tasks.tools import Tools
@@ -256,7 +259,8 @@ async def _control(
     ready: Callable[[], None],
 ) -> None:
     """Be an active controller until told to stop."""
-    engine = await trio.to_thread.run_sync(_open_database, config)  # the lease is renewed meanwhile
+    is_urgent = failover is not None and failover.follows_crash
+    engine = await trio.to_thread.run_sync(_open_database, config, is_urgent)  # the lease is renewed meanwhile
     database = Database(engine, replicated=failover.replicated if failover and config.failover == "automatic" else None)
     host_list = HostList(config.hosts_file, _service_ports(config))
     controller, cloud = _assemble(config, key, objects, buckets, database, host_list)
@@ -267,6 +271,7 @@ async def _control(
         if config.hosts_file is not None:
             await controller.add_default_flavors()
         nursery.start_soon(controller.monitor.run, cloud.tools.jobs)
+        nursery.start_soon(keep_small, cloud.tools)
         cloud.present_rights = partial(present_rights, Identity(objects, key, clock=cloud.tools.now_s))
         cloud.stacks.api_url = lambda: f"{_api_url(config)}/orchestration"
         nursery.start_soon(cloud.stacks.run)
@@ -309,14 +314,16 @@ async def _job_statuses(tools: Tools, _message: object) -> Answer:
     return {"jobs": [asdict(job) for job in tools.jobs.statuses()]}
 
 
-def _open_database(config: ControllerConfig) -> Engine:
+def _open_database(config: ControllerConfig, is_urgent: bool = False) -> Engine:
     try:
         engine = open_database(config.database or sqlite_url(config.data_dir / "controller.db"), one_connection=True)
     except SchedulerError as error:
         raise RingsteadError(str(error)) from error
-    if config.failover == "automatic" and sqlite_path(config):
-        with engine.begin() as connection:
-            lengthen_sqlite_log(connection)
+    if sqlite_path(config):
+        try:
+            space.prepare(engine, may_take_long=not is_urgent)
+        except (DBAPIError, OSError) as error:  # a controller on a full disk must start, so that things can be deleted
+            log.warning("the database was not made smaller", reason=str(error))
     return engine
 
 

@@ -24,6 +24,7 @@ from scheduler.requests.stats import ShowCloudHealth, ShowCloudLoss
 from scheduler.service.disk_safety import ring_without
 from scheduler.service.infrastructure.database_health import with_databases
 from scheduler.service.infrastructure.machine_health import machine_concerns, with_machines
+from scheduler.service.infrastructure.records_health import records_concerns
 from scheduler.service.service import Context, handles
 
 POLL_S_MAX: Final = 2.0
@@ -33,13 +34,13 @@ POLL_S_MAX: Final = 2.0
 async def show_cloud_health(request: ShowCloudHealth, context: Context) -> CloudHealth | None:
     context.require_operator("see the health of all projects")
     controller, tools = context.controller, context.tools
-    machines = await controller.read(machine_concerns)
+    without_pools = await controller.read(lambda c: [*machine_concerns(c), *records_concerns(c)])
     if not tools.pools.links:
-        return with_machines(CloudHealth(), machines) if machines else None
+        return with_machines(CloudHealth(), without_pools) if without_pools else None
     facts = await read_facts(tools, controller.servers)
     health = cloud_health(facts, await backup_problems(tools, facts), controller.failover.stranded)
     health = with_room(health, await controller.room.shortfalls(facts, controller.chooser.hosts()))
-    health = with_machines(health, machines)
+    health = with_machines(health, without_pools)
     return with_databases(health, await ListDatabases().perform(context) if facts.other.has_databases else ())
 
 

@@ -22,7 +22,7 @@ from scheduler.stacks.state import Node, Tree
 EVENT_COUNT_MAX: Final = 20_000
 """Enough for one operation on the largest stack."""
 _DROP_EVERY: Final = 500
-_LAST_NUMBER: Final = 16**12 - 1
+LAST_NUMBER: Final = 16**12 - 1
 _EVENTS: Final = store.TABLES[StackEventRecord]
 
 
@@ -72,13 +72,13 @@ def add(connection: Connection, root_id: str, events: Sequence[StackEventRecord]
         drop(connection, root_id, count - EVENT_COUNT_MAX)
 
 
-def drop(connection: Connection, root_id: str, up_to: int = _LAST_NUMBER) -> None:
+def drop(connection: Connection, root_id: str, up_to: int = LAST_NUMBER) -> None:
     connection.execute(delete(_EVENTS).where(_EVENTS.c.id.between(event_id(root_id, 0), event_id(root_id, up_to))))
 
 
 def read(connection: Connection, root_id: str, marker: str, *, newest_first: bool) -> Iterator[StackEventRecord]:
     """The events after the marker. Raises NoSuchRecord for another stack's marker."""
-    low, high, key = event_id(root_id, 0), event_id(root_id, _LAST_NUMBER), _EVENTS.c.id
+    low, high, key = event_id(root_id, 0), event_id(root_id, LAST_NUMBER), _EVENTS.c.id
     if marker and not (low <= marker <= high and marker.isprintable()):
         raise store.NoSuchRecord("the marker is not the id of one of this stack's events")
     while True:

@@ -6,7 +6,7 @@ import random
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 
 import msgpack
@@ -14,7 +14,7 @@ import pytest
 import trio
 from sqlalchemy import Connection
 
-from proxy.store.model import StoreError, Unavailable
+from proxy.store.model import ListQuery, StoreError, Unavailable
 from proxy.store.names import RESERVED_ACCOUNT
 from proxy.store.store import ObjectStore
 from ringstead.control_data.group_commit import GroupCommit
@@ -25,6 +25,7 @@ from ringstead.errors import RingsteadError
 from ringstead.services.controller.failover import require_newest
 from scheduler.records.schema import sqlite_url
 from scheduler.records.tables import TASKS
+from scheduler.sql import space
 from scheduler.sql.database import Database, open_engine
 from scheduler.tasks import tasks
 from tests.proxy.store.records.site import A, B, C, Site, full, killed_while_writing, site_of
@@ -304,3 +305,37 @@ async def test_a_replaced_controller_cannot_turn_failover_off(cloud: Cloud) -> N
     await require_newest(second.path, second.stored)
     with pytest.raises(RingsteadError, match="b has newer records"):
         await require_newest(first.path, first.stored)
+
+
+@pytest.mark.slow
+async def test_failover_works_beyond_the_limit_of_images_and_while_the_file_shrinks(
+    cloud: Cloud, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each step of the shrinking is followed by a takeover. The store gives the room back too."""
+    monkeypatch.setattr("ringstead.control_data.sqlite_file.IMAGE_BYTES_MAX", 100_000)
+    monkeypatch.setattr(space, "SPARE_BYTES", 0)
+    monkeypatch.setattr(space, "STEP_PAGES", 200)
+    active, count = await cloud.first(), 0
+    await active.add(2, 3_000_000)
+    await active.add(3, 300_000)
+    await active.database.transact(lambda c: c.exec_driver_sql("DELETE FROM t WHERE n = 2"))
+    while await active.database.block(partial(space.shrink, active.database.engine)):
+        active.close()
+        active, count = await cloud.start("ba"[count % 2]), count + 1
+        assert await active.take_over() == [1, 3]
+        assert await active.database.transact(lambda c: c.exec_driver_sql("PRAGMA integrity_check").scalar()) == "ok"
+    assert count == 4
+    assert active.path.stat().st_size < 400_000
+    listing = await (await cloud.site.proxy()).list_objects(RESERVED_ACCOUNT, CONTAINER, ListQuery())
+    assert len(listing.items) <= 2 * 4 + 1
+
+
+async def test_the_journal_goes_on_when_sqlite_starts_a_new_log(cloud: Cloud) -> None:
+    """No image is stored for that."""
+    a = await cloud.first()
+    await a.database.transact(lambda c: c.exec_driver_sql("PRAGMA wal_autocheckpoint = 20").close())
+    head = await a.stored.head()
+    for number in range(2, 60):
+        await a.add(number)
+    assert await a.stored.head() == head
+    assert await (await cloud.start("b")).take_over() == list(range(1, 60))

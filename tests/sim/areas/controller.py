@@ -10,6 +10,7 @@ Invariants:
 - At most one controller is active, and one that was replaced never acts.
 - No controller starts without a database.
 - With a journal, only a restore loses an answered request or holds a task.
+- A controller starts with an intact database, also if the file was growing and shrinking.
 """
 
 from __future__ import annotations
@@ -49,10 +50,12 @@ from scheduler.lifecycle.servers import creation_operations, server_operations, 
 from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.lifecycle.volumes import volume_operations
 from scheduler.records import store
+from scheduler.records.pool_notes import write_note
 from scheduler.records.schema import sqlite_url
 from scheduler.records.types import ServerRecord, ServerState, SnapshotRecord, TaskRecord, VolumeRecord, VolumeState
 from scheduler.requests.volumes import RevertVolume
 from scheduler.service.volume.volumes import submit_revert
+from scheduler.sql import space
 from scheduler.sql.database import open_engine
 from scheduler.tasks import holds, tasks
 from scheduler.tasks.executor import Executor, ExecutorSettings
@@ -145,6 +148,7 @@ class Controllers(Clients):
         self._habit = self._world.choice("habit", random.choice((*HABITS, "all")))
         self._copy_is_late = self._world.choice("first copy is late", random.random() < 0.3) and not self._automatic
         self._has_journal = self._automatic and self._world.choice("journal", random.random() < 0.8)
+        self._shrinks = self._world.choice("the database shrinks", random.random() < 0.5)
         self._answered: set[tuple[int, str, float]] = set()
         """The tasks that the operator was shown since the last restore."""
         self._was_restored = False
@@ -183,6 +187,7 @@ class Controllers(Clients):
             cloud.ask(lambda transaction: volume_operations.snapshot_volume(transaction, "data", "demo", "kept"))
             await executor.run_until_idle()
         SqliteFile(self._holder.path).install(cloud.save())
+        self._cluster.patches.enter_context(patch.multiple(space, SPARE_BYTES=0, STEP_PAGES=16))
         self._engines = [open_engine(sqlite_url(node.path)) for node in self._nodes]
 
     async def run(self) -> None:
@@ -258,6 +263,9 @@ class Controllers(Clients):
         self._holder, node.promoted, cloud = node, False, self._cloud
         cloud.engine = self._engines[node.number]
         cloud.claims = SqlClaims(cloud.engine, cloud.now_s)
+        with cloud.engine.begin() as connection:
+            if (verdict := connection.exec_driver_sql("PRAGMA integrity_check(1)").scalar()) != "ok":
+                raise Violation(f"controller {node.number} has become active with a damaged database: {verdict}")
         tools, chooser = cloud.tools(self._step)
         for link in () if self._keeps_marks else tools.pools.links.values():
             link.hypervisor.task_marks = None
@@ -276,6 +284,8 @@ class Controllers(Clients):
                     nursery.start_soon(self._answer, tools)
                 else:
                     nursery.start_soon(_replicate, lease, nursery.cancel_scope, delay_s)
+                if self._shrinks:
+                    nursery.start_soon(_repeat, partial(self._grow_and_shrink, tools))
                 nursery.start_soon(_watch, lease, nursery.cancel_scope)
                 cloud.ask(lambda transaction: tasks.give_back_all(transaction.connection, "controller"))
                 await (refresher := Refresher(tools.database, tools.claims, tools.pools, chooser)).poll()
@@ -294,6 +304,14 @@ class Controllers(Clients):
         finally:
             self._tools = None
             cloud.engine.dispose()
+
+    async def _grow_and_shrink(self, tools: Tools) -> None:
+        """Take a step of the real shrinking. When that has ended, replace one large row by a smaller or larger one."""
+        if await tools.database.block(partial(space.shrink, tools.database.engine)):
+            self._world.counts["operation: the database shrinks"] += 1
+        else:
+            filler = self._random.randbytes(self._random.choice((100, 50_000, 250_000)))
+            await tools.database.transact(lambda connection: write_note(connection, "filler", "filler", filler))
 
     async def _answer(self, tools: Tools) -> None:
         """Show the operator the tasks after each request."""

@@ -41,6 +41,7 @@ _PAGES: Final = {
     "/hosts": ("host-down", "host-maintenance", "failover", "no-room"),
     "/machines": ("machine-failed",),
     "/pools": ("pool-down",),
+    "/projects": ("records-large", "project-records"),
     "/storage": ("storage-full", "storage-low", "chains-growing"),
     "/volumes": ("single-copy-volumes", "volumes-lost"),
     "/images": ("images-lost",),

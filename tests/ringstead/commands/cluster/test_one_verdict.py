@@ -30,6 +30,7 @@ WITH_A_POLICY = {
 WITH_A_LINK = {f"ringstead_remote_{name}" for name in ("blocked_links", "failed_keys", "oldest_seconds")}
 WITH_A_CONTROLLER = {
     "ringstead_controller_active",
+    "ringstead_controller_database_bytes",
     "ringstead_controller_replication_lag_seconds",
     "ringstead_host_up",
     "ringstead_storage_used_bytes",
