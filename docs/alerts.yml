@@ -84,6 +84,13 @@ groups:
         annotations:
           summary: "The {{ $labels.daemon }} of {{ $labels.instance }} is more than an hour behind"
           description: A device is down, full or fenced, the daemon is paused, or an event target or an inventory's destination fails.
+      - alert: RingsteadControlBackups
+        expr: max by (problem) (ringstead_control_backup_problem and on (instance) ringstead_control_backup_scheduled == 1) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backups of the control data have a problem: {{ $labels.problem }}"
+          description: "`ringstead backup control show` says why."
       - alert: RingsteadReplicationBlocked
         expr: sum by (remote) (ringstead_remote_blocked_links) > 0
         for: 15m

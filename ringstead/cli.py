@@ -286,7 +286,7 @@ def promote_copy(data: Path) -> None:
 @click.option(
     "--strict",
     is_flag=True,
-    help="Exit with 3 for missing copies, hung services, wrong clocks, held tasks, failing jobs, pools that are down.",
+    help="Exit with 3 for missing copies, hung services, wrong clocks, held tasks, failing jobs or backups, dead pools.",
 )
 def status(data: Path, config: Path | None, as_json: bool, strict: bool) -> None:
     """Show the cluster's health, devices and processes.

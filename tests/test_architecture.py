@@ -35,15 +35,15 @@ INSIDE: dict[str, frozenset[str]] = {
     "processes": frozenset(),
     "rings": frozenset({"settings", "processes"}),
     "one_machine": frozenset({"settings", "processes", "rings"}),
-    "health": frozenset({"node", "settings", "processes", "rings", "one_machine"}),
+    "health": frozenset({"control_data", "node", "settings", "processes", "rings", "one_machine"}),
     "api": frozenset({"health", "node", "settings", "processes", "rings", "one_machine"}),
-    "control_data": frozenset({"settings", "processes", "rings", "one_machine"}),
+    "control_data": frozenset({"node", "settings", "processes", "rings", "one_machine"}),
     "alerts": frozenset({"health", "control_data", "settings", "processes"}),
     "services": frozenset({"settings", "processes", "rings", "one_machine"}),
     "services/controller": frozenset(
         {"alerts", "control_data", "settings", "processes", "rings", "one_machine", "api", "node", "health"}
     ),
-    "services/daemons": frozenset({"alerts", "settings", "processes", "rings"}),
+    "services/daemons": frozenset({"alerts", "control_data", "settings", "processes", "rings"}),
     "services/storage": frozenset({"settings", "processes", "rings"}),
     "node": frozenset({"settings", "processes", "rings", "one_machine"}),
     "commands": frozenset({"control_data", "node", "settings", "processes", "rings", "one_machine"}),
@@ -62,7 +62,18 @@ INSIDE: dict[str, frozenset[str]] = {
         }
     ),
     "commands/cluster": frozenset(
-        {"settings", "processes", "rings", "one_machine", "node", "health", "alerts", "commands", "commands/ring"}
+        {
+            "settings",
+            "processes",
+            "rings",
+            "one_machine",
+            "node",
+            "health",
+            "alerts",
+            "control_data",
+            "commands",
+            "commands/ring",
+        }
     ),
     "commands/node": frozenset(
         {

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Collection, Sequence
+import tempfile
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import click
 
@@ -16,51 +18,49 @@ from ringstead.commands.output import count_text
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
 
 if TYPE_CHECKING:
+    from proxy.store.encryption.recovery_key import SiteKey
     from ringstead.control_data.archive import Backup, SavedRecord
     from ringstead.control_data.restore import Step
+    from ringstead.control_data.scheduled.machine import Machine
 
+T = TypeVar("T")
 PARTS: Final = ("files", "users", "buckets", "scheduler")
 EXIT_UNFINISHED: Final = 3
 
 
 @click.command(name="cluster")
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True))
+@click.option("--encrypt", is_flag=True, help="Encrypt it, so that only the recovery key opens it.")
 @data_option
 @config_option
-def backup_cluster(file: Path, data: Path, config: Path | None) -> None:
+def backup_cluster(file: Path, encrypt: bool, data: Path, config: Path | None) -> None:
     """Back up the cluster's control data to a new FILE.
 
     It holds settings, keys, topology, users, buckets' settings and the scheduler's records. Write - for a pipe.
 
     Objects are not in it. `ringstead restore` reads it.
     """
-    from ringstead.commands.access import Target, open_store, run_command
-    from ringstead.control_data import archive
-    from ringstead.control_data.backup import collect
-    from ringstead.node.location import node_file
-    from ringstead.one_machine.layout import DataDirectory
+    from ringstead.control_data import archive, sealed_archive
 
     piped = str(file) == "-"
     if piped and sys.stdout.isatty():
         raise UsageError("a backup is not written to a terminal; name a file, or pipe it into a program")
     if not piped and file.exists():
         raise UsageError(f"{file} exists; give each backup a new name")
-    settings, directory = Target(data, config).settings(), DataDirectory(_folder(data, config))
-    more = [node_file()] if directory.member_file.exists() else []
-    if more and not more[0].exists():
-        raise UsageError(f"this node's settings are not at {more[0]}; name them in RINGSTEAD_NODE")
+    scratch = Path(click.get_current_context().with_resource(tempfile.TemporaryDirectory(prefix="ringstead-backup-")))
 
-    async def gather() -> Backup:
-        async with open_store(settings) as store:
-            return await collect(store, directory.path, config or directory.config_file("proxy-1"), more)
+    async def gather(machine: Machine) -> tuple[SiteKey | None, Backup]:
+        return await machine.site_key() if encrypt else None, await machine.collect(scratch)
 
-    backup = run_command(gather)
+    site_key, backup = with_machine(data, config, gather)
     try:
-        if piped:
-            archive.write(backup, click.get_binary_stream("stdout"))
-        else:
-            with archive.new_file(file) as written:
+        with ExitStack() as stack:
+            written = sys.stdout.buffer if piped else stack.enter_context(archive.new_file(file))
+            if site_key:
+                sealed_archive.write(backup, written, site_key)
+            else:
                 archive.write(backup, written)
+            written.flush()
     except OSError as error:
         raise RingsteadError(f"{file}: {error.strerror}") from error
     users = count_text(sum(one.kind == "users" for one in backup.records), "user")
@@ -68,7 +68,25 @@ def backup_cluster(file: Path, data: Path, config: Path | None) -> None:
     scheduler = "the scheduler's records" if backup.scheduler else "no scheduler records (none found from this machine)"
     files = count_text(len(backup.files), "file")
     click.echo(f"Backed up {files}, the settings of {buckets}, {users} and {scheduler}.", err=piped)
-    click.echo("The backup holds the cluster's keys. Keep it secret, and outside this cluster.", err=piped)
+    if site_key:
+        click.echo(f"The recovery key {site_key.recovery_id} opens it. Keep it outside this cluster.", err=piped)
+    else:
+        click.echo("The backup holds the cluster's keys. Keep it secret, and outside this cluster.", err=piped)
+
+
+def with_machine(data: Path, config: Path | None, work: Callable[[Machine], Awaitable[T]]) -> T:
+    """Do something with this machine's part of a running cluster. Raises RingsteadError."""
+    from ringstead.commands.access import Target, open_store, run_command
+    from ringstead.control_data.scheduled.machine import Machine
+    from ringstead.one_machine.layout import DataDirectory
+
+    settings, directory = Target(data, config).settings(), DataDirectory(_folder(data, config))
+
+    async def run() -> T:
+        async with open_store(settings) as store:
+            return await work(Machine(store, settings, directory.path, config or directory.config_file("proxy-1")))
+
+    return run_command(run)
 
 
 @click.command()

@@ -12,6 +12,7 @@ from typing import Any
 import click
 
 from old_imports import renamed_in
+from ringstead.settings.figures import duration_text as duration_text
 from ringstead.settings.sizes import Base, parse_size
 from ringstead.settings.sizes import decimal_size_text as decimal_size_text
 from scheduler.public_names import zone_label
@@ -35,16 +36,6 @@ class SizeType(click.ParamType[float]):
         if not size:
             self.fail(f"{value!r} is not a size: write 120T, 1.5TiB or 100MB/s", param, ctx)
         return size
-
-
-def duration_text(duration_s: float) -> str:
-    """`3 d 4 h`, `12 min`, `5 s`."""
-    seconds = round(duration_s)
-    for unit, length, next_unit, next_length in (("d", 86400, "h", 3600), ("h", 3600, "min", 60)):
-        if seconds >= length:
-            rest = seconds % length // next_length
-            return f"{seconds // length} {unit} {rest} {next_unit}" if rest else f"{seconds // length} {unit}"
-    return f"{seconds // 60} min" if seconds >= 120 else f"{seconds} s"
 
 
 def count_text(count: int, noun: str) -> str:

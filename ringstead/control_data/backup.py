@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import dataclasses
 import os
+import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 import trio
 
@@ -38,15 +39,25 @@ def normal(path: Path) -> Path:
     return Path(os.path.abspath(path))
 
 
-async def collect(store: ObjectStore, folder: Path, proxy_file: Path, more_files: Sequence[Path] = ()) -> Backup:
-    """`folder` is the cluster's on this machine. Raises RingsteadError, StoreError and OSError."""
+async def collect(
+    store: ObjectStore, folder: Path, proxy_file: Path, more_files: Sequence[Path] = (), scratch: Path | None = None
+) -> Backup:
+    """Collect a backup. `folder` is the cluster's on this machine. Raises RingsteadError, StoreError and OSError.
+
+    The database becomes a file in the folder `scratch`. Without one it is held in memory.
+    """
+    if scratch is None:
+        with tempfile.TemporaryDirectory() as name:
+            backup = await collect(store, folder, proxy_file, more_files, Path(name))
+            return dataclasses.replace(backup, scheduler=backup.scheduler_image())
     folder, proxy_file = normal(folder), normal(proxy_file)
     proxy = load(ProxyConfig, proxy_file)
     services = {**dict(_services(proxy_file.parent)), proxy_file: proxy}
     controller_file = next((path for path, one in services.items() if isinstance(one, ControllerConfig)), None)
     controller = load(ControllerConfig, controller_file) if controller_file else None
     records = await read_records(store)
-    scheduler = await _scheduler(controller, StoredDatabase(store, load_cluster_key(proxy.cluster_key_file)))
+    stored, image = StoredDatabase(store, load_cluster_key(proxy.cluster_key_file)), scratch / "controller.db"
+    scheduler = image if await _copy_database(controller, stored, image) else b""
     files = _files(folder, [*services, *more_files], list(services.values()), proxy.devices_dir)
     places = Places(folder, proxy_file, normal(proxy.cluster_key_file), controller_file)
     return Backup(store.now_us() // 1_000_000, proxy.node, places, files, tuple(records), scheduler)
@@ -89,24 +100,28 @@ def _owners(path: Path) -> tuple[str, str]:
         return "", ""
 
 
-async def _scheduler(config: ControllerConfig | None, stored: StoredDatabase) -> bytes:
-    """From the database itself where that is the active one, else from its copy in the store."""
+async def _copy_database(config: ControllerConfig | None, stored: StoredDatabase, image: Path) -> bool:
+    """Copy the database itself where that is the active one, else its copy in the store. False if there is neither."""
     if config is not None and not (config.database and is_copy(config.cluster_key_file)):  # that is the original's
         path = sqlite_path(config)
         if path is None:
             from ringstead.control_data import postgresql
 
-            return await trio.to_thread.run_sync(postgresql.dump, config.database)
+            await trio.to_thread.run_sync(postgresql.dump_to, config.database, image)
+            return True
         head = await stored.head()
         with closing(SqliteFile(path)) as file:
             if file.exists and (config.failover == "off" or read_marker(path).owns(head)):
-                return await trio.to_thread.run_sync(file.image)
-    for _ in range(_READ_ATTEMPTS - 1):
-        with suppress(StoreError):  # a busy controller overwrites blocks while they are read
-            return await _stored_image(stored)
-    return await _stored_image(stored)
+                await trio.to_thread.run_sync(file.copy_to, image)
+                return True
+    with image.open("w+b") as copy:
+        for _ in range(_READ_ATTEMPTS - 1):
+            with suppress(StoreError):  # a busy controller overwrites blocks while they are read
+                return await _fetch_database(stored, copy)
+        return await _fetch_database(stored, copy)
 
 
-async def _stored_image(stored: StoredDatabase) -> bytes:
-    head = await stored.head()
-    return await stored.image(head) if head else b""
+async def _fetch_database(stored: StoredDatabase, copy: BinaryIO) -> bool:
+    if head := await stored.head():
+        await stored.fetch(head, copy)
+    return copy.seek(0, os.SEEK_END) > 0

@@ -25,8 +25,10 @@ import trio
 
 from proxy.s3.xml import document, element
 from proxy.sites.client import RemoteClient, field_of
-from proxy.sites.errors import RemoteError
+from proxy.sites.errors import RemoteError, SiteError
+from proxy.sites.probe import create_target
 from proxy.sites.upload import retried
+from proxy.store.bucket_settings.settings import ContainerSettings
 from ring.durable import sync_directory
 from ringstead.control_data.archive import new_file
 from ringstead.errors import RingsteadError, UsageError
@@ -37,6 +39,7 @@ PART_BYTES: Final = 16 * 1024**2
 """S3 allows 10,000 parts, so a backup in a bucket has at most 156 GiB."""
 RANGE_BYTES: Final = 4 * 1024**2
 """Below the longest answer that the client takes."""
+_ANSWER_S_MAX: Final = 60.0
 _NAME_PREFIX: Final = "ringstead-"
 _NAME: Final = re.compile(_NAME_PREFIX + r"([0-9a-f]{8})-([0-9]{6,12})-([0-9]{8}T[0-9]{6}Z)\.backup")
 _TIME: Final = "%Y%m%dT%H%M%SZ"
@@ -116,12 +119,16 @@ class Folder:
 
     async def mark(self, cluster: str) -> None:
         """Leave a file by which the cluster tells this folder from an empty mount point."""
-        await self._in_thread(self._marker(cluster).touch)
+        await self._in_thread(partial(self._marker(cluster).touch, 0o644))
         await self._in_thread(partial(sync_directory, self.path))
 
     async def check_mark(self, cluster: str) -> None:
         """Raises DestinationFailed unless `mark` has been called for this very folder."""
-        if not await self._in_thread(self._marker(cluster).exists):
+        with trio.move_on_after(_ANSWER_S_MAX) as waiting:
+            is_marked = await self._in_thread(self._marker(cluster).exists)
+        if waiting.cancelled_caught:
+            raise DestinationFailed(f"{self.path} does not answer")
+        if not is_marked:
             raise DestinationFailed(f"{self.path} is not mounted, or has lost its file {self._marker(cluster).name}")
 
     async def backups(self) -> list[StoredBackup]:
@@ -175,6 +182,14 @@ class Bucket:
         self._client = client
         self._prefix = prefix
         self._title = title
+
+    async def exists(self) -> bool:
+        """Whether the server has the bucket."""
+        return (await self._ask(partial(self._client.request, "HEAD", accept=(403, 404)))).status != 404
+
+    async def create(self) -> None:
+        """Create the bucket, without versioning."""
+        await self._ask(partial(create_target, self._client, ContainerSettings("")))
 
     async def backups(self) -> list[StoredBackup]:
         async def scan() -> list[StoredBackup]:
@@ -238,5 +253,5 @@ class Bucket:
     async def _ask(self, question: Callable[[], Awaitable[T]]) -> T:
         try:
             return await retried(question)
-        except RemoteError as error:
+        except SiteError as error:
             raise DestinationFailed(f"{self._title}: {error}") from error

@@ -46,6 +46,7 @@ OBJECTS: Final = (
     "console-profiles",
     "default-cors",
     "alerts",
+    "control-backups",
     KEYRING,
     NODES,
     POLICIES,

@@ -34,6 +34,8 @@ from proxy.store.replicas.cluster import Cluster
 from proxy.store.storage_classes.policy_table import PolicyTable
 from proxy.store.store import ObjectStore
 from ring.ring import Ring
+from ringstead.control_data.scheduled.records import BackupRecords
+from ringstead.control_data.scheduled.report import CONTROL_BACKUP, BackupReport, read_report
 from ringstead.health import findings as found
 from ringstead.health.controllers import Controller, controller_findings
 from ringstead.health.machines import ASK_S_MAX, Machines, ask_machines
@@ -86,6 +88,8 @@ class StoreFacts:
     forecast: Forecast | None
     waits: Sequence[Wait]
     links: LinkReport | None
+    backups: BackupReport | None = None
+    """Of the control data; None in a copy, and while that can't be read."""
 
 
 @dataclass(frozen=True)
@@ -148,7 +152,8 @@ async def _ask_store(store: ObjectStore, answers: Mapping[int, Statistics | None
     if can_read:
         sealer = Sealer(load_cluster_key(machines.settings.cluster_key_file), SEALING_PURPOSE)
         links = await LinkWatch(Sites(store, sealer)).poll(ASK_S_MAX)
-    return StoreFacts(verdict, answers, census, problem, forecast, held_up, links)
+    backups = await read_report(BackupRecords(store), ASK_S_MAX) if can_read and not cluster.is_copy else None
+    return StoreFacts(verdict, answers, census, problem, forecast, held_up, links, backups)
 
 
 def _judged(cluster: Cluster, store: StoreFacts, machines: Machines) -> Health:
@@ -160,6 +165,7 @@ def _judged(cluster: Cluster, store: StoreFacts, machines: Machines) -> Health:
     pending = pending_changes(machines.record, cluster.rings[0]) if machines.record else None
 
     shown = [found.of_copy()] if cluster.is_copy else found.link_findings(store.links) if store.links else []
+    shown += store.backups.findings if store.backups else []
     shown += _service_findings(machines, silent)
     shown += _address_findings(machines)
     shown += _netboot_findings(machines)
@@ -287,6 +293,8 @@ def _unknown(store: StoreFacts, machines: Machines, cloud: CloudHealth | None) -
             yield f"controller-job:{job['name']}"
     if store.links is None or not store.links.complete:
         yield "replication"
+    if store.backups is None:
+        yield CONTROL_BACKUP
     if store.verdict.level >= Level.FEWER_COPIES:
         yield "disks-filling"
 

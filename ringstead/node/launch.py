@@ -12,7 +12,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -53,10 +53,15 @@ def become_owner(node: Node) -> None:
         os.setuid(owner.st_uid)
 
 
-@contextmanager
-def as_owner(node: Node) -> Iterator[None]:
+def as_owner(node: Node) -> AbstractContextManager[None]:
     """Like `become_owner`, for a block: root is needed again afterwards, to start the node through systemd."""
-    owner, group, groups = node.directory.key_file.stat(), os.getegid(), os.getgroups()
+    return as_owner_of(node.directory.key_file)
+
+
+@contextmanager
+def as_owner_of(file: Path) -> Iterator[None]:
+    """If this is root, run a block as the owner of the file."""
+    owner, group, groups = file.stat(), os.getegid(), os.getgroups()
     if os.geteuid() != 0 or owner.st_uid == 0:
         yield
         return

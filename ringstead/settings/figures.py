@@ -94,3 +94,13 @@ def parse_expiry(text: str, now_s: float) -> float:
     if expires_s <= now_s:
         raise UsageError(f"{text!r} has passed already")
     return expires_s
+
+
+def duration_text(duration_s: float) -> str:
+    """`3 d 4 h`, `12 min`, `5 s`."""
+    seconds = round(duration_s)
+    for unit, length, next_unit, next_length in (("d", 86400, "h", 3600), ("h", 3600, "min", 60)):
+        if seconds >= length:
+            rest = seconds % length // next_length
+            return f"{seconds // length} {unit} {rest} {next_unit}" if rest else f"{seconds // length} {unit}"
+    return f"{seconds // 60} min" if seconds >= 120 else f"{seconds} s"

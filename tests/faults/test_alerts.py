@@ -195,6 +195,18 @@ def test_the_alerts_on_replication_fire_once_for_each_remote(tmp_path: Path) -> 
     check_alerts(tmp_path, {*remotes, "DaemonBehind"}, series, [firing.format(*pair) for pair in remotes.items()])
 
 
+def test_the_alert_on_control_backups_needs_a_schedule(tmp_path: Path) -> None:
+    """It fires once for all machines."""
+    series = {
+        **{f'ringstead_control_backup_scheduled{{instance="{node}"}}': "1x20" for node in "ab"},
+        **{f'ringstead_control_backup_problem{{problem="old", instance="{node}"}}': "1x20" for node in "ab"},
+        'ringstead_control_backup_scheduled{instance="unset"}': "0x20",
+        'ringstead_control_backup_problem{problem="none", instance="unset"}': "1x20",
+    }
+    firing = 'ALERTS{alertname="RingsteadControlBackups", alertstate="firing", severity="warning", problem="old"}'
+    check_alerts(tmp_path, {"ControlBackups"}, series, [firing])
+
+
 def check_alerts(tmp_path: Path, names: set[str], series: dict[str, str], expected: list[str]) -> None:
     check = {
         "expr": f'ALERTS{{alertname=~"Ringstead({"|".join(names)})"}}',
@@ -291,6 +303,7 @@ def test_each_fault_raises_its_alert(small_disk: Path, tmp_path: Path) -> None: 
         on_series = (
             OF_DATABASE | OF_SEVERAL_MACHINES | OF_POOLS | OF_SERVERS | OF_RING_DISKS | OF_RING_STORES | OF_POLICIES
         )
+        on_series |= {"ControlBackups"}
         assert prometheus.caused | on_series == set(re.findall(r"alert: Ringstead(\w+)", RULES.read_text()))
     finally:
         cluster.kill_all()

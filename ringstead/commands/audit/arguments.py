@@ -32,7 +32,7 @@ _SHOWN: Final = frozenset({
     "event", "load_balancer",
     "allowed", "backup", "configuration", "databases", "settings", "unset", "version",
     "bridge", "data_disks", "erase_devices", "mac", "macs", "node", "replaces", "system_disk",
-    "interface", "package", "usb",
+    "interface", "package", "usb", "every",
 })  # fmt: skip
 _URL: Final = re.compile(r"([A-Za-z][\w+.-]*:/+)?(?:[^/?#]*@)?([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d+)?([/?#][^@]*)?")
 _LOOKS_LIKE_URL: Final = re.compile(r":/|:.*@|\?.*=", re.DOTALL)

@@ -24,7 +24,7 @@ READING: Final = frozenset({
     "alarm history", "notify alerts test", "stack events", "database certificate", "database log", "database settings",
     "network trace", "node agent", "node may-stop", "node run", "node run-network", "notify test", "rebalance",
     "rebalance watch", "server log", "server place", "server ssh", "task wait", "usage", "volume storage", "zone lose",
-    "machine log",
+    "machine log", "key recovery check",
 })  # fmt: skip
 CHANGING: Final = frozenset({
     "backup recover", "backup restore", "backup scan", "backup verify", "controller promote", "device accept-loss",
@@ -47,6 +47,7 @@ CHANGING: Final = frozenset({
     "database user grant", "database user password", "database user rename", "database user revoke",
     "machine abort", "machine approve", "machine deploy", "machine inspect", "machine join", "machine undeploy",
     "machine image", "machine netboot off", "machine netboot on",
+    "backup control resume", "backup control run",
     # These hand out keys or access.
     "backup cluster", "key backup", "node token", "server console",
 })  # fmt: skip

@@ -1,4 +1,4 @@
-"""`ringstead key`: the keys that encrypt objects, and the master key that encrypts those. No command prints a secret."""
+"""`ringstead key`: the keys that encrypt objects, and the master key that encrypts those. None of these is ever printed."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ import click
 from ringstead.commands.groups import Group
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import count_text, print_table
+from ringstead.commands.recovery_key import recovery
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
 
 if TYPE_CHECKING:
@@ -25,7 +26,7 @@ T = TypeVar("T")
 _BACK_UP = "Back up the keyring: ringstead key backup FILE"
 
 
-@click.group(cls=Group)
+@click.group(cls=Group, commands=[recovery])
 def key() -> None:
     """Keys that encrypt objects."""
 

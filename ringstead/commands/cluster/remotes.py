@@ -130,7 +130,15 @@ def deny(name: str, project: str, data: Path, config: Path | None) -> None:
 @config_option
 def remove(name: str, data: Path, config: Path | None) -> None:
     """Forget the remote NAME. The copies there stay."""
-    with_sites(data, config, lambda sites: sites.remove_remote(name))
+    from ringstead.control_data.scheduled.records import BackupRecords
+
+    async def run(sites: Sites) -> None:
+        schedule = await BackupRecords(sites.store).schedule()
+        if schedule and name and schedule.remote == name:
+            raise UsageError(f"the control data is backed up to {name}; change that with `ringstead backup control`")
+        await sites.remove_remote(name)
+
+    with_sites(data, config, run)
     click.echo(f"removed {name}")
 
 

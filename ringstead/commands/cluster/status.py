@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from proxy.monitoring.health.verdict import HealthVerdict
     from proxy.sites.watch import LinkReport
     from ringstead.alerts.report import AlertReport
+    from ringstead.control_data.scheduled.report import BackupReport
     from ringstead.health.controllers import Controller
     from ringstead.health.repair import RepairProgress
     from ringstead.node.pending import Pending
@@ -106,6 +107,8 @@ class ClusterStatus:
     """The active controller's periodic jobs; None if it does not report them."""
     repair: RepairProgress | None = None
     """None while nothing is repaired or moved."""
+    control_backups: BackupReport | None = None
+    """None in a copy, and while that can't be read."""
 
     @property
     def has_outage(self) -> bool:
@@ -142,7 +145,8 @@ def show_status(data: Path, config: Path | None, *, as_json: bool, strict: bool 
     cloud_waits = found.has_outage or any(
         finding.kind in ("tasks-held", "controller-job") for finding in found.problems
     )
-    needs_operator = found.silent or wrong_clocks(found.clocks) or cloud_waits
+    lacks_backup = found.control_backups and found.control_backups.findings
+    needs_operator = lacks_backup or found.silent or wrong_clocks(found.clocks) or cloud_waits
     code = EXIT_CODES[found.verdict.level] or (EXIT_STRICT if needs_operator else 0)
     click.get_current_context().exit(code if strict or code == EXIT_FAILING else 0)
 
@@ -202,6 +206,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         alerts,
         machines.jobs,
         machines.repair,
+        facts.backups,
     )
 
 
@@ -269,6 +274,8 @@ def _print(found: ClusterStatus) -> None:
         say(line, style)
     if found.alerts and (found.alerts.targets or len({device.node for device in found.devices}) > 1):
         say(f"alerts     {status_text(found.alerts)}", "yellow" * bool(found.alerts.muted_until_s))
+    if backups := found.control_backups:
+        say(f"backups    control data: {backups.text}", "yellow" if backups.problems else "")
     if found.daemons:
         console.print(daemon_table(found.daemons, impeded=found.devices_failing))
     else:

@@ -53,6 +53,7 @@ from replicator.memory import Memory
 from replicator.peers import Peers
 from ring.generations import Generations, finish
 from ringstead.alerts.service import AlertService
+from ringstead.control_data.scheduled.service import BackupService
 from ringstead.errors import ClusterBusy, ConfigError
 from ringstead.processes.audit_collector import AuditCollector
 from ringstead.processes.control import Answer, control_path, serve_control
@@ -128,6 +129,8 @@ async def run_daemons(config: DaemonsConfig, stop: Stop, ready: Callable[[], Non
             alerts = AlertService(config, store, load_cluster_key(config.cluster_key_file))
             operations["alerts"] = alerts.describe
             nursery.start_soon(alerts.run)
+        if daemon_runs("control-backups", in_copy=cluster.is_copy):
+            nursery.start_soon(BackupService(config, store).run)
         await nursery.start(serve_control, control_path(config.socket_dir, config.title), operations)
         await nursery.start(AuditCollector(store, config.socket_dir, config.title).run)
         ready()

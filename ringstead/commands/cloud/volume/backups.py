@@ -16,6 +16,7 @@ from ringstead.commands.cloud.volume.backup_recover import recover
 from ringstead.commands.cloud.volume.backup_replicate import compare, replicate
 from ringstead.commands.cloud.when import Duration, duration_text, when_text
 from ringstead.commands.control_backup import backup_cluster
+from ringstead.commands.control_schedule import control
 from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import short_size_text
@@ -74,12 +75,12 @@ _lock_option = click.option(
 
 @click.group(
     cls=Group,
-    commands=[backup_cluster, replicate, compare, recover],
+    commands=[backup_cluster, control, replicate, compare, recover],
     sections={
         "Back up and restore": "create list show restore delete schedule",
         "Check": "status verify scan",
         "Second site": "replicate compare recover",
-        "Control data": "cluster",
+        "Control data": "control cluster",
     },
 )
 def backup() -> None:

@@ -1,0 +1,134 @@
+"""A `Run` on a real machine: its files, the keyring's site key, and the schedule's folder or remote."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from proxy.sites.errors import SiteError
+from proxy.sites.registry import SEALING_PURPOSE
+from proxy.sites.service import Sites
+from proxy.store.encryption.recovery_key import SiteKey
+from proxy.store.encryption.sealing import Sealer
+from proxy.store.store import ObjectStore
+from ringstead.control_data import sealed_archive
+from ringstead.control_data.archive import Backup
+from ringstead.control_data.backup import collect
+from ringstead.control_data.destinations import Bucket, Destination, DestinationFailed, Folder, cluster_id
+from ringstead.control_data.scheduled.ledger import Entry, Schedule
+from ringstead.control_data.scheduled.records import BackupRecords
+from ringstead.control_data.scheduled.run import Run, Sealed
+from ringstead.errors import RingsteadError, UsageError
+from ringstead.node.location import node_file
+from ringstead.one_machine.layout import DataDirectory
+from ringstead.settings.cluster_key import load_cluster_key
+from ringstead.settings.config import ProxyConfig
+
+_SCRATCH: Final = ".backup-work"
+_LOCK_WAIT_S: Final = 60.0
+
+
+@dataclass(frozen=True, slots=True)
+class Machine:
+    """This machine's part of a running cluster."""
+
+    store: ObjectStore
+    settings: ProxyConfig
+    folder: Path
+    proxy_file: Path
+
+    @property
+    def cluster_id(self) -> str:
+        return cluster_id(load_cluster_key(self.settings.cluster_key_file))
+
+    async def collect(self, scratch: Path) -> Backup:
+        """Collect a backup, with its database in that folder. Raises RingsteadError, StoreError and OSError."""
+        more = [node_file()] if DataDirectory(self.folder).member_file.exists() else []
+        if more and not more[0].exists():
+            raise UsageError(f"this node's settings are not at {more[0]}; name them in RINGSTEAD_NODE")
+        return await collect(self.store, self.folder, self.proxy_file, more, scratch)
+
+    async def site_key(self) -> SiteKey:
+        """Raises UsageError and StoreError."""
+        if (key := await self.store.keys.site_key()) is None:
+            raise UsageError("the cluster has no recovery key; run `ringstead key recovery create`")
+        return key
+
+    @asynccontextmanager
+    async def destination(self, schedule: Schedule) -> AsyncIterator[Folder | Bucket]:
+        """The schedule's target. Raises DestinationFailed and StoreError."""
+        if not schedule.remote:
+            yield Folder(Path(schedule.target))
+            return
+        sites = Sites(self.store, Sealer(load_cluster_key(self.settings.cluster_key_file), SEALING_PURPOSE))
+        remote, bucket, *folders = schedule.target.split("/")
+        try:
+            client = sites.client((await sites.registry.read()).remote(remote), bucket)
+        except SiteError as error:
+            raise DestinationFailed(str(error)) from error
+        async with aclosing(client):
+            yield Bucket(client, "".join(f"{name}/" for name in folders), schedule.target)
+
+    async def back_up(self, schedule: Schedule, *, after: int | None = None, force: bool = False) -> Entry:
+        """See `Run.back_up`. `force`: also if the scheduler's records, which the last backup had, are not found."""
+        run = Run(BackupRecords(self.store), schedule, self.cluster_id, self.settings.node)
+        async with AsyncExitStack() as stack:
+            scratch = await stack.enter_async_context(_own_folder(self.folder / _SCRATCH))
+
+            async def connect() -> Destination:
+                destination = await stack.enter_async_context(self.destination(schedule))
+                if isinstance(destination, Folder):
+                    await destination.check_mark(run.cluster_id)
+                return destination
+
+            return await run.back_up(connect, partial(self._seal, run, scratch, force), after=after)
+
+    async def _seal(self, run: Run, scratch: Path, force: bool) -> Sealed:
+        site_key, backup = await self.site_key(), await self.collect(scratch)
+        last = (await run.records.ledger()).last_good(run.schedule.target)
+        if last and last.has_scheduler and not (backup.scheduler or force):
+            raise RingsteadError(
+                "this machine can't read the scheduler's records, which the last backup has; "
+                "if they are gone for good, run `ringstead backup control run --force`"
+            )
+        return await trio.to_thread.run_sync(_write_checked, backup, scratch / "sealed", site_key)
+
+
+def _write_checked(backup: Backup, path: Path, site_key: SiteKey) -> Sealed:
+    """Write the encrypted archive, and decrypt it once."""
+    with path.open("w+b") as file:
+        sealed_archive.write(backup, file, site_key)
+        header = sealed_archive.read_header(file)
+        assert header is not None
+        for _ in sealed_archive.unseal(file, header, site_key):
+            pass
+    return Sealed(path, path.stat().st_size, bool(backup.scheduler))
+
+
+@asynccontextmanager
+async def _own_folder(path: Path) -> AsyncIterator[Path]:
+    """An empty folder for one process at a time. What a crash has left is removed first. Raises RingsteadError."""
+    descriptor = os.open(path.with_suffix(".lock"), os.O_RDONLY | os.O_CREAT, 0o644)
+    try:
+        with trio.move_on_after(_LOCK_WAIT_S) as waiting:
+            lock = partial(fcntl.flock, descriptor, fcntl.LOCK_EX)
+            await trio.to_thread.run_sync(lock, abandon_on_cancel=True)
+        if waiting.cancelled_caught:
+            raise RingsteadError("this machine is making a backup already; try again when it is done")
+        shutil.rmtree(path, ignore_errors=True)
+        await trio.Path(path).mkdir(0o700)
+        try:
+            yield path
+        finally:
+            shutil.rmtree(path, ignore_errors=True)
+    finally:
+        os.close(descriptor)

@@ -1,0 +1,111 @@
+"""How the backups of control data stand, for `status`, alerts and metrics.
+
+Invariant: a cluster without a schedule has no finding. It gets one line of advice, and its exit codes stay.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+import trio
+
+from proxy.monitoring.health.verdict import Level
+from proxy.monitoring.node_metrics import GAUGE, Family
+from proxy.store.model import StoreError
+from ringstead.control_data.scheduled.ledger import GOOD, Entry, Ledger, Schedule
+from ringstead.control_data.scheduled.records import BackupRecords
+from ringstead.processes.findings import Finding, printable
+from ringstead.settings.figures import duration_text
+
+CONTROL_BACKUP: Final = "control-backup"
+PROBLEMS: Final = ("none", "old", "failing", "paused", "unpruned")
+GRACE_S: Final = 900
+"""For a machine to take over, and for the backup itself."""
+
+
+@dataclass(frozen=True, slots=True)
+class BackupReport:
+    """The state at one moment. `status --json` shows these fields."""
+
+    schedule: Schedule | None = None
+    last: Entry | None = None
+    """The last good backup at the schedule's target."""
+    age_s: int = 0
+    kept: int = 0
+    problems: tuple[str, ...] = ("none",)
+    """Some of PROBLEMS."""
+    reason: str = ""
+    """Why attempts or deletions fail."""
+
+    @classmethod
+    def of(cls, schedule: Schedule, ledger: Ledger, now_s: int) -> BackupReport:
+        last = ledger.last_good(schedule.target)
+        age_s = now_s - (last.time_s if last else ledger.active_since_s)
+        is_active = bool(ledger.active_since_s)
+        found = {
+            "none": last is None and (not is_active or bool(ledger.failures) or abs(age_s) > GRACE_S),
+            # A time in the future tells nothing about the age.
+            "old": last is not None and abs(age_s) > 2 * schedule.interval_s + GRACE_S,
+            "failing": is_active and bool(ledger.failures),
+            "paused": not is_active,
+            "unpruned": is_active and bool(ledger.undeleted),
+        }
+        reason = "; ".join(f"on {one.node}: {one.reason}" for one in ledger.failures) or ledger.undeleted
+        kept = len(ledger.in_state(GOOD, schedule.target))
+        problems = tuple(name for name in PROBLEMS if found[name])
+        return cls(schedule, last, max(0, age_s) if last else 0, kept, problems, printable(reason))
+
+    @property
+    def text(self) -> str:
+        """One line for `status`."""
+        if self.schedule is None:
+            return "none is scheduled; `ringstead backup control set --to …` protects keys, users and records"
+        plan = f"every {duration_text(self.schedule.interval_s)} to {self.schedule.target}"
+        last = f"the last {duration_text(self.age_s)} ago, {self.kept:,} kept" if self.last else "none yet"
+        return printable(f"{'paused' if 'paused' in self.problems else last}; {plan}")
+
+    @property
+    def findings(self) -> list[Finding]:
+        """At most one."""
+        if self.schedule is None or not self.problems:
+            return []
+        remedy = "`ringstead backup control run` makes one now"
+        if "paused" in self.problems:
+            text = "backups of control data are paused after a restore"
+            remedy = "when the restore is complete, run `ringstead backup control resume`"
+        elif "failing" in self.problems:
+            text = f"backups of control data fail ({self.reason})"
+            remedy = "they are retried; `ringstead backup control run` tries now"
+        elif "none" in self.problems:
+            text = "there is no backup of control data yet"
+        elif "old" in self.problems and self.age_s:
+            text = f"the last backup of control data is {duration_text(self.age_s)} old"
+        elif "old" in self.problems:
+            text = "the last backup of control data has a time in the future"
+        else:
+            text = f"old backups of control data can't be deleted ({self.reason})"
+            remedy = "allow that, or run `ringstead backup control set --keep 0`"
+        return [Finding(Level.ATTENTION, text, remedy, CONTROL_BACKUP)]
+
+    def families(self) -> list[Family]:
+        """The metrics."""
+        scheduled = Family("ringstead_control_backup_scheduled", "1 if backups of control data are scheduled.", GAUGE)
+        problem = Family("ringstead_control_backup_problem", "1 while the backups have this problem.", GAUGE)
+        time = Family("ringstead_control_backup_time_seconds", "When the last good backup began, since 1970.", GAUGE)
+        scheduled.add(self.schedule is not None)
+        for name in PROBLEMS:
+            problem.add(name in self.problems, problem=name)
+        time.add(self.last.time_s if self.last else 0)
+        return [scheduled, problem, time]
+
+
+async def read_report(records: BackupRecords, timeout_s: float) -> BackupReport | None:
+    """None while the store can't tell."""
+    with trio.move_on_after(timeout_s):
+        try:
+            schedule = await records.schedule()
+            return BackupReport.of(schedule, await records.ledger(), records.now_s()) if schedule else BackupReport()
+        except StoreError:
+            return None
+    return None
