@@ -47,7 +47,12 @@ _POOL: Final = trio.lowlevel.RunVar["ParserPool | None"]("parser pool", None)
 
 
 async def run_parser(
-    function: Callable[..., Result], *arguments: object, project: str, what: str, cpu_s_max: float = CPU_S_MAX
+    function: Callable[..., Result],
+    *arguments: object,
+    project: str,
+    what: str,
+    cpu_s_max: float = CPU_S_MAX,
+    result_bytes_max: int = parser_worker.RESULT_BYTES_MAX,
 ) -> Result:
     """Call a module-level function in a worker process, in the project's turn. Arguments and result are pickled.
 
@@ -57,7 +62,12 @@ async def run_parser(
     pool = _POOL.get()
     if pool is None:
         return function(*arguments)
-    return cast(Result, await pool.run(Call(function, arguments, cpu_s_max), project, what))
+    return cast(Result, await pool.run(Call(function, arguments, cpu_s_max, result_bytes_max), project, what))
+
+
+def has_parser_pool() -> bool:
+    """Tell whether this event loop has an open pool. A controller's has one; a simulation's has none."""
+    return _POOL.get() is not None
 
 
 @asynccontextmanager

@@ -36,6 +36,7 @@ class Call:
     function: Callable[..., object]
     arguments: tuple[object, ...]
     cpu_s_max: float
+    result_bytes_max: int = RESULT_BYTES_MAX
 
 
 @dataclass(frozen=True)
@@ -75,10 +76,10 @@ def write_message(file: IO[bytes], message: Call | Outcome) -> None:
     file.flush()
 
 
-def _encode(outcome: Outcome) -> bytes:
+def _encode(outcome: Outcome, bytes_max: int = RESULT_BYTES_MAX) -> bytes:
     buffer = io.BytesIO()
     write_message(buffer, outcome)
-    if buffer.tell() > RESULT_BYTES_MAX:
+    if buffer.tell() > bytes_max:
         raise MemoryError
     return buffer.getvalue()
 
@@ -93,7 +94,7 @@ def _run(call: Call) -> bytes:
     """Run a call, and return its encoded outcome. Raises MemoryError."""
     try:
         result = call.function(*call.arguments)
-        return _encode(Outcome(result=result, is_worn=_is_worn()))
+        return _encode(Outcome(result=result, is_worn=_is_worn()), call.result_bytes_max)
     except MemoryError:
         raise
     except Exception as error:

@@ -18,6 +18,7 @@ import base64
 import hmac
 import json
 import os
+from collections.abc import Sequence
 from typing import Any, Final
 
 from sqlalchemy import Connection, delete, insert, select
@@ -134,21 +135,34 @@ class PoolSecrets:
 
     def seal_json(self, place: str, value: object) -> bytes:
         """For a column of the caller's. `place` names the column and the row, and is needed to open it."""
-        nonce = os.urandom(_NONCE_BYTES)
-        return nonce + self._cipher.encrypt(nonce, json.dumps(value).encode(), place.encode())
+        return self.seal_bytes(place, json.dumps(value).encode())
 
     def open_json(self, place: str, sealed: bytes) -> Any:
         """What `seal_json` sealed. Raises SecretUnreadable."""
+        return json.loads(self.open_bytes(place, sealed))
+
+    def seal_bytes(self, place: str, clear: bytes, parts: Sequence[str] = ()) -> bytes:
+        """Seal bytes for a column. `place`, and the names of any `parts` that it refers to, are needed to open it."""
+        nonce = os.urandom(_NONCE_BYTES)
+        return nonce + self._cipher.encrypt(nonce, clear, " ".join([place, *parts]).encode())
+
+    def open_bytes(self, place: str, sealed: bytes, parts: Sequence[str] = ()) -> bytes:
+        """Open what `seal_bytes` sealed. Raises SecretUnreadable."""
         from cryptography.exceptions import InvalidTag
 
         try:
-            return json.loads(self._cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], place.encode()))
+            return self._cipher.decrypt(
+                sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], " ".join([place, *parts]).encode()
+            )
         except InvalidTag:
             raise SecretUnreadable(f"the {place} is damaged, or was encrypted with another cluster key") from None
 
     def digest(self, text: str) -> str:
         """160 bits in hexadecimal that only the cluster's key can derive from the text."""
-        return hmac.digest(self._digest_key, text.encode(errors="replace"), "sha256").hex()[:40]
+        return self.digest_bytes(text.encode(errors="replace"))
+
+    def digest_bytes(self, content: bytes) -> str:
+        return hmac.digest(self._digest_key, content, "sha256").hex()[:40]
 
     def forget(self, connection: Connection, pool_id: str) -> None:
         connection.execute(delete(POOL_SECRETS).where(POOL_SECRETS.c.pool_id.in_((pool_id, pool_id + _HOSTS))))

@@ -79,7 +79,10 @@ class StackRecord:
 
 @dataclass(frozen=True, slots=True)
 class StackSourceRecord:
-    """A template with its files and parameters. It never changes, and stays while a stack or resource refers to it."""
+    """A template with its files and parameters. It never changes, and stays while a stack or resource refers to it.
+
+    So does a long text that resources share; see `scheduler.stacks.sealing`.
+    """
 
     id: str
     root_id: str

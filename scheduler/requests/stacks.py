@@ -96,11 +96,12 @@ class FindStack(Request["StackSummary"], action="stack.state-show"):
 
 
 class ShowStack(Request["StackDetails"], action="stack.show"):
-    """Without `resolve_outputs`, outputs have only their keys and descriptions."""
+    """Without `resolve_outputs`, outputs have only their keys and descriptions. With `output`, all others do."""
 
     name: str
     project: str = ""
     resolve_outputs: bool = True
+    output: str = ""
 
 
 class ShowStackDocuments(Request["StackDocuments"], action="stack.template-show"):

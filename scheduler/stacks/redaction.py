@@ -7,6 +7,7 @@ from typing import Final
 
 from scheduler.stacks.hot.environment import MASK
 from scheduler.stacks.hot.schema import Values
+from scheduler.stacks.hot.secrets import WITHHELD, can_search
 from scheduler.stacks.state import Node
 
 REASON_CHARS_MAX: Final = 1000
@@ -24,7 +25,10 @@ def description_of(text: str) -> str:
 
 
 def without_secrets(text: str, properties: Values, secret: Iterable[str]) -> str:
-    for each in sorted(set(_strings([properties.get(name) for name in secret])), key=len, reverse=True):
+    values = [properties.get(name) for name in secret]
+    if not text or not can_search(text, values):
+        return text and WITHHELD
+    for each in sorted(set(_strings(values, len(text))), key=len, reverse=True):
         text = text.replace(each, MASK)
     return text
 
@@ -39,10 +43,12 @@ def shown_id(node: Node) -> str:
     )
 
 
-def _strings(value: object) -> Iterator[str]:
+def _strings(value: object, chars_max: int) -> Iterator[str]:
     if isinstance(value, dict | list):
         for each in value.values() if isinstance(value, dict) else value:
-            yield from _strings(each)
+            yield from _strings(each, chars_max)
     elif isinstance(value, str) and len(value) > 2:
         # Errors quote values, and cut long ones short.
-        yield from (value, repr(value)[1:-1], value[:20])
+        yield value[:20]
+        if len(value) <= chars_max:
+            yield from (value, repr(value)[1:-1])

@@ -160,6 +160,12 @@ class Step(Resource, Protocol):
     async def save(self, **data: Any) -> None:
         """Commit these keys of `data`, sealed. They are JSON values."""
 
+    async def compute(self, work: Callable[[], T]) -> T:
+        """Run pure work whose cost depends on the properties. It calls `hot.pacing.pace`, and may be started twice."""
+
+    async def parse(self, function: Callable[..., T], *arguments: object, what: str) -> T:
+        """Call a module-level function as `compute` does, but in a worker process if it is expensive."""
+
     async def until(self, poll: Callable[[], Awaitable[T | None]]) -> T:
         """Poll with growing pauses until the result is not None. The stack's timeout ends it."""
 
@@ -203,6 +209,12 @@ class ResourceType(Schema):
     """Its data needs consent even if the same operation has created it."""
     changes_attributes: Mapping[str, tuple[str, ...]] = {}
     """By property: the attributes that its update in place can change, besides the one of its own name."""
+    has_large_data = False
+    """Its `data` is large, and is read only by `signal` and through `data_of`. Elsewhere it appears empty."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle only its name, so that a template that is bound in another process has this one's types."""
+        return _type_named, (self.name,)
 
     def affected_attributes(self, changed: Set[str]) -> set[str]:
         """A plan takes these as unknown after an update in place. The engine keeps the values of all others."""
@@ -272,3 +284,9 @@ class ResourceType(Schema):
     def signal(self, resource: Signalled, body: Values) -> str:
         """Take a signal, and return the text of its event. Raises RequestError."""
         raise RequestError(f"a resource of type {self.name} takes no signals")
+
+
+def _type_named(name: str) -> ResourceType:
+    from scheduler.stacks.catalog import resource_types  # it imports this module
+
+    return resource_types()[name]

@@ -6,7 +6,8 @@ import re
 import uuid
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, field, fields, replace
+from functools import partial
 from typing import Any, Literal, TypeVar
 
 from sqlalchemy import Connection
@@ -18,8 +19,11 @@ from scheduler.records.stacks import STACK_TYPE, StackRecord, StackResourceRecor
 from scheduler.requests.base import Request
 from scheduler.stacks.catalog import resource_types
 from scheduler.stacks.hot.definition import Identity
+from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.schema import Values
+from scheduler.stacks.hot.sizes import json_pieces
 from scheduler.stacks.resource_type import Outcome, ResourceFailed, ResourceType
+from scheduler.stacks.sealing import Opener, Sealer, with_changes
 
 T = TypeVar("T")
 Ask = Callable[[Request[Any]], Awaitable[Any]]
@@ -86,10 +90,11 @@ class Node:
     data: Values = field(default_factory=dict, repr=False)
 
     @classmethod
-    def open(cls, secrets: PoolSecrets, record: StackResourceRecord) -> Node:
-        stored = secrets.open_json(f"state of resource {record.id}", record.sealed) if record.sealed else {}
+    def open(cls, opener: Opener, record: StackResourceRecord) -> Node:
+        stored = opener.open(state_place(record.id), record.sealed)
         state = State(**{key: each for key, each in stored.items() if key in State.__dataclass_fields__})
-        return cls(replace(record, sealed=None, sealed_data=None), state, open_data(secrets, record))
+        data = opener.open(_data_place(record.id), record.sealed_data)
+        return cls(replace(record, sealed=None, sealed_data=None), state, data)
 
     @property
     def id(self) -> str:
@@ -143,16 +148,17 @@ class Tree:
 
     @classmethod
     def read(cls, connection: Connection, secrets: PoolSecrets, stack: StackRecord) -> Tree:
-        records = store.all_of(connection, StackResourceRecord, root_id=stack.id)
-        return cls(stack, secrets, (Node.open(secrets, each) for each in records))
+        """Read and unseal all rows. `Scopes.tree` does the second outside the transaction."""
+        return SealedTree(connection, secrets, stack).open()
 
     @classmethod
     def read_above(cls, connection: Connection, secrets: PoolSecrets, stack: StackRecord, node_id: str) -> Tree:
         """Only one resource and the nested stacks around it."""
         tree = cls(stack, secrets)
         while node_id != stack.id:
-            tree.add(node := Node.open(secrets, store.get(connection, StackResourceRecord, node_id)))
-            node_id = node.record.stack_id
+            record = store.get(connection, StackResourceRecord, node_id)
+            tree.add(Node.open(Opener(connection, secrets, (record.sealed, record.sealed_data)), record))
+            node_id = record.stack_id
         return tree
 
     def add(self, node: Node) -> None:
@@ -203,6 +209,29 @@ class Tree:
         return f"{short}-{record.id[-12:]}"
 
 
+class SealedTree:
+    """The rows of a root stack as one transaction has read them."""
+
+    def __init__(self, connection: Connection, secrets: PoolSecrets, stack: StackRecord) -> None:
+        self._stack = stack
+        self._secrets = secrets
+        self._records = store.all_of(connection, StackResourceRecord, root_id=stack.id)
+        columns = (column for each in self._records for column in (each.sealed, each.sealed_data))
+        self._opener = Opener(connection, secrets, columns)
+
+    def open(self, only: Callable[[StackResourceRecord], bool] = lambda _: True) -> Tree:
+        """Unseal them. Those that `only` leaves out get an empty state."""
+        tree = Tree(self._stack, self._secrets)
+        for record in paced(self._records):
+            kind = resource_types().get(record.kind)
+            if not only(record):
+                record = replace(record, sealed=None, sealed_data=None)
+            elif kind and kind.has_large_data:
+                record = replace(record, sealed_data=None)
+            tree.add(Node.open(self._opener, record))
+        return tree
+
+
 class RecordedResource:
     """The `Resource` of a node, for `observe`, `demand` and `data_at_risk`."""
 
@@ -243,24 +272,47 @@ def reference_digest(secrets: PoolSecrets, project: str, reference: object) -> s
     return secrets.digest(f"reference {project}/{reference}")
 
 
-def seal_state(secrets: PoolSecrets, resource_id: str, state: State) -> bytes:
-    return secrets.seal_json(f"state of resource {resource_id}", vars(state))
+def state_place(resource_id: str) -> str:
+    return f"state of resource {resource_id}"
 
 
-def open_data(secrets: PoolSecrets, record: StackResourceRecord) -> Values:
-    return secrets.open_json(f"data of resource {record.id}", record.sealed_data) if record.sealed_data else {}
+def _data_place(resource_id: str) -> str:
+    return f"data of resource {resource_id}"
 
 
-def merge_data(connection: Connection, secrets: PoolSecrets, resource_id: str, changes: Values) -> Values:
+def change_state(connection: Connection, secrets: PoolSecrets, resource_id: str, **changes: Any) -> None:
+    """Store small changes of a resource's `State`. Only for a stack on which no controller works."""
+    column = store.get(connection, StackResourceRecord, resource_id).sealed
+    sealed = with_changes(secrets, state_place(resource_id), column, changes)
+    store.change(connection, StackResourceRecord, resource_id, sealed=sealed)
+
+
+def data_opener(connection: Connection, secrets: PoolSecrets, record: StackResourceRecord) -> Callable[[], Values]:
+    """Read what a resource's data needs. The result unseals it, also after the transaction."""
+    opener = Opener(connection, secrets, [record.sealed_data])
+    return partial(opener.open, _data_place(record.id), record.sealed_data)
+
+
+def open_data(connection: Connection, secrets: PoolSecrets, record: StackResourceRecord) -> Values:
+    return data_opener(connection, secrets, record)()
+
+
+def merge_data(
+    connection: Connection, secrets: PoolSecrets, resource_id: str, changes: Values, *, shares_texts: bool = False
+) -> Values:
     """Store these keys of a resource's data, and return all of it."""
-    data = {**open_data(secrets, store.get(connection, StackResourceRecord, resource_id)), **changes}
-    sealed = secrets.seal_json(f"data of resource {resource_id}", data)
-    store.change(connection, StackResourceRecord, resource_id, sealed_data=sealed)
+    record = store.get(connection, StackResourceRecord, resource_id)
+    data = {**open_data(connection, secrets, record), **changes}
+    sealer = Sealer(secrets, record.root_id)
+    sealed = sealer.seal(_data_place(resource_id), data, shares_texts=shares_texts)
+    sealer.store_texts(connection, sealed.texts)
+    store.change(connection, StackResourceRecord, resource_id, sealed_data=sealed.column)
     return data
 
 
 def add_source(connection: Connection, secrets: PoolSecrets, root_id: str, source_id: str, source: StackSource) -> None:
-    sealed = secrets.seal_json(f"stack source {source_id}", asdict(source))
+    parts = {each.name: getattr(source, each.name) for each in fields(source)}
+    sealed = secrets.seal_bytes(f"stack source {source_id}", b"".join(json_pieces(parts)))
     store.add(connection, StackSourceRecord(source_id, root_id, sealed))
 
 

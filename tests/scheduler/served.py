@@ -104,7 +104,9 @@ class ServedCloud:
 
 
 @asynccontextmanager
-async def served_cloud(folder: Path, may=lambda *question: True) -> AsyncIterator[ServedCloud]:
+async def served_cloud(
+    folder: Path, may=lambda *question: True, *, in_threads: bool = False
+) -> AsyncIterator[ServedCloud]:
     """Until the block ends."""
     async with simulation(folder, pools=2) as sim, trio.open_nursery() as nursery:
 
@@ -119,7 +121,7 @@ async def served_cloud(folder: Path, may=lambda *question: True) -> AsyncIterato
         claims = SqlClaims(engine, time.time)
         chooser = RingChooser(claims, time.monotonic, settings=PlacementSettings(choice_count=1))
         ids = (str(uuid.uuid5(uuid.NAMESPACE_OID, str(number))) for number in range(1 << 30))
-        database, tracked = Database(engine, in_threads=False), TrackedClaims(claims, chooser.apply)
+        database, tracked = Database(engine, in_threads=in_threads), TrackedClaims(claims, chooser.apply)
         tools = Tools(
             database,
             tracked,

@@ -80,14 +80,8 @@ class Call:
 
     async def json(self, bytes_max: int = BODY_BYTES_MAX, *, may_be_empty: bool = False) -> Any:
         """The body, whatever JSON it is. Its media type may be wrong, as it is after `curl -d`."""
-        body = plain_utf8(await read_body(self.request, bytes_max if self.authenticated else SIGN_IN_BYTES_MAX))
-        try:
-            return None if may_be_empty and not body.strip() else orjson.loads(body)
-        except orjson.JSONDecodeError as error:
-            kind = self.request.headers.get("content-type", "").partition(";")[0].strip().lower()
-            if kind not in ("", "text/plain") and "json" not in kind:
-                raise ApiError(415, f"the body must be JSON, not {short(kind, 100)}") from None
-            raise ApiError(400, f"the body is not JSON: {_json_problem(body, error)}") from None
+        body = await read_body(self.request, bytes_max if self.authenticated else SIGN_IN_BYTES_MAX)
+        return parse_body(body, self.request.headers.get("content-type", ""), may_be_empty=may_be_empty)
 
     async def body(self, envelope: str = "") -> Fields:
         """The body's object, or the one of that name inside it. The body can be read once."""
@@ -103,6 +97,18 @@ class Call:
         return await self.backend.cloud.ask(
             replace(caller or caller_of(self.user), request_id=self.request_id), operation
         )
+
+
+def parse_body(content: bytes, content_type: str, *, may_be_empty: bool = False) -> Any:
+    """Parse a body as JSON. Raises ApiError."""
+    body = plain_utf8(content)
+    try:
+        return None if may_be_empty and not body.strip() else orjson.loads(body)
+    except orjson.JSONDecodeError as error:
+        kind = content_type.partition(";")[0].strip().lower()
+        if kind not in ("", "text/plain") and "json" not in kind:
+            raise ApiError(415, f"the body must be JSON, not {short(kind, 100)}") from None
+        raise ApiError(400, f"the body is not JSON: {_json_problem(body, error)}") from None
 
 
 def _json_problem(body: bytes, error: orjson.JSONDecodeError) -> str:

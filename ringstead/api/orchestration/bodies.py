@@ -6,17 +6,25 @@ checks its limits. Parsed JSON becomes one line, so a mistake in it is reported 
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
 import orjson
 
-from ringstead.api.core.call import SIGN_IN_BYTES_MAX, Call, Json
+from ringstead.api.core.call import SIGN_IN_BYTES_MAX, Call, Json, parse_body, read_body
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
+from scheduler.parser_pool import run_parser
 from scheduler.records.stack_source import StackSource
+from scheduler.stacks.hot.limits import FILES_MAX
+from scheduler.stacks.hot.sizes import size_of
 
 BODY_BYTES_MAX: Final = 16 << 20
 """Leaves room for JSON's escapes in the largest source that a stack may have."""
+_IN_LOOP_BYTES_MAX: Final = 256 << 10
+"""Parsing this much takes 10 ms at worst."""
+_ITEMS_MAX: Final = 300_000
+"""More than the parameters of a template may have."""
 TAGS_CHARS_MAX: Final = 1 << 16
 SETTINGS: Final = ("stack_name", "tags", "timeout_mins", "disable_rollback")
 UPDATE_SETTINGS: Final = (*SETTINGS, "clear_parameters", "converge", "id")
@@ -30,7 +38,12 @@ _INSTEAD: Final = {
 
 async def stack_body(call: Call, *names: str) -> Fields:
     """A body that has a source, and of other fields only `names`."""
-    body = Fields(await call.json(BODY_BYTES_MAX))
+    content = await read_body(call.request, BODY_BYTES_MAX)
+    content_type = call.request.headers.get("content-type", "")
+    if len(content) <= _IN_LOOP_BYTES_MAX:
+        body = Fields(parse_body(content, content_type))
+    else:
+        body = Fields(await run_parser(_compact, content, content_type, project=call.project, what="the body"))
     for name, advice in _INSTEAD.items():
         if body.values.get(name):
             raise body.wrong(name, f"is not supported: {advice}")
@@ -39,9 +52,32 @@ async def stack_body(call: Call, *names: str) -> Fields:
     return body.only(*_SOURCE, *_INSTEAD, *names)
 
 
+def _compact(content: bytes, content_type: str) -> Json:
+    """Parse a large body. Its documents become texts again, so that the controller gets few objects."""
+    body = dict(Fields(parse_body(content, content_type)).values)
+    for name in ("template", "environment"):
+        if body.get(name) and isinstance(body[name], dict):
+            body[name] = _text(body[name], name)
+    if isinstance(body.get("files"), dict):
+        body["files"] = _files(body["files"])
+    try:
+        orjson.dumps(body)
+    except orjson.JSONEncodeError:
+        raise ApiError(400, "the body is nested too deeply") from None
+    if size_of(body).items > _ITEMS_MAX:
+        raise ApiError(400, f"beside its files, the body can have {_ITEMS_MAX:,} items; use smaller parameters")
+    return body
+
+
+def _files(given: Mapping[str, object]) -> dict[str, str]:
+    if len(given) > FILES_MAX:
+        raise ApiError(400, f"a stack can have {FILES_MAX:,} files; combine some")
+    return {name: _text(value, f"files.{name}") for name, value in given.items()}
+
+
 def source_of(body: Fields) -> StackSource:
     """Beside `environment_files`, clients send their own merge of them as `environment`. Heat drops that too."""
-    files = {name: _text(value, f"files.{name}") for name, value in body.part("files", required=False).values.items()}
+    files = _files(body.part("files", required=False).values)
     environments = body.values.get("environment_files") or []
     if not isinstance(environments, list) or not all(isinstance(name, str) and name in files for name in environments):
         raise body.wrong("environment_files", "must be a list of names from files")

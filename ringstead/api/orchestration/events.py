@@ -11,6 +11,7 @@ from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.orchestration.paths import RESOURCE, STACK, find_stack, links, stack_url
 from ringstead.api.orchestration.queries import PAGING, after_marker, is_descending, limited, matching, sorted_by
 from ringstead.api.orchestration.resources import find_resource
+from scheduler.loop_turns import in_turns
 from scheduler.records.stacks import StackEventRecord
 from scheduler.requests.stacks import ListStackEvents
 
@@ -57,7 +58,7 @@ async def list_events(call: Call) -> Json:
     if name not in ("", stack.name) and not (events or request.nested_depth or "marker" in query):
         await find_resource(call)  # a mistyped name is a 404
     root_url = stack_url(call, stack.name, stack.id) if request.nested_depth else ""
-    return {"events": [_shown(call, each, root_url) for each in events]}
+    return {"events": [_shown(call, each, root_url) async for each in in_turns(events)]}
 
 
 @routes.get(f"{RESOURCE}/events/{{event}}", Rule.READER)

@@ -10,6 +10,7 @@ from ringstead.api.core.call import Call, Json
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.orchestration.paths import STACK, find_stack
 from ringstead.api.orchestration.stacks import shown_stack, wanted_stack, wanted_update
+from scheduler.loop_turns import in_turns
 from scheduler.records.stacks import COMPLETE, INIT
 from scheduler.requests.answers.stack_plans import PlannedResource, StackPlan
 from scheduler.requests.answers.stacks import StackDetails, StackSummary
@@ -69,7 +70,7 @@ async def _resources(call: Call, stack: StackSummary, plan: StackPlan) -> list[t
     stack_ids = {"": stack.id} | {one.path: one.physical_id for one in plan.resources if one.is_nested}
     required_by: dict[tuple[str, str], list[str]] = defaultdict(list)
     found = []
-    for one in plan.resources:
+    async for one in in_turns(plan.resources):
         parent, _, name = one.path.rpartition("/")
         for other in one.requires:
             required_by[parent, other].append(name)

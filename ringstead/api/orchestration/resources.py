@@ -9,6 +9,7 @@ from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.orchestration.bodies import signal_body
 from ringstead.api.orchestration.paths import RESOURCE, STACK, find_stack, links, stack_url
 from ringstead.api.orchestration.queries import matching
+from scheduler.loop_turns import in_turns
 from scheduler.requests.answers.stacks import StackResource
 from scheduler.requests.stacks import ListStackResources, MarkStackResource, ShowStackResource, SignalStackResource
 
@@ -50,7 +51,9 @@ async def list_resources(call: Call) -> Json:
     stack, query = await find_stack(call), call.query.only(*_FILTERS, "nested_depth", "with_detail")
     detailed = query.flag("with_detail", False)
     found = await call.ask(ListStackResources(stack.id, stack.project, query.integer("nested_depth", 0), detailed))
-    return {"resources": [_shown(call, each, detailed=detailed) for each in matching(call, found, _FILTERS)]}
+    return {
+        "resources": [_shown(call, each, detailed=detailed) async for each in in_turns(matching(call, found, _FILTERS))]
+    }
 
 
 async def find_resource(call: Call) -> StackResource:

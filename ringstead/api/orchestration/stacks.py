@@ -17,9 +17,12 @@ from ringstead.api.identity.forms import require_delegation
 from ringstead.api.orchestration.bodies import SETTINGS, UPDATE_SETTINGS, source_of, stack_body, tags_of
 from ringstead.api.orchestration.paths import STACK, api_url, find_stack, links, stack_url
 from ringstead.api.orchestration.queries import PAGING, after_marker, limited, matching, sorted_by
+from scheduler.errors import ServiceError
+from scheduler.loop_turns import in_turns
 from scheduler.requests import stacks
 from scheduler.requests.answers.stacks import StackDetails, StackOutput, StackSummary
 from scheduler.requests.base import Request
+from scheduler.stacks.hot.sizes import LEFT_OUT, Room, Size, size_of
 
 HIDDEN_TAG: Final = "hidden"
 _ACTIONS: Final[dict[str, Callable[[str, str], Request[StackSummary]]]] = {
@@ -52,6 +55,8 @@ _SORT_KEYS: Final = {
     **dict.fromkeys(("stack_name", "name"), "name"),
     **dict.fromkeys(("stack_status", "status"), "state"),
 }
+_LISTED_MAX: Final = Size(2000, 256 << 10)
+"""The description and the parameters of one stack in a list."""
 _SWITCHES: Final = ("show_deleted", "show_nested", "show_hidden", "global_tenant", "with_count")
 
 routes = Routes()
@@ -119,7 +124,9 @@ async def _listed(call: Call) -> tuple[list[StackSummary], Json]:
 async def list_stacks(call: Call) -> Json:
     page, rest = await _listed(call)
     return {
-        "stacks": [_summary(call, each) | ({"project": each.project} if call.admin else {}) for each in page],
+        "stacks": [
+            _summary(call, each) | ({"project": each.project} if call.admin else {}) async for each in in_turns(page)
+        ],
         **rest,
     }
 
@@ -127,11 +134,24 @@ async def list_stacks(call: Call) -> Json:
 @routes.get("/stacks/detail", Rule.READER)
 async def list_details(call: Call) -> Json:
     page, rest = await _listed(call)
-    return {"stacks": [shown_stack(call, await _details(call, each, resolve=False)) for each in page], **rest}
+    room = Room()
+    return {"stacks": [shown_stack(call, await _listed_details(call, each, room)) for each in page], **rest}
 
 
-async def _details(call: Call, stack: StackSummary, *, resolve: bool) -> StackDetails:
-    return await call.ask(stacks.ShowStack(stack.id, stack.project, resolve))
+async def _listed_details(call: Call, stack: StackSummary, room: Room) -> StackDetails:
+    """A stack that can't be read or is too large appears without parameters, and takes nothing from the others."""
+    try:
+        details = await _details(call, stack, resolve=False)
+    except ServiceError:
+        return StackDetails(stack)
+    size = size_of([details.stack.description, details.parameters])
+    if size.exceeds(_LISTED_MAX) or not room.takes(size):
+        return StackDetails(stack, LEFT_OUT)
+    return details
+
+
+async def _details(call: Call, stack: StackSummary, *, resolve: bool, output: str = "") -> StackDetails:
+    return await call.ask(stacks.ShowStack(stack.id, stack.project, resolve, output))
 
 
 @routes.get(STACK, Rule.READER)
@@ -212,7 +232,7 @@ async def list_outputs(call: Call) -> Json:
 @routes.get(f"{STACK}/outputs/{{output:path}}", Rule.READER)
 async def show_output(call: Call) -> Json:
     stack, key = await find_stack(call), call.path("output")
-    for output in (await _details(call, stack, resolve=True)).outputs:
+    for output in (await _details(call, stack, resolve=True, output=key)).outputs:
         if output.key == key:
             return {"output": _output(output)}
     raise ApiError(404, f"stack {stack.name} has no output {key!r}", "NotFound")

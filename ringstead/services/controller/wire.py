@@ -29,6 +29,7 @@ from cattrs.errors import ClassValidationError, ForbiddenExtraKeysError, Iterabl
 from ringstead.services.controller.request_json import OPERATION as OPERATION
 from ringstead.services.controller.request_json import encode_request as encode_request
 from scheduler.records.json_fields import JsonFields
+from scheduler.requests.answers.json_values import JsonValue
 
 if TYPE_CHECKING:
     from scheduler.requests.base import Request
@@ -142,6 +143,7 @@ def _converter(*, strict: bool) -> Converter:
     converter.register_unstructure_hook(bytes, lambda data: base64.b64encode(data).decode())
     converter.register_structure_hook(bytes, lambda text, _: base64.b64decode(text, validate=True))
     converter.register_structure_hook(type(None), lambda value, _: None)
+    converter.register_unstructure_hook_func(lambda annotation: annotation == JsonValue, lambda value: value)
     converter.register_unstructure_hook_func(_is_stored, dict)
     converter.register_structure_hook_func(_is_stored, lambda stored, kind: kind.of(stored))
     if strict:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Literal
+
+from scheduler.requests.answers.json_values import JsonValue
 
 PlannedAction = Literal["create", "update", "replace", "delete", "retain", "keep"]
 """`retain` takes a resource out of the stack without deleting it."""
@@ -42,7 +44,7 @@ class PlannedResource:
     physical_id: str = ""
     is_nested: bool = False
     requires: tuple[str, ...] = ()
-    properties: Mapping[str, Any] = field(default_factory=dict)
+    properties: Mapping[str, JsonValue] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

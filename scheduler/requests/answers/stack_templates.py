@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+
+from scheduler.requests.answers.json_values import JsonValue
 
 
 @dataclass(frozen=True, slots=True)
 class TemplateReport:
     """The description, parameters and environment of a valid template, under Heat's keys."""
 
-    content: Mapping[str, Any] = field(repr=False)
+    content: Mapping[str, JsonValue] = field(repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,7 +21,7 @@ class ResourceTypeDetails:
 
     name: str
     description: str
-    properties: Mapping[str, Any]
+    properties: Mapping[str, JsonValue]
     attributes: Mapping[str, str]
     successor: str = ""
 

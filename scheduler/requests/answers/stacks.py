@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+
+from scheduler.requests.answers.json_values import JsonValue
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +49,7 @@ class StackSummary:
 class StackOutput:
     key: str
     description: str = ""
-    value: Any = field(default=None, repr=False)
+    value: JsonValue = field(default=None, repr=False)
     error: str = ""
 
 
@@ -65,8 +66,8 @@ class StackDetails:
 class StackDocuments:
     """The parsed template, and the merged environment with its hidden parameters masked."""
 
-    template: Mapping[str, Any]
-    environment: Mapping[str, Any]
+    template: Mapping[str, JsonValue]
+    environment: Mapping[str, JsonValue]
     files: Mapping[str, str]
 
 
@@ -98,8 +99,8 @@ class StackResource:
     nested_id: str = ""
     nested_name: str = ""
     hook: str = ""
-    metadata: Mapping[str, Any] = field(default_factory=dict, repr=False)
-    attributes: Mapping[str, Any] | None = field(default=None, repr=False)
+    metadata: Mapping[str, JsonValue] = field(default_factory=dict, repr=False)
+    attributes: Mapping[str, JsonValue] | None = field(default=None, repr=False)
 
     @property
     def state(self) -> str:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Final
 
@@ -14,6 +16,7 @@ from scheduler.errors import RequestError
 from scheduler.records import store
 from scheduler.records.stacks import COMPLETE, DELETE, FAILED, DeletedStackRecord, StackRecord, StackResourceRecord
 from scheduler.requests.answers.stacks import StackSummary
+from scheduler.service.service import Context
 from scheduler.stacks.engine.events import usual_reason
 from scheduler.stacks.state import Node, Tree
 
@@ -70,6 +73,14 @@ def locked_root(connection: Connection, name: str, project: str) -> StackRecord:
     if stack_id != root.id:
         raise RequestError(f"stack {name} is nested; change its root stack {root.name} instead")
     return root
+
+
+@asynccontextmanager
+async def reading_tree(context: Context, root: StackRecord) -> AsyncIterator[Tree]:
+    """Read a stack's rows for a request. They are no older than `root`, whose version a plan reports."""
+    scopes = context.service.stacks.scopes
+    async with scopes.reading(root):
+        yield await scopes.tree(context.secrets, root)
 
 
 def resource_id(connection: Connection, stack_id: str, path: str) -> str:

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+from scheduler.loop_turns import in_turns
 from scheduler.records import store
 from scheduler.records.stacks import SUSPEND, StackRecord
 from scheduler.requests.answers.stack_plans import StackPlan
@@ -13,7 +14,7 @@ from scheduler.requests.stack_plans import PlanStack, PlanStackDeletion
 from scheduler.requests.stacks import has_consent
 from scheduler.service.service import Context, handles
 from scheduler.service.stack import sources
-from scheduler.service.stack.finding import check_stack_name, locked_root
+from scheduler.service.stack.finding import check_stack_name, locked_root, reading_tree
 from scheduler.stacks.engine.actions import findings
 from scheduler.stacks.engine.run import consent_needed
 from scheduler.stacks.hot.definition import Identity
@@ -27,12 +28,19 @@ from scheduler.transactions.operations import WrongStateForThis, check_name
 
 @handles(PlanStack)
 async def plan_stack(request: PlanStack, context: Context) -> StackPlan:
-    tree = Tree(StackRecord("", request.name, check_name("project", request.project), 0.0), context.secrets)
+    new = StackRecord("", request.name, check_name("project", request.project), 0.0)
+    found = None
     if not request.is_new:
         with suppress(store.NoSuchName):
-            found = await _read(context, request.name, request.project)
-            # A new stack's name may be the beginning of another one's id.
-            tree = found if request.name in (found.stack.name, found.stack.id) else tree
+            found = await _root(context, request.name, request.project)
+    # A new stack's name may be the beginning of another one's id.
+    if found is None or request.name not in (found.name, found.id):
+        return await _plan(request, context, Tree(new, context.secrets))
+    async with reading_tree(context, found) as tree:
+        return await _plan(request, context, tree)
+
+
+async def _plan(request: PlanStack, context: Context, tree: Tree) -> StackPlan:
     stack, planner = tree.stack, _planner(context, tree, with_properties=request.with_properties)
     if stack.action == SUSPEND:
         planner.preview.refuse(f"stack {stack.name} is suspended; resume it first")
@@ -47,41 +55,41 @@ async def plan_stack(request: PlanStack, context: Context) -> StackPlan:
         )
         planner.preview.demands[f"stack {stack.name}"] = Demand({"stacks": 1})
     await sources.check_lookups(sources.CallersCloud(context, stack.project), wanted)
-    for node in tree.nodes.values() if request.converge else ():
+    async for node in in_turns(tree.nodes.values() if request.converge else ()):
         if node.record.is_current and node.state.phase == "created" and not node.state.is_released:
             seen = await node.type.observe(RecordedResource(tree, node, planner.preview.ask), node.outcome)
             fault, differences = findings(node.state, seen)
             node.state = replace(node.state, fault=fault, drifted=sorted(differences))
     await planner.plan(Forecast(wanted.scope, stack.id))
-    about = wanted.scope.template.description, wanted.scope.shown_parameters()
+    about = wanted.scope.template.description, await planner.compute(wanted.scope.shown_parameters)
     return StackPlan(stack.id, stack.version, tuple(planner.resources), await planner.preview.problems(), *about)
 
 
 @handles(PlanStackDeletion)
 async def plan_stack_deletion(request: PlanStackDeletion, context: Context) -> StackPlan:
-    planner = _planner(context, tree := await _read(context, request.name, request.project))
-    await planner.remove(tree.children(tree.stack.id))
+    async with reading_tree(context, await _root(context, request.name, request.project)) as tree:
+        planner = _planner(context, tree)
+        await planner.remove(tree.children(tree.stack.id))
     return StackPlan(tree.stack.id, tree.stack.version, tuple(planner.resources), await planner.preview.problems())
 
 
 async def require_consent(context: Context, stack: StackRecord, scope: Bound, consent: Sequence[str]) -> None:
     """Refuse an update before it begins, if it surely needs more consent. The engine checks again at each step."""
-    tree = await _read(context, stack.id, stack.project)
-    if all(type(each.type).data_at_risk is ResourceType.data_at_risk for each in tree.nodes.values()):
-        return
-    planner = _planner(context, tree, checks_cloud=False)
-    await planner.plan(Forecast(scope, stack.id))
-    for each in planner.resources:
+    async with reading_tree(context, stack) as tree:
+        if all(type(each.type).data_at_risk is ResourceType.data_at_risk for each in tree.nodes.values()):
+            return
+        planner = _planner(context, tree, checks_cloud=False)
+        await planner.plan(Forecast(scope, stack.id))
+    async for each in in_turns(planner.resources):
         if each.data_at_risk and each.is_certain and not has_consent(each.path, consent):
             raise WrongStateForThis(consent_needed(each.path, each.data_at_risk))
 
 
-async def _read(context: Context, name: str, project: str) -> Tree:
-    return await context.read(
-        lambda connection: Tree.read(connection, context.secrets, locked_root(connection, name, project))
-    )
+async def _root(context: Context, name: str, project: str) -> StackRecord:
+    return await context.read(lambda connection: locked_root(connection, name, project))
 
 
 def _planner(context: Context, tree: Tree, *, checks_cloud: bool = True, with_properties: bool = False) -> Planner:
     preview = CloudPreview(sources.CallersCloud(context, tree.stack.project))
-    return Planner(tree, preview, context.service.stacks.scopes.compute, checks_cloud, with_properties)
+    compute = context.service.stacks.scopes.computing.of(tree.stack.project)
+    return Planner(tree, preview, compute, checks_cloud, with_properties)

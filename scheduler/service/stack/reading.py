@@ -6,9 +6,10 @@ Invariant: who may not change a stack sees none of its secrets. Who may change i
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -16,6 +17,7 @@ from sqlalchemy import Connection, func, select
 
 from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.records import store
+from scheduler.records.secrets import SecretUnreadable
 from scheduler.records.stacks import (
     COMPLETE,
     FAILED,
@@ -41,9 +43,12 @@ from scheduler.service.stack import finding
 from scheduler.service.stack.sources import CallersCloud
 from scheduler.stacks.engine import events
 from scheduler.stacks.engine.observer import Observer
+from scheduler.stacks.engine.scopes import Bound
 from scheduler.stacks.hot.environment import MASK
 from scheduler.stacks.hot.errors import TemplateError
+from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.schema import BadProperty
+from scheduler.stacks.hot.sizes import ANSWER_MAX, LEFT_OUT, Room, size_of
 from scheduler.stacks.redaction import shown_id
 from scheduler.stacks.resource_type import ResourceFailed
 from scheduler.stacks.state import Node, Tree
@@ -84,22 +89,44 @@ async def show_stack(request: ShowStack, context: Context) -> StackDetails:
     if found.root is None:
         return StackDetails(summary)
     try:
-        observer = Observer(
-            context.service.stacks.scopes, Tree(found.root, context.secrets), CallersCloud(context, summary.project).ask
-        )
-        if summary.parent_id or (request.resolve_outputs and (await observer.scope_of(summary.id)).outputs):
-            observer = await _observer(found, context)
-        scope = await observer.scope_of(summary.id)
-    except (TemplateError, ResourceFailed, store.NoSuchRecord):
+        if not summary.parent_id:
+            observer = _observer(Tree(found.root, context.secrets), context)
+            if not request.resolve_outputs or not (await observer.scope_of(summary.id)).outputs:
+                return await _details(request, observer, summary, with_secrets=True)
+        async with _observing(found, context) as observer:
+            return await _details(request, observer, summary, with_secrets=_may_change(context, summary))
+    except (RequestError, ResourceFailed, SecretUnreadable, store.NoSuchRecord):
         return StackDetails(summary)
-    values, errors = await observer.outputs(scope, summary.id) if request.resolve_outputs else ({}, {})
-    if not _may_change(context, summary):
-        # The template can't tell where the secrets of an earlier one are, which an unfinished update has left.
-        sources = {each.record.source_id for each in observer.tree.nodes.values() if each.state.secret}
-        has_older = bool(sources - {found.root.source_id})
-        values = {key: MASK if has_older or scope.is_secret_output(key) else each for key, each in values.items()}
-    outputs = tuple(StackOutput(key, text, values.get(key), errors.get(key, "")) for key, text in scope.outputs.items())
-    return StackDetails(replace(summary, description=scope.template.description), scope.shown_parameters(), outputs)
+    except ServiceError as error:
+        if error.kind is not ErrorKind.INVALID:
+            raise
+        return StackDetails(summary)
+
+
+async def _details(
+    request: ShowStack, observer: Observer, summary: StackSummary, *, with_secrets: bool
+) -> StackDetails:
+    scope = await observer.scope_of(summary.id)
+    names = [name for name in scope.outputs if request.resolve_outputs and request.output in ("", name)]
+    values, errors = await observer.outputs(scope, summary.id, names)
+    # The template can't tell where the secrets of an earlier one are, which an unfinished update has left.
+    sources = {each.record.source_id for each in observer.tree.nodes.values() if each.state.secret}
+    has_older = bool(sources - {observer.tree.stack.source_id})
+
+    def outputs() -> Iterator[StackOutput]:
+        room = Room()
+        for name, description in paced(scope.outputs.items()):
+            value = values.get(name)
+            error = errors.get(name, "")
+            if name in values and not with_secrets and (has_older or scope.is_secret_output(name)):
+                value = MASK
+            elif not room.takes(size_of(value)):
+                value = None
+                error = f"one answer has room for outputs of {ANSWER_MAX}; ask for this output alone"
+            yield StackOutput(name, description, value, error)
+
+    summary = replace(summary, description=scope.template.description)
+    return await observer.compute(lambda: StackDetails(summary, scope.shown_parameters(), tuple(outputs())))
 
 
 @handles(ShowStackDocuments)
@@ -109,7 +136,8 @@ async def show_documents(request: ShowStackDocuments, context: Context) -> Stack
         raise ServiceError(
             ErrorKind.FORBIDDEN, "a stack's files may hold secrets, so reading them needs the role member"
         )
-    scope = await (await _observer(found, context)).scope_of(found.summary.id)
+    async with _observing(found, context) as observer:
+        scope = await observer.scope_of(found.summary.id)
     given = {name: MASK if name in scope.hidden else each for name, each in scope.given.items() if each is not None}
     hidden = {
         name for each in scope.library.nested.values() for name, one in each.template.parameters.items() if one.hidden
@@ -123,22 +151,25 @@ async def list_resources(request: ListStackResources, context: Context) -> tuple
     found = await _find(request, context)
     if found.root is None:
         return ()
-    observer = await _observer(found, context)
-    listed = _resources(observer.tree, found.summary.id, request.nested_depth)
-    if not request.with_attributes:
-        return tuple(each for _, each in listed)
-    return tuple([await _detailed(observer, *each, (), _may_change(context, found.summary)) for each in listed])
+    async with _observing(found, context) as observer:
+        listed = await observer.compute(lambda: list(_resources(observer.tree, found.summary.id, request.nested_depth)))
+        if not request.with_attributes:
+            return tuple(each for _, each in listed)
+        with_secrets = _may_change(context, found.summary)
+        room = Room()
+        return tuple([await _detailed(observer, *each, (), with_secrets, room) for each in listed])
 
 
 @handles(ShowStackResource)
 async def show_resource(request: ShowStackResource, context: Context) -> StackResource:
     found = await _find(request, context)
-    observer = await _observer(found, context)
-    path = "/".join((*(each.name for each in observer.tree.lineage(found.summary.id)), request.resource_name))
-    for node, each in _resources(observer.tree, found.summary.id, request.resource_name.count("/")):
-        if each.path == path:
-            return await _detailed(observer, node, each, request.with_attributes, _may_change(context, found.summary))
-    raise finding.no_such_resource(request.resource_name)
+    async with _observing(found, context) as observer:
+        path = "/".join((*(each.name for each in observer.tree.lineage(found.summary.id)), request.resource_name))
+        listed = partial(_resources, observer.tree, found.summary.id, request.resource_name.count("/"))
+        named = await observer.compute(lambda: next((each for each in listed() if each[1].path == path), None))
+        if named is None:
+            raise finding.no_such_resource(request.resource_name)
+        return await _detailed(observer, *named, request.with_attributes, _may_change(context, found.summary), Room())
 
 
 @handles(ListStackEvents)
@@ -167,12 +198,19 @@ async def _find(request: Request[Any], context: Context) -> finding.Found:
     return found
 
 
-async def _observer(found: finding.Found, context: Context) -> Observer:
-    root = found.root
-    tree = await context.read(lambda connection: Tree.read(connection, context.secrets, root)) if root else None
-    if tree is None or (found.summary.parent_id and found.summary.id not in tree.nodes):
-        raise store.NoSuchRecord(f"stack {found.summary.name} is deleted")
-    return Observer(context.service.stacks.scopes, tree, CallersCloud(context, found.summary.project).ask)
+def _observer(tree: Tree, context: Context) -> Observer:
+    return Observer(context.service.stacks.scopes, tree, CallersCloud(context, tree.stack.project).ask)
+
+
+@asynccontextmanager
+async def _observing(found: finding.Found, context: Context) -> AsyncIterator[Observer]:
+    deleted = store.NoSuchRecord(f"stack {found.summary.name} is deleted")
+    if found.root is None:
+        raise deleted
+    async with finding.reading_tree(context, found.root) as tree:
+        if found.summary.parent_id and found.summary.id not in tree.nodes:
+            raise deleted
+        yield _observer(tree, context)
 
 
 def _may_change(context: Context, stack: StackSummary) -> bool:
@@ -181,10 +219,10 @@ def _may_change(context: Context, stack: StackSummary) -> bool:
 
 def _resources(tree: Tree, stack_id: str, depth: int) -> Iterator[tuple[Node, StackResource]]:
     nodes, required_by = finding.current_nodes(tree, stack_id), defaultdict(list)
-    for node in nodes:
+    for node in paced(nodes):
         for name in node.state.requires:
             required_by[name].append(node.name)
-    for node in nodes:
+    for node in paced(nodes):
         record = node.record
         yield (
             node,
@@ -204,16 +242,24 @@ def _resources(tree: Tree, stack_id: str, depth: int) -> Iterator[tuple[Node, St
 
 
 async def _detailed(
-    observer: Observer, node: Node, listed: StackResource, further: Sequence[str], with_secrets: bool
+    observer: Observer, node: Node, listed: StackResource, further: Sequence[str], with_secrets: bool, room: Room
 ) -> StackResource:
     attributes = {}
     with suppress(TemplateError, ResourceFailed, store.NoSuchRecord):
         scope = await observer.scope_around(node)
-        schema = scope.resources[node.name].schema
         await observer.refresh(node)
-        for name in filter(schema.has_attribute, (*schema.attributes, *further)):
-            with suppress(BadProperty):
-                is_shown = with_secrets or not scope.is_secret_attribute(node.name, [name])
-                attributes[name] = schema.attribute(node.state.attributes, [name]) if is_shown else MASK
+        attributes = await observer.compute(partial(_attributes, scope, node, further, with_secrets))
     metadata = node.state.metadata if with_secrets else dict.fromkeys(node.state.metadata, MASK)
+    if not room.takes(await observer.compute(partial(size_of, [metadata, attributes]))):
+        return replace(listed, metadata=LEFT_OUT, attributes=LEFT_OUT)
     return replace(listed, metadata=metadata, attributes=attributes)
+
+
+def _attributes(scope: Bound, node: Node, further: Sequence[str], with_secrets: bool) -> dict[str, Any]:
+    schema = scope.resources[node.name].schema
+    attributes = {}
+    for name in filter(schema.has_attribute, paced((*schema.attributes, *further))):
+        with suppress(BadProperty):
+            is_shown = with_secrets or not scope.is_secret_attribute(node.name, [name])
+            attributes[name] = schema.attribute(node.state.attributes, [name]) if is_shown else MASK
+    return attributes

@@ -5,8 +5,6 @@ A cleared hook and a mark steer work that may have an administrator's rights, so
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from scheduler.records import store
 from scheduler.records.stacks import CHECK, COMPLETE, FAILED, StackResourceRecord
 from scheduler.requests.stacks import MarkStackResource, SignalStackResource, SignalWithSecret
@@ -16,7 +14,7 @@ from scheduler.service.stack.finding import current_nodes, locked, resource_id
 from scheduler.stacks.engine import events, signals
 from scheduler.stacks.engine.operations import Operations
 from scheduler.stacks.redaction import plain
-from scheduler.stacks.state import Tree, seal_state
+from scheduler.stacks.state import Tree, change_state
 from scheduler.transactions.operations import TransactionContext, WrongStateForThis
 
 
@@ -64,10 +62,8 @@ def _mark(request: MarkStackResource, context: Context, transaction: Transaction
     if not is_unhealthy and not node.state.fault and (node.record.action, node.record.status) != (CHECK, FAILED):
         return
     status, reason = FAILED if is_unhealthy else COMPLETE, plain(request.reason) or f"Marked by {transaction.user}"
-    state = replace(
-        node.state, fault="it was marked unhealthy" if is_unhealthy else "", is_marked=is_unhealthy, drifted=[]
-    )
-    sealed = seal_state(context.secrets, node.id, state)
-    store.change(connection, StackResourceRecord, node.id, action=CHECK, status=status, reason=reason, sealed=sealed)
+    fault = "it was marked unhealthy" if is_unhealthy else ""
+    change_state(connection, context.secrets, node.id, fault=fault, is_marked=is_unhealthy, drifted=[])
+    store.change(connection, StackResourceRecord, node.id, action=CHECK, status=status, reason=reason)
     events.add(connection, root.id, [events.of_resource(tree, node, CHECK, status, reason, transaction.now_s)])
     Operations(connection, context.secrets, root, transaction.now_s).change()

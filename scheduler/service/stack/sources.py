@@ -6,8 +6,11 @@ import json
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final
 
 from scheduler.errors import ErrorKind, ServiceError
+from scheduler.loop_turns import in_turns
 from scheduler.records.stack_source import StackSource
 from scheduler.records.stacks import StackRecord
 from scheduler.requests.base import A, Request
@@ -17,10 +20,16 @@ from scheduler.stacks.engine.scopes import Bound
 from scheduler.stacks.hot.definition import Identity
 from scheduler.stacks.hot.document import Document
 from scheduler.stacks.hot.errors import TemplateError, unknown
+from scheduler.stacks.hot.pacing import pace, paced
+from scheduler.stacks.hot.schema import Values
 from scheduler.stacks.hot.scope import bind
+from scheduler.stacks.hot.sizes import size_of
 from scheduler.stacks.hot.validation import Lookup, validate
 from scheduler.stacks.state import Tree, read_source
 from scheduler.stacks.types.lookups import KINDS, resolve
+
+LOOKUP_COUNT_MAX: Final = 20_000
+"""Each takes a request to the cloud."""
 
 
 @dataclass(frozen=True)
@@ -46,13 +55,19 @@ class Wanted:
 
 async def for_creation(context: Context, source: StackSource, identity: Identity) -> Wanted:
     """Raises TemplateError."""
+    computing = context.service.stacks.scopes.computing
+    return await computing.parse(_checked, source, identity, project=str(identity.project_id), what="the template")
 
-    def check() -> Wanted:
-        scope = bind(source, resource_types(), identity)
-        lookups, own = validate(scope), set(_given_names(scope))
-        return Wanted(source, scope, [each for each in lookups if each.is_parameter or each.value not in own])
 
-    return await context.service.stacks.scopes.compute(check, str(identity.project_id))
+def _checked(source: StackSource, identity: Identity) -> Wanted:
+    scope = bind(source, resource_types(), identity)
+    lookups = validate(scope)
+    own = set(_given_names(scope))
+    needed = [each for each in lookups if each.is_parameter or each.value not in own]
+    distinct = {(each.constraint, each.value): each for each in reversed(needed)}
+    if len(distinct) > LOOKUP_COUNT_MAX:
+        raise TemplateError(f"a stack can refer to {LOOKUP_COUNT_MAX:,} existing resources; split it")
+    return Wanted(source, scope, list(distinct.values()))
 
 
 async def for_update(
@@ -60,11 +75,15 @@ async def for_update(
 ) -> Wanted:
     """Raises TemplateError."""
     scopes, tree, old = context.service.stacks.scopes, Tree(stack, context.secrets), None
-    with suppress(*([] if patch else [TemplateError])):
+    try:
         old = await scopes.root(tree, stack.source_id)
+    except TemplateError:
+        if patch:
+            raise
     if patch and old:
         stored = await context.read(lambda connection: read_source(connection, context.secrets, stack.source_id))
-        source = await scopes.compute(lambda: _patched(stored, old, source, cleared), stack.project)
+        arguments = stored, old.environment.as_dict(), source, cleared
+        source = await scopes.computing.parse(_patched, *arguments, project=stack.project, what="the template")
     wanted = await for_creation(context, source, tree.identity(stack.id))
     if old:
         wanted.scope.check_immutable(old.parameters)
@@ -74,7 +93,8 @@ async def for_update(
 async def check_lookups(cloud: CallersCloud, wanted: Wanted) -> None:
     """Raises TemplateError for a name that the cloud lacks. One that the stack already uses may be gone, as an old image."""
     missing = {}
-    for key, lookup in {(each.constraint, each.value): each for each in reversed(wanted.lookups)}.items():
+    async for lookup in in_turns(wanted.lookups):
+        key = lookup.constraint, lookup.value
         if lookup.constraint not in KINDS:
             raise lookup.locate(unknown("custom constraint", lookup.constraint, KINDS))
         try:
@@ -82,27 +102,31 @@ async def check_lookups(cloud: CallersCloud, wanted: Wanted) -> None:
         except ServiceError as error:
             if error.kind in (ErrorKind.BUSY, ErrorKind.UNAVAILABLE):
                 raise
-            missing[key] = lookup.error(str(error))
+            missing[key] = partial(lookup.error, str(error))
     if missing and (old := wanted.old):
         with suppress(TemplateError):
-            for each in await cloud.context.service.stacks.scopes.compute(lambda: validate(old), cloud.project):
+            computing = cloud.context.service.stacks.scopes.computing
+            async for each in in_turns(await computing.compute(partial(validate, old), cloud.project)):
                 missing.pop((each.constraint, each.value), None)
     if missing:
-        raise missing.popitem()[1]
+        raise missing.popitem()[1]()
 
 
 def _given_names(scope: Bound) -> Iterator[str]:
     """The names of what the stack creates. A property may use one instead of `get_resource`."""
-    for name, draft in scope.drafts.items():
-        yield str(draft.values.properties.get("name"))
+    for name, draft in paced(scope.drafts.items()):
+        given = draft.values.properties.get("name")
+        if not isinstance(given, dict | list):
+            yield str(given)
         if sample := scope.sample(name):
             yield from _given_names(sample[0])
 
 
-def _patched(stored: StackSource, old: Bound, given: StackSource, cleared: Collection[str]) -> StackSource:
+def _patched(stored: StackSource, environment: Values, given: StackSource, cleared: Collection[str]) -> StackSource:
     """The old environments and parameters become one environment, which all that is given overrides."""
     main = given if given.template else stored
-    template, environment = Document(main.name, main.template).data, old.environment.as_dict()
+    template = Document(main.name, main.template).data
+    pace(size_of(environment).chars)
     declared = template.get("parameters") if isinstance(template, dict) else None
     kept = declared.keys() - set(cleared) if isinstance(declared, dict) else set()
     values = environment["parameters"]

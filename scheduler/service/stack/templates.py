@@ -6,21 +6,30 @@ import inspect
 from collections.abc import Mapping
 from typing import Any
 
-import trio
-
+from scheduler.errors import RequestError
+from scheduler.records.stack_source import StackSource
 from scheduler.requests.answers.stack_templates import ResourceTypeDetails, TemplateReport, TemplateVersion
 from scheduler.requests.stack_templates import ListResourceTypes, ListTemplateVersions, ValidateTemplate
 from scheduler.service.service import Context, handles
 from scheduler.stacks.catalog import resource_types
 from scheduler.stacks.hot.report import validation_report
 from scheduler.stacks.hot.schema import Property
+from scheduler.stacks.hot.sizes import ANSWER_MAX, size_of
 from scheduler.stacks.hot.versions import VERSIONS, functions_of
 
 
 @handles(ValidateTemplate)
 async def validate_template(request: ValidateTemplate, context: Context) -> TemplateReport:
-    arguments = request.source, resource_types(), request.show_nested
-    return TemplateReport(await trio.to_thread.run_sync(validation_report, *arguments))
+    computing = context.service.stacks.scopes.computing
+    arguments = request.source, request.show_nested
+    return await computing.parse(_report, *arguments, project=request.project, what="the template")
+
+
+def _report(source: StackSource, show_nested: bool) -> TemplateReport:
+    report = validation_report(source, resource_types(), show_nested)
+    if size_of(report).exceeds(ANSWER_MAX):
+        raise RequestError(f"the template is valid, but its report has more than {ANSWER_MAX}; leave out show_nested")
+    return TemplateReport(report)
 
 
 @handles(ListTemplateVersions)
@@ -33,6 +42,7 @@ async def list_versions(request: ListTemplateVersions, context: Context) -> tupl
 
 @handles(ListResourceTypes)
 async def list_resource_types(request: ListResourceTypes, context: Context) -> tuple[ResourceTypeDetails, ...]:
+    await context.service.stacks.scopes.computing.load_types()
     return tuple(
         ResourceTypeDetails(
             name,

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from functools import partial
 
 from scheduler.records.stacks import CHECK, COMPLETE, IN_PROGRESS, RESUME, SUSPEND
-from scheduler.stacks.engine.graph import backwards, combined, walk
+from scheduler.stacks.engine.graph import Graph, backwards, combined, walk
 from scheduler.stacks.engine.run import Run
 from scheduler.stacks.engine.step import RunningStep
 from scheduler.stacks.redaction import without_secrets
@@ -36,8 +36,11 @@ async def act(run: Run, stack_id: str, action: str) -> None:
                 raise ResourceFailed(problem)
             run.journal.report(node, action, COMPLETE)
 
-    needs = combined({key: () if action == CHECK else each.state.needs for key, each in nodes.items()}, {})
-    await walk(needs if action == RESUME else backwards(needs), visit, run.pace)
+    def order() -> Graph:
+        needs = combined({key: () if action == CHECK else each.state.needs for key, each in nodes.items()}, {})
+        return needs if action == RESUME else backwards(needs)
+
+    await walk(await run.compute(order), visit, run)
 
 
 async def inspect(run: Run, node: Node) -> str:

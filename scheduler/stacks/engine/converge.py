@@ -15,6 +15,8 @@ from collections.abc import Mapping, Set
 from functools import partial
 from typing import Final
 
+import trio
+
 from scheduler.records.stacks import COMPLETE, CREATE, FAILED, IN_PROGRESS, UPDATE, StackResourceRecord
 from scheduler.stacks.engine.actions import inspect
 from scheduler.stacks.engine.graph import walk
@@ -33,6 +35,7 @@ from scheduler.stacks.state import NESTED_TEMPLATE, Node, State, reference_diges
 GRACE_S: Final = 10.0
 """After a failure, the running steps of that template get this long. A later update finishes the interrupted ones."""
 ROWS_PER_COMMIT: Final = 200
+DEPENDENCIES_PER_TURN: Final = 200
 ROW_COUNT_MAX: Final = 12_000
 """The largest stack with a replacement of every resource, and some spares. Validation can't know what groups grow to."""
 
@@ -42,11 +45,13 @@ async def converge(run: Run, level: Level, source_id: str, grace_s: float = GRAC
     definitions = level.scope.resources
     changes = {}
     for index, name in enumerate(definitions, 1):
+        if len(definitions[name].depends_on) > DEPENDENCIES_PER_TURN:
+            await trio.lowlevel.checkpoint()
         changes[name] = Change(run, level, name, source_id)
         if index % ROWS_PER_COMMIT == 0:
             await run.journal.commit()
     graph = {name: each.depends_on for name, each in definitions.items()}
-    await walk(graph, lambda name: changes.pop(name).apply(), run.pace, grace_s=grace_s)
+    await walk(graph, lambda name: changes.pop(name).apply(), run, grace_s=grace_s)
     run.wanted[level.stack_id] = set(definitions)
 
 
@@ -89,7 +94,7 @@ class Change:
             await run.pause_at(self.node, "pre-update")
             if run.tree.stack.converges and not run.is_unattended:
                 await inspect(run, self.node)
-        self.wanted = self.level.scope.evaluate(self.name, self.level)
+        self.wanted = await run.compute(partial(self.level.scope.evaluate, self.name, self.level))
         if self._type.is_link and self.node.state.phase == "new" and not self._external_id:
             self._take_over_renamed()
         undone = run.operation if run.is_rollback else None
@@ -229,17 +234,17 @@ class Change:
         if self._type is NESTED_TEMPLATE:
             return await self._converge_template()
         step = ChangingStep(self)
+        if self._type.member_property:
+            step.template_digest = await self.run.compute(partial(template_digest, self.level.scope, self.name))
         return await (
             self._type.create(step) if action == CREATE else self._type.update(step, recorded.properties, changed)
         )
 
     async def _converge_template(self) -> Outcome:
         run, node = self.run, self.node
-        scope = await run.scopes.compute(
-            partial(self.level.scope.child, self.name, self.wanted, run.tree.identity(node.id)), run.tree.stack.project
-        )
+        scope = await run.compute(partial(self.level.scope.child, self.name, self.wanted, run.tree.identity(node.id)))
         await converge(run, inner := Level(run.tree, scope, node.id), self.source_id)
-        attributes, errors = scope.as_attributes(inner)
+        attributes, errors = await run.compute(partial(scope.as_attributes, inner))
         self._journal.set_state(node, output_errors=errors)
         return Outcome(attributes, reference=attributes.get("OS::stack_id"))
 
@@ -290,14 +295,10 @@ class ChangingStep(RunningStep):
     def __init__(self, change: Change) -> None:
         super().__init__(change.run, change.node, change.wanted)
         self.scope, self._source_id = change.level.scope, change.source_id
-        if change.node.type.member_property:
-            self.template_digest = template_digest(self.scope, self.name)
 
     async def apply_members(self, members: Mapping[str, Member | None]) -> Mapping[str, tuple[Schema, Outcome]]:
         run, given = self.run, {name: each for name, each in members.items() if each is not None}
-        scope = await run.scopes.compute(
-            partial(self.scope.group, self.name, given, run.tree.identity(self.id)), self.project
-        )
+        scope = await run.compute(partial(self.scope.group, self.name, given, run.tree.identity(self.id)))
         await converge(run, Level(run.tree, scope, self.id), self._source_id, math.inf)
         run.wanted[self.id] = set(members)
         await clean_up(run, self.id, untouched=members.keys() - given.keys())

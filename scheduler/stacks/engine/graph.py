@@ -3,27 +3,30 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from functools import partial
 from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
 
 import trio
 
+from scheduler.stacks.engine.run import Run
+from scheduler.stacks.hot.limits import NODE_BYTES
+from scheduler.stacks.hot.pacing import pace, paced
 from scheduler.stacks.resource_type import ResourceFailed
 
-Graph = Mapping[str, Iterable[str]]
+Graph = Mapping[str, Collection[str]]
 """For each key, the keys that come before it. Those that the graph lacks are ignored."""
 
 
-async def walk(
-    graph: Graph, visit: Callable[[str], Awaitable[None]], pace: trio.Lock, *, grace_s: float = math.inf
-) -> None:
+async def walk(graph: Graph, visit: Callable[[str], Awaitable[None]], run: Run, *, grace_s: float = math.inf) -> None:
     """Raises the first ResourceFailed, once all has ended that does not depend on it.
 
     With `grace_s`, nothing starts after a failure, and the running visits are cancelled after that time.
-    Walks that share `pace` take turns to start a visit, so that thousands of them don't stall the event loop.
+    The walks of one run take turns to start a visit, so that thousands of them don't stall the event loop.
     """
-    sorter, running = _sorter(graph), 0
+    sorter = await run.compute(partial(_sorter, graph))
+    running = 0
     failures: list[ResourceFailed] = []
     send, ended = trio.open_memory_channel[None](math.inf)
 
@@ -40,7 +43,7 @@ async def walk(
     async with trio.open_nursery() as nursery:
         while True:
             for key in () if failures and grace_s < math.inf else sorter.get_ready():
-                async with pace:
+                async with run.pace:
                     nursery.start_soon(visit_one, key)
                 running += 1
             if not running:
@@ -53,7 +56,7 @@ async def walk(
 
 def backwards(graph: Graph) -> Graph:
     turned: dict[str, list[str]] = {key: [] for key in graph}
-    for key, earlier in graph.items():
+    for key, earlier in paced(graph.items()):
         for each in earlier:
             turned.get(each, []).append(key)
     return turned
@@ -61,7 +64,7 @@ def backwards(graph: Graph) -> Graph:
 
 def combined(firm: Graph, weak: Graph) -> Graph:
     """The edges of both. Those that several templates have left may form a cycle, which loses a weak edge if it can."""
-    edges = {key: sorted({*earlier, *weak.get(key, ())}) for key, earlier in firm.items()}
+    edges = {key: sorted({*earlier, *weak.get(key, ())}) for key, earlier in paced(firm.items())}
     while True:
         try:
             _sorter(edges)
@@ -72,8 +75,9 @@ def combined(firm: Graph, weak: Graph) -> Graph:
 
 
 def _sorter(graph: Graph) -> TopologicalSorter[str]:
+    pace(sum(map(len, graph.values())) * NODE_BYTES)
     sorter = TopologicalSorter(
-        {key: sorted(each for each in earlier if each in graph) for key, earlier in graph.items()}
+        {key: sorted(each for each in earlier if each in graph) for key, earlier in paced(graph.items())}
     )
     sorter.prepare()
     return sorter

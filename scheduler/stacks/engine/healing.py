@@ -16,13 +16,15 @@ from functools import partial
 from typing import Final
 
 import trio
-from sqlalchemy import Connection
+from sqlalchemy import Connection, select
 
 from scheduler.errors import ServiceError
+from scheduler.loop_turns import in_turns
 from scheduler.records import store
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.stacks import CHECK, COMPLETE, FAILED, SUSPEND, StackRecord, StackResourceRecord
 from scheduler.stacks.engine.members import read_members
+from scheduler.stacks.engine.scopes import Scopes
 from scheduler.stacks.engine.signals import SignalledResource
 from scheduler.stacks.resource_type import MemberState
 from scheduler.stacks.state import Ask, Node, RecordedResource, Tree
@@ -34,12 +36,15 @@ EVERY_S: Final = 15.0
 EVERY_S_MAX: Final = 300.0
 BUSY_SHARE_MAX: Final = 0.02
 """A cloud with many members is checked less often."""
+_RESOURCES: Final = store.TABLES[StackResourceRecord]
+_WITH_GROUPS: Final = select(_RESOURCES.c.root_id).where(_RESOURCES.c.kind == AutoScalingGroup.name).distinct()
 
 
 class Healer:
     def __init__(
-        self, tools: Tools, secrets: PoolSecrets, log_in: Callable[[StackRecord, None], Awaitable[Ask]]
+        self, tools: Tools, secrets: PoolSecrets, log_in: Callable[[StackRecord, None], Awaitable[Ask]], scopes: Scopes
     ) -> None:
+        self._scopes = scopes
         self._tools, self._secrets, self._log_in = tools, secrets, log_in
         self._since_s: dict[tuple[str, int], Mapping[str, float]] = {}
         """By group and the stack's operation: since when each member is unhealthy."""
@@ -50,14 +55,12 @@ class Healer:
     async def _check_all(self) -> float:
         began_s, database = trio.current_time(), self._tools.database
         earlier, self._since_s = self._since_s, {}
-        groups = await database.look_up(
-            lambda each: store.all_of(each, StackResourceRecord, kind=AutoScalingGroup.name)
-        )
+        root_ids = await database.look_up(lambda connection: sorted(connection.scalars(_WITH_GROUPS)))
         failure = None
-        for root_id in sorted({each.root_id for each in groups}):
+        for root_id in root_ids:
             try:
-                tree = await database.transact(partial(self._read, root_id))
-                for group in tree.nodes.values():
+                tree = await self._read(root_id)
+                async for group in in_turns(tree.nodes.values()):
                     if group.record.kind == AutoScalingGroup.name and group.is_usable and not group.state.external_id:
                         key = group.id, tree.stack.operation
                         self._since_s[key] = await self._check(tree, group, earlier.get(key, {}))
@@ -70,13 +73,13 @@ class Healer:
             raise failure
         return min(max(EVERY_S, (trio.current_time() - began_s) / BUSY_SHARE_MAX), EVERY_S_MAX)
 
-    def _read(self, root_id: str, connection: Connection) -> Tree:
+    async def _read(self, root_id: str) -> Tree:
         """Without resources if they must be left alone. After a failed operation, the records may not fit the cloud."""
-        stack = store.get(connection, StackRecord, root_id)
+        stack = await self._tools.database.look_up(lambda connection: store.get(connection, StackRecord, root_id))
         is_settled = stack.status == COMPLETE or (stack.action, stack.status) == (CHECK, FAILED)
         if not is_settled or stack.action == SUSPEND or stack.halt_cause:
             return Tree(stack, self._secrets)
-        return Tree.read(connection, self._secrets, stack)
+        return await self._scopes.tree(self._secrets, stack)
 
     async def _check(self, tree: Tree, group: Node, earlier: Mapping[str, float]) -> Mapping[str, float]:
         ask, data = await self._log_in(tree.stack, None), group.data
@@ -85,7 +88,7 @@ class Healer:
         if group.record.update_requests:
             return {name: each for name, each in since_s.items() if states[name].is_created}
         if since_s or data.get("unhealthy") or data.get("reported") or is_unfinished(data, states):
-            with_data = {name for name in since_s if await _holds_data(tree, group, name, ask)}
+            with_data = {name async for name in in_turns(since_s) if await _holds_data(tree, group, name, ask)}
             down_s = {name: now_s - each for name, each in since_s.items()}
             await self._tools.database.transact(partial(self._decide, tree.stack, group, states, down_s, with_data))
         return since_s
@@ -107,4 +110,4 @@ class Healer:
 
 async def _holds_data(tree: Tree, group: Node, name: str, ask: Ask) -> bool:
     nodes = [each for member in tree.creations(group.id, name) for each in tree.deleted_with(member)]
-    return any([await each.type.data_at_risk(RecordedResource(tree, each, ask)) for each in nodes])
+    return any([await each.type.data_at_risk(RecordedResource(tree, each, ask)) async for each in in_turns(nodes)])

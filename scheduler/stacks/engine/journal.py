@@ -5,25 +5,38 @@ Problem: a commit waits for a disk, and with failover for other machines. Two fo
 Idea: a step changes its node in memory, and waits for a commit only before it acts on the cloud. One writer commits all
 that has changed since its last commit, and renews the lease.
 
-Invariant: the database always has the tree as it was at one moment, with the events up to that moment.
+Invariants:
+- The database always has the tree as it was at one moment, with the events up to that moment.
+- A batch that takes too much room stops the steps as a crash would, and fails the operation. A deletion, a rollback, a
+  check, a suspension and a resumption are never refused.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import trio
 from sqlalchemy import Connection
 
+from scheduler.errors import QuotaExceeded, RequestError
 from scheduler.records import store
-from scheduler.records.stacks import StackEventRecord, StackResourceRecord
+from scheduler.records.stacks import CREATE, IN_PROGRESS, UPDATE, StackEventRecord, StackResourceRecord
 from scheduler.stacks.engine import events, leases
+from scheduler.stacks.engine.computing import Compute
+from scheduler.stacks.engine.footprint import SLACK, Footprint
+from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.redaction import plain
-from scheduler.stacks.state import Node, State, Tree, seal_state
+from scheduler.stacks.resource_type import ResourceFailed
+from scheduler.stacks.sealing import Sealed, Sealer
+from scheduler.stacks.state import Node, State, Tree, state_place
 from scheduler.tasks.tools import Tools
+from scheduler.transactions.size_guard import within_quota
+
+_RENEW_S: Final = leases.LEASE_S / 3
 
 
 @dataclass
@@ -31,6 +44,8 @@ class _Batch:
     added: dict[str, StackResourceRecord] = field(default_factory=dict)
     columns: dict[str, dict[str, Any]] = field(default_factory=dict)
     states: dict[str, State] = field(default_factory=dict)
+    sealed: dict[str, Sealed] = field(default_factory=dict)
+    needs_quota: bool = False
     further: list[Callable[[Connection], object]] = field(default_factory=list)
     removed: list[str] = field(default_factory=list)
     events: list[StackEventRecord] = field(default_factory=list)
@@ -39,8 +54,18 @@ class _Batch:
 
 
 class Journal:
-    def __init__(self, tools: Tools, tree: Tree) -> None:
+    def __init__(self, tools: Tools, tree: Tree, compute: Compute) -> None:
         self._tools, self._tree, self._batch = tools, tree, _Batch()
+        self.accepting = trio.CancelScope()
+        """For all steps. It is cancelled when their changes take too much room, and `refusal` says why."""
+        self.refusal = ""
+        self._compute = compute
+        self._is_waiting = True
+        self._sealer = Sealer(tree.secrets, tree.stack.id)
+        self._shares_texts = tools.has_format_5()
+        self._may_grow = tree.stack.status != IN_PROGRESS or tree.stack.action in (CREATE, UPDATE)
+        self._footprint = Footprint()
+        self._unmeasured: dict[str, State] | None = {node.id: node.state for node in tree.nodes.values()}
 
     def add(self, node: Node) -> None:
         self._tree.add(node)
@@ -88,14 +113,59 @@ class Journal:
 
     async def run(self, superseded: Callable[[], None]) -> None:
         """Commit until cancelled. An error of the database ends the work like a crash."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._renew_while_busy)
+            try:
+                while True:
+                    await self._commit_next(superseded)
+            except (QuotaExceeded, RequestError, ResourceFailed) as error:
+                self.refusal = str(error)
+                self.accepting.cancel()
+
+    async def _commit_next(self, superseded: Callable[[], None]) -> None:
+        self._is_waiting = True
+        with trio.move_on_after(_RENEW_S):
+            await self._batch.is_wanted.wait()
+        self._is_waiting = False
+        batch, self._batch = self._batch, _Batch()
+        if batch.states or batch.removed:
+            await self._compute(partial(self._seal, batch))
+        if await self._tools.database.transact(partial(self._store, batch)):
+            batch.is_committed.set()
+        else:
+            superseded()
+
+    async def _renew_while_busy(self) -> None:
+        """Keep the lease while a large batch waits for its turn to be sealed, and after a refusal."""
         while True:
-            with trio.move_on_after(leases.LEASE_S / 3):
-                await self._batch.is_wanted.wait()
-            batch, self._batch = self._batch, _Batch()
-            if await self._tools.database.transact(partial(self._store, batch)):
-                batch.is_committed.set()
-            else:
-                superseded()
+            await trio.sleep(_RENEW_S)
+            if not self._is_waiting:
+                await self._tools.database.transact(partial(self._store, _Batch()))
+
+    def _seal(self, batch: _Batch) -> None:
+        """Seal a batch's states. Raises ResourceFailed if the stack would store too much."""
+        for node_id, state in paced(batch.states.items()):
+            if node_id not in batch.sealed:
+                place = state_place(node_id)
+                batch.sealed[node_id] = self._sealer.seal(place, vars(state), shares_texts=self._shares_texts)
+        if not self._may_grow:
+            return
+        if self._unmeasured is not None:
+            for node_id, state in paced(self._unmeasured.items()):
+                self._footprint.set(node_id, *self._sealer.measure(vars(state), shares_texts=self._shares_texts))
+            self._footprint.begin()
+            self._unmeasured = None
+        before = self._footprint.total
+        for node_id, sealed in batch.sealed.items():
+            self._footprint.set(node_id, sealed.size, sealed.texts)
+        for node_id in batch.removed:
+            self._footprint.drop(node_id)
+        for node_id in batch.sealed:
+            if node := self._tree.nodes.get(node_id):
+                self._footprint.check(node_id, node.name)
+        # Signals must be able to shrink a group, although that adds events.
+        has_grown = bool(batch.added) or (self._footprint.total - before).exceeds(SLACK)
+        batch.needs_quota = has_grown or self._tree.stack.status == IN_PROGRESS
 
     def _open(self) -> _Batch:
         self._batch.is_wanted.set()
@@ -104,9 +174,18 @@ class Journal:
     def _store(self, batch: _Batch, connection: Connection) -> bool:
         if leases.keep(connection, self._tools, self._tree.stack) is None:
             return False
+        with within_quota(connection, self._tree.stack.project) if batch.needs_quota else nullcontext():
+            self._write(batch, connection)
+        return True
+
+    def _write(self, batch: _Batch, connection: Connection) -> None:
+        sealed = {node_id: each for node_id, each in batch.sealed.items() if node_id in batch.columns}
+        self._sealer.store_texts(
+            connection, {key: text for each in sealed.values() for key, text in each.texts.items()}
+        )
         for node_id, columns in batch.columns.items():
-            if node_id in batch.states:
-                columns["sealed"] = seal_state(self._tree.secrets, node_id, batch.states[node_id])
+            if node_id in sealed:
+                columns["sealed"] = sealed[node_id].column
             if node_id in batch.added:
                 store.add(connection, replace(batch.added[node_id], **columns))
             else:
@@ -117,4 +196,3 @@ class Journal:
             table = store.TABLES[StackResourceRecord]
             connection.execute(table.delete().where(table.c.id.in_(batch.removed)))
         events.add(connection, self._tree.stack.id, batch.events)
-        return True

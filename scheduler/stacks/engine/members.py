@@ -5,15 +5,16 @@ Invariant: only a positive finding is a fault. What can't be read is a doubt.
 
 from __future__ import annotations
 
-import hashlib
-import json
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
 from scheduler.errors import ServiceError
+from scheduler.loop_turns import in_turns
 from scheduler.stacks.engine.scopes import Bound
+from scheduler.stacks.hot.pacing import pace, paced
 from scheduler.stacks.hot.schema import BadProperty
+from scheduler.stacks.hot.sizes import json_digest
 from scheduler.stacks.redaction import without_secrets
 from scheduler.stacks.resource_type import MemberState
 from scheduler.stacks.state import Ask, Node, RecordedResource, Tree
@@ -26,12 +27,13 @@ async def read_members(
     tree: Tree, group_id: str, ask: Ask, names: Collection[str] | None = None
 ) -> dict[str, MemberState]:
     nodes = tree.children(group_id) if names is None else [tree.current(group_id, name) for name in names]
-    return {each.name: await _read(tree, each, ask) for each in nodes if each and each.record.is_current}
+    current = (each for each in nodes if each and each.record.is_current)
+    return {each.name: await _read(tree, each, ask) async for each in in_turns(current)}
 
 
 async def _read(tree: Tree, member: Node, ask: Ask) -> MemberState:
     parts, fault, doubt, zone = list(_parts(tree, member)), "", "", ""
-    for node in parts:
+    async for node in in_turns(parts):
         found = await _read_part(tree, node, ask)
         prefix = "" if node is member else f"{node.name}: "
         fault = fault or (found.fault and prefix + without_secrets(found.fault, node.properties, node.state.secret))
@@ -65,7 +67,7 @@ async def _read_part(tree: Tree, node: Node, ask: Ask) -> MemberState:
 
 def template_digest(scope: Bound, name: str) -> str:
     """Of all that decides what a group's members are, apart from the group's properties."""
-    return hashlib.sha256(json.dumps(list(_inputs(scope, name)), sort_keys=True, default=repr).encode()).hexdigest()
+    return json_digest(list(_inputs(scope, name)))
 
 
 def _inputs(outer: Bound, name: str) -> Iterator[object]:
@@ -78,12 +80,13 @@ def _inputs(outer: Bound, name: str) -> Iterator[object]:
         for reference in sorted(_files_read(scope.template.resources)):
             with suppress(BadProperty):  # a false condition hides it
                 yield library.files[library.file_key(reference, scope.template.document.name)]
-    for key, each in sorted(scope.resources.items()):
+    for key, each in paced(sorted(scope.resources.items())):
         yield each.type and each.type.name
         yield from _inputs(scope, key)
 
 
 def _files_read(value: Any) -> Iterator[str]:
+    pace()
     if isinstance(value, dict) and isinstance(value.get("get_file"), str):
         yield value["get_file"]
     elif isinstance(value, dict | list):

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
 from scheduler.errors import SchedulerError, ServiceError
+from scheduler.loop_turns import in_turns
 from scheduler.records.stacks import STACK_TYPE
 from scheduler.stacks.engine.scopes import Bound, Level, Scopes, inner_scope
 from scheduler.stacks.state import Ask, Node, RecordedResource, Tree
@@ -28,6 +29,7 @@ class _Tracing(Level):
 class Observer:
     def __init__(self, scopes: Scopes, tree: Tree, ask: Ask) -> None:
         self._scopes, self.tree, self._ask = scopes, tree, ask
+        self.compute = scopes.computing.of(tree.stack.project)
         self._fresh: set[str] = set()
         self._around: dict[tuple[str, str], Bound] = {}
 
@@ -44,18 +46,21 @@ class Observer:
         if stack_id == tree.stack.id:
             return await self._scopes.root(tree, tree.stack.source_id)
         node = tree.nodes[stack_id]
-        return await self._scopes.compute(
-            partial(inner_scope, tree, await self.scope_around(node), node, self._members(node)), tree.stack.project
-        )
+        return await self.compute(partial(inner_scope, tree, await self.scope_around(node), node, self._members(node)))
 
-    async def outputs(self, scope: Bound, stack_id: str) -> tuple[dict[str, Any], dict[str, str]]:
-        """`Scope.output_values` of all outputs. Only the resources that they use are read."""
+    async def outputs(
+        self, scope: Bound, stack_id: str, names: Collection[str]
+    ) -> tuple[dict[str, Any], dict[str, str]]:
+        """Return `Scope.output_values` of these outputs. Only the resources that they use are read."""
         level = _Tracing(self.tree, scope, stack_id)
-        scope.output_values(scope.outputs, level)
-        for name in sorted(level.names):
+        evaluate = partial(scope.output_values, names, level)
+        found = await self.compute(evaluate)
+        if not level.names:
+            return found
+        async for name in in_turns(sorted(level.names)):
             if node := self.tree.current(stack_id, name):
                 await self.refresh(node)
-        return scope.output_values(scope.outputs, level)
+        return await self.compute(evaluate)
 
     async def refresh(self, node: Node) -> None:
         """What is gone or can't be read now keeps its recorded attributes."""
@@ -64,14 +69,16 @@ class Observer:
         self._fresh.add(node.id)
         with suppress(ServiceError, SchedulerError):
             if node.record.kind == STACK_TYPE:
-                await self.outputs(scope := await self.scope_of(node.id), node.id)
-                attributes, errors = scope.as_attributes(Level(self.tree, scope, node.id))
+                scope = await self.scope_of(node.id)
+                await self.outputs(scope, node.id, scope.outputs)
+                attributes, errors = await self.compute(partial(scope.as_attributes, Level(self.tree, scope, node.id)))
                 node.state = replace(node.state, attributes=attributes, output_errors=errors)
             elif node.is_nested:
-                for member in self._members(node):
+                async for member in in_turns(self._members(node)):
                     await self.refresh(member)
                 members = {each.name: (each.type, each.outcome) for each in self._members(node)}
-                node.state = replace(node.state, attributes=node.type.outcome(members, node.data).attributes)
+                outcome = await self.compute(partial(node.type.outcome, members, node.data))
+                node.state = replace(node.state, attributes=outcome.attributes)
             elif seen := await node.type.observe(RecordedResource(self.tree, node, self._ask), node.outcome):
                 node.state = replace(node.state, attributes=seen.attributes)
 

@@ -28,7 +28,8 @@ from scheduler.records.stacks import (
 )
 from scheduler.stacks.engine import events
 from scheduler.stacks.redaction import plain
-from scheduler.stacks.state import Tree, seal_state
+from scheduler.stacks.sealing import TEXT_PREFIX, drop_unused_texts
+from scheduler.stacks.state import SealedTree, Tree, change_state
 
 DELETED_KEPT_S: Final = 86400.0
 DELETED_COUNT_MAX: Final = 100
@@ -76,6 +77,7 @@ class Operations:
         """After the updates that signals have asked for."""
         self._abort_steps()
         self.change(is_due=self._has_requests())
+        drop_unused_texts(self._connection, self.stack.id)
 
     def halt(self, reason: str) -> None:
         """Stop all work, without a rollback."""
@@ -89,8 +91,7 @@ class Operations:
         """A resource that is recorded as not begun may exist by now, with data. No rollback may take it for its own."""
         for node in Tree.read(self._connection, self._secrets, self.stack).nodes.values():
             if node.state.phase == "new":
-                sealed = seal_state(self._secrets, node.id, replace(node.state, created_by=-1))
-                store.change(self._connection, StackResourceRecord, node.id, sealed=sealed)
+                change_state(self._connection, self._secrets, node.id, created_by=-1)
         self.halt(f"Stopped, because {cause}. Check the stack, and then update or delete it")
 
     def change(self, **changes: Any) -> None:
@@ -105,7 +106,9 @@ class Operations:
         events.add(self._connection, stack.id, [events.of_stack(stack, self._now_s)])
         used = select(_RESOURCES.c.source_id).where(_RESOURCES.c.root_id == stack.id)
         unused = _SOURCES.c.id.not_in(used) & _SOURCES.c.id.not_in((stack.source_id, stack.good_source_id))
-        self._connection.execute(delete(_SOURCES).where(_SOURCES.c.root_id == stack.id, unused))
+        is_source = ~_SOURCES.c.id.startswith(TEXT_PREFIX)
+        self._connection.execute(delete(_SOURCES).where(_SOURCES.c.root_id == stack.id, is_source, unused))
+        drop_unused_texts(self._connection, stack.id)
 
     def _has_requests(self) -> bool:
         return self.stack.action not in (SUSPEND, DELETE) and bool(requested(self._connection, self.stack.id))
@@ -118,7 +121,8 @@ class Operations:
         )
         if not store.count_of(connection, StackResourceRecord, root_id=root_id, status=IN_PROGRESS):
             return
-        tree, aborted = Tree.read(connection, self._secrets, self.stack), []
+        tree = SealedTree(connection, self._secrets, self.stack).open(lambda each: each.status == IN_PROGRESS)
+        aborted = []
         for node in (each for each in tree.nodes.values() if each.record.status == IN_PROGRESS):
             node.record = replace(node.record, status=FAILED, reason=f"{node.record.action} aborted")
             store.change(connection, StackResourceRecord, node.id, status=FAILED, reason=node.record.reason)

@@ -12,6 +12,7 @@ from functools import partial
 import trio
 
 from scheduler.errors import SchedulerError, ServiceError
+from scheduler.loop_turns import in_turns
 from scheduler.records.stacks import COMPLETE, DELETE, IN_PROGRESS, UPDATE
 from scheduler.stacks.engine.graph import backwards, combined, walk
 from scheduler.stacks.engine.run import Run
@@ -42,8 +43,8 @@ async def clean_up(run: Run, stack_id: str, untouched: Set[str] = frozenset()) -
     if leftovers or any(key in run.wanted for key in nodes):
         needs = {key: each.state.needs for key, each in nodes.items()}
         needed = {key: each.state.needed for key, each in nodes.items()}
-        await walk(backwards(combined(needs, needed)), visit, run.pace)
-    for node in (each for key, each in nodes.items() if each.state.needed and key not in leftovers):
+        await walk(await run.compute(lambda: backwards(combined(needs, needed))), visit, run)
+    async for node in in_turns([each for key, each in nodes.items() if each.state.needed and key not in leftovers]):
         run.journal.set_state(node, needed=[])
     run.wanted.pop(stack_id, None)
 

@@ -17,12 +17,13 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.exc import TimeoutError as NoFreeConnection
 
 from scheduler.errors import ErrorKind, SchedulerError, ServiceError
+from scheduler.loop_turns import in_turns
 from scheduler.records import store
 from scheduler.records.stacks import DELETE, FAILED, IN_PROGRESS, ROLLBACK, StackResourceRecord
 from scheduler.requests.stacks import CONSENT_TAG, has_consent
 from scheduler.stacks.engine.access import Access
 from scheduler.stacks.engine.journal import Journal
-from scheduler.stacks.engine.scopes import Scopes
+from scheduler.stacks.engine.scopes import Bound, Scopes
 from scheduler.stacks.hot.schema import BadProperty
 from scheduler.stacks.redaction import without_secrets
 from scheduler.stacks.resource_type import ResourceFailed
@@ -78,6 +79,20 @@ class Run:
 
     def resource(self, node: Node) -> RecordedResource:
         return RecordedResource(self.tree, node, partial(self.access.ask, node.id))
+
+    async def compute(self, work: Callable[[], T], /) -> T:
+        """Run pure work whose cost depends on the template; see `computing.py`."""
+        return await self.scopes.computing.compute(work, self.tree.stack.project)
+
+    async def root_scope(self) -> Bound:
+        """Bind the operation's source. Tries again while no worker process is available."""
+        while True:
+            try:
+                return await self.scopes.root(self.tree, self.tree.stack.source_id)
+            except ServiceError as error:
+                if not _is_passing(error):
+                    raise
+            await trio.sleep(RETRY_PAUSE_S_MAX)
 
     async def read(self, work: Callable[[Connection], T]) -> T:
         """A few rows, within `attempt`."""
@@ -159,7 +174,7 @@ class Run:
 
     async def require_consent(self, node: Node) -> None:
         """Raises Refused if taking it out of the stack would destroy data without consent."""
-        for each in list(self.tree.deleted_with(node)):
+        async for each in in_turns(list(self.tree.deleted_with(node))):
             if self.may_destroy(each):
                 continue
             if data := await self.attempt(each, partial(each.type.data_at_risk, self.resource(each))):

@@ -18,7 +18,6 @@ from sqlalchemy import Connection
 from scheduler.records import store
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.stacks import CREATE, DELETE, IN_PROGRESS, ROLLBACK, UPDATE, StackRecord
-from scheduler.stacks.catalog import resource_types
 from scheduler.stacks.engine import guest_signals, leases
 from scheduler.stacks.engine.access import Access, Turns
 from scheduler.stacks.engine.actions import act
@@ -32,7 +31,7 @@ from scheduler.stacks.engine.scopes import Level, Scopes
 from scheduler.stacks.engine.unattended import serve_requests
 from scheduler.stacks.redaction import description_of
 from scheduler.stacks.resource_type import ResourceFailed
-from scheduler.stacks.state import Ask, Tree
+from scheduler.stacks.state import Ask
 from scheduler.tasks.holds import Mark
 from scheduler.tasks.task_guard import seen_marks, unknown_marks
 from scheduler.tasks.tools import Tools
@@ -83,7 +82,7 @@ class Engine:
                 await trio.sleep(0.1)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(jobs.repeat, "deleted stacks", self._expire, EXPIRY_S)
-            nursery.start_soon(Healer(self.tools, self.secrets, self.log_in).run)
+            nursery.start_soon(Healer(self.tools, self.secrets, self.log_in, self.scopes).run)
             nursery.start_soon(guest_signals.run, self.tools, self.secrets)
             await jobs.repeat("stacks", partial(self._poll, nursery), POLL_S, wake=lambda: self._woken.wait())
 
@@ -134,17 +133,18 @@ class Engine:
 
     async def _supervise(self, work: _Work) -> None:
         stack = work.stack
-        tree = await self.tools.database.transact(lambda connection: Tree.read(connection, self.secrets, stack))
+        tree = await self.scopes.tree(self.secrets, stack)
         log_in = partial(self.log_in, stack, partial(leases.require, stack))
         async with trio.open_nursery() as nursery:
-            journal, access = Journal(self.tools, tree), Access(stack.project, log_in, self._turns, nursery)
+            journal = Journal(self.tools, tree, self.scopes.computing.of(stack.project))
+            access = Access(stack.project, log_in, self._turns, nursery)
             nursery.start_soon(journal.run, work.scope.cancel)
-            with work.scope:
-                await self.scopes.compute(resource_types, stack.project)
+            with work.scope, journal.accepting:
                 work.failure = await _operate(
                     Run(self.tools, tree, journal, access, self.scopes, self.random_bytes), work
                 )
                 await journal.commit()
+            work.failure = journal.refusal or work.failure
             with trio.move_on_after(DRAIN_S):
                 await access.drain()
             nursery.cancel_scope.cancel()
@@ -179,7 +179,7 @@ async def _operate(run: Run, work: _Work) -> str:
             if stack.action == DELETE or (stack.action == ROLLBACK and not stack.good_source_id):
                 await clean_up(run, stack.id)
             elif stack.action in (CREATE, UPDATE, ROLLBACK):
-                scope = await run.scopes.root(run.tree, stack.source_id)
+                scope = await run.root_scope()
                 work.changes["description"] = description_of(scope.template.description)
                 await converge(run, Level(run.tree, scope, stack.id), stack.source_id)
                 await protect_new_data(run)

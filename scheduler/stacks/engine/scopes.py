@@ -2,40 +2,56 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from functools import cached_property
-from typing import Any, Final, TypeVar
+from functools import cached_property, partial
+from typing import Any, Final
 
 import trio
+from sqlalchemy import Connection, bindparam, func, select
 
-from scheduler.records.stacks import STACK_TYPE
+from scheduler.records import store
+from scheduler.records.secrets import PoolSecrets
+from scheduler.records.stack_source import StackSource
+from scheduler.records.stacks import STACK_TYPE, StackRecord, StackResourceRecord, StackSourceRecord
 from scheduler.sql.database import Database
 from scheduler.stacks.catalog import resource_types
 from scheduler.stacks.engine.access import Turns
-from scheduler.stacks.hot.definition import Evaluated
+from scheduler.stacks.engine.computing import Computing
+from scheduler.stacks.hot.definition import Evaluated, Identity
+from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.schema import BadProperty, Member
 from scheduler.stacks.hot.scope import Scope, bind
 from scheduler.stacks.resource_type import ResourceFailed, ResourceType
-from scheduler.stacks.state import Node, Tree, read_source
+from scheduler.stacks.state import Node, SealedTree, Tree, read_source
 
-T = TypeVar("T")
 Bound = Scope[ResourceType]
 CACHED_COUNT_MAX: Final = 8
+CACHED_BYTES_MAX: Final = 192 << 20
 CACHED_S: Final = 60.0
+LARGE_BYTES: Final = 2 << 20
+"""Stored bytes. In memory a stack can take twenty times as much."""
+LARGE_READS_MAX: Final = 2
+_STORED_BYTES: Final = select(
+    *(
+        select(func.coalesce(func.sum(func.length(table.c.sealed)), 0))
+        .where(table.c.root_id == bindparam("root_id"))
+        .scalar_subquery()
+        for table in (store.TABLES[StackResourceRecord], store.TABLES[StackSourceRecord])
+    )
+)
 
 
 class Scopes:
-    """Parses in a thread, one template at a time. It keeps the last few, because clients poll."""
+    """Loads stacks and their templates. It keeps the last few templates, because clients poll."""
 
     def __init__(self, database: Database) -> None:
-        self._database, self._parsing = database, Turns(1, 1)
+        self._database = database
+        self.computing = Computing()
         self._cached: dict[str, tuple[Bound, float]] = {}
-
-    async def compute(self, work: Callable[[], T], project: str = "") -> T:
-        """Run pure work that may take seconds. Projects take turns."""
-        async with self._parsing.take(project):
-            return await self._database.block(work)
+        self._binding = Turns(project_count_max=1)
+        self._large_reads = Turns(LARGE_READS_MAX, 1)
 
     def remember(self, source_id: str, scope: Bound) -> Bound:
         self._cached[source_id] = scope, trio.current_time()
@@ -44,25 +60,58 @@ class Scopes:
 
     def expire(self) -> None:
         newest = list(self._cached.items())[-CACHED_COUNT_MAX:]
+        while len(newest) > 1 and sum(scope.library.size_bytes for _, (scope, _) in newest) > CACHED_BYTES_MAX:
+            del newest[0]
         self._cached = {key: each for key, each in newest if each[1] > trio.current_time() - CACHED_S}
 
     async def root(self, tree: Tree, source_id: str) -> Bound:
+        """Bind a stored source. Raises TemplateError, and ServiceError as `run_parser` does."""
         if source_id in self._cached:
             return self._cached[source_id][0]
-        source = await self._database.transact(lambda connection: read_source(connection, tree.secrets, source_id))
-        identity = tree.identity(tree.stack.id)
-        scope = await self.compute(lambda: bind(source, resource_types(), identity), tree.stack.project)
-        return self.remember(source_id, scope)
+        project = tree.stack.project
+        async with self._binding.take(project):
+            if source_id in self._cached:
+                return self._cached[source_id][0]
+            source = await self._database.transact(lambda each: read_source(each, tree.secrets, source_id))
+            identity = tree.identity(tree.stack.id)
+            scope = await self.computing.parse(_bind, source, identity, project=project, what="the template")
+            return self.remember(source_id, scope)
+
+    async def tree(self, secrets: PoolSecrets, stack: StackRecord) -> Tree:
+        """Read a stack's rows. They are unsealed after the transaction, for which all writers wait."""
+        await self.computing.load_types()
+        sealed = await self._database.transact(lambda connection: SealedTree(connection, secrets, stack))
+        return await self.computing.compute(sealed.open, stack.project)
+
+    @asynccontextmanager
+    async def reading(self, stack: StackRecord) -> AsyncIterator[None]:
+        """Admit a request that holds a stack's `tree`. A project's large stacks are in memory one at a time."""
+        if await self._database.look_up(partial(_stored_bytes, stack.id)) < LARGE_BYTES:
+            yield
+            return
+        async with self._large_reads.take(stack.project):
+            yield
 
     async def around(self, tree: Tree, node: Node) -> Bound:
         """The scope that defines a resource, from the source that it was last given. Raises SchedulerError."""
         scope, outer = await self.root(tree, node.record.source_id), None
         for each in tree.lineage(node.id):
-            scope = inner_scope(tree, scope, outer, [each]) if outer else scope
+            if outer:
+                scope = await self.computing.compute(
+                    partial(inner_scope, tree, scope, outer, [each]), tree.stack.project
+                )
             definition, outer = scope.resources.get(each.name), each
             if definition is None or (definition.type.name if definition.type else STACK_TYPE) != each.record.kind:
                 raise ResourceFailed(f"the stack's template no longer has {each.name}; update the stack")
         return scope
+
+
+def _bind(source: StackSource, identity: Identity) -> Bound:
+    return bind(source, resource_types(), identity)
+
+
+def _stored_bytes(root_id: str, connection: Connection) -> int:
+    return sum(connection.execute(_STORED_BYTES, {"root_id": root_id}).one())
 
 
 def inner_scope(tree: Tree, scope: Bound, node: Node, members: Sequence[Node] = ()) -> Bound:
@@ -73,7 +122,7 @@ def inner_scope(tree: Tree, scope: Bound, node: Node, members: Sequence[Node] = 
         each.name: Member(
             each.record.type, {k: v for k, v in each.state.properties.items() if v is not None}, each.state.metadata
         )
-        for each in members
+        for each in paced(members)
     }
     return scope.group(node.name, given, tree.identity(node.id))
 

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Final
 from urllib.parse import unquote
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, null, select
 
 from ring.messages import short
 from scheduler.errors import RequestError
@@ -77,8 +77,12 @@ def clear_hooks(transaction: TransactionContext, project: str, resource_id: str,
 def by_reference(
     connection: Connection, secrets: PoolSecrets, project: str, reference: str
 ) -> StackResourceRecord | None:
+    """Find the project's resource that has this reference. Its state, which may be large, is left out."""
     digest = reference_digest(secrets, project, reference)
-    return next(iter(store.all_of(connection, StackResourceRecord, reference_digest=digest)), None)
+    table = store.TABLES[StackResourceRecord]
+    columns = [null().label(each.name) if each is table.c.sealed else each for each in table.c]
+    row = connection.execute(select(*columns).where(table.c.reference_digest == digest).limit(1)).first()
+    return None if row is None else store.from_row(StackResourceRecord, row)
 
 
 class SignalledResource:

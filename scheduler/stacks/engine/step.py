@@ -16,7 +16,7 @@ from scheduler.stacks.engine.signals import by_reference
 from scheduler.stacks.hot.definition import Evaluated
 from scheduler.stacks.hot.schema import Member, Schema, Values
 from scheduler.stacks.resource_type import MemberState, Outcome, ResourceFailed
-from scheduler.stacks.state import Node, RecordedResource, merge_data, open_data
+from scheduler.stacks.state import Node, RecordedResource, data_opener, merge_data
 
 T = TypeVar("T")
 
@@ -53,23 +53,35 @@ class RunningStep(RecordedResource):
         return self.run.random_bytes(count)
 
     async def save(self, **data: Any) -> None:
+        shares_texts = self.run.tools.has_format_5()
+
         def merge(connection: Connection) -> None:
             # Also if this step is cancelled meanwhile, the node's next one must see it.
-            self.node.data = merge_data(connection, self.tree.secrets, self.node.id, data)
+            self.node.data = merge_data(connection, self.tree.secrets, self.node.id, data, shares_texts=shares_texts)
 
         self.run.journal.write(merge)
         await self.run.journal.commit()
         self.data = self.node.data
+
+    async def compute(self, work: Callable[[], T]) -> T:
+        return await self.run.compute(work)
+
+    async def parse(self, function: Callable[..., T], *arguments: object, what: str) -> T:
+        return await self.run.scopes.computing.parse(function, *arguments, project=self.project, what=what)
 
     async def until(self, poll: Callable[[], Awaitable[T | None]]) -> T:
         return await self.run.until(poll)
 
     async def data_of(self, reference: str) -> Values:
         secrets = self.tree.secrets
-        record = await self.run.read(lambda connection: by_reference(connection, secrets, self.project, reference))
-        if record is None:
+
+        def read(connection: Connection) -> Callable[[], Values] | None:
+            record = by_reference(connection, secrets, self.project, reference)
+            return None if record is None else data_opener(connection, secrets, record)
+
+        if (open_data := await self.run.read(read)) is None:
             raise ResourceFailed(f"no stack of this project has a resource {reference[:80]!r}; use `get_resource`")
-        return open_data(secrets, record)
+        return await self.compute(open_data)
 
     async def apply_members(self, members: Mapping[str, Member | None]) -> Mapping[str, tuple[Schema, Outcome]]:
         raise AssertionError("only a creation or an update has members")

@@ -18,8 +18,9 @@ from scheduler.stacks.engine.converge import Change
 from scheduler.stacks.engine.operations import requested
 from scheduler.stacks.engine.run import Run, StepFailed
 from scheduler.stacks.engine.scopes import Level
+from scheduler.stacks.hot.schema import Values
 from scheduler.stacks.resource_type import ResourceFailed
-from scheduler.stacks.state import Node, open_data
+from scheduler.stacks.state import Node, Tree, open_data
 
 POLL_S: Final = 1.0
 
@@ -44,11 +45,11 @@ async def serve_requests(run: Run, timeout_s: float) -> None:
             while ended:
                 del running[ended.pop()]
             pause = trio.move_on_after(POLL_S)
-            for record in await run.tools.database.transact(partial(requested, root_id=run.tree.stack.id)):
+            for record, data in await run.tools.database.transact(partial(_requested, run.tree)):
                 lineage = {each.id for each in run.tree.lineage(record.id)}
                 if lineage and not any(key in lineage or record.id in above for key, above in running.items()):
                     node, running[record.id] = run.tree.nodes[record.id], lineage
-                    node.data = open_data(run.tree.secrets, record)
+                    node.data = data
                     nursery.start_soon(serve, node, record.update_requests)
             if not running:
                 return
@@ -64,6 +65,10 @@ async def _update(run: Run, node: Node, timeout_s: float) -> None:
         level = Level(run.tree, scope, node.record.stack_id)
         return await Change(run, level, node.name, node.record.source_id).update_alone()
     raise ResourceFailed(f"Timed out after {timeout_s:g} s")
+
+
+def _requested(tree: Tree, connection: Connection) -> list[tuple[StackResourceRecord, Values]]:
+    return [(each, open_data(connection, tree.secrets, each)) for each in requested(connection, tree.stack.id)]
 
 
 def _take_off(resource_id: str, count: int, connection: Connection) -> None:

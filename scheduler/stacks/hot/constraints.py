@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Final
 
+from scheduler.stacks.hot.document import metered_json
 from scheduler.stacks.hot.errors import as_list, as_map, as_text, brief, unknown
 from scheduler.stacks.hot.limits import NODE_BYTES, Meter
 from scheduler.stacks.hot.patterns import Pattern
@@ -32,6 +33,12 @@ def _is_dns_name(text: str) -> bool:
     return len(text) <= 255 and all(re.fullmatch(r"(?!-)[A-Za-z0-9-]{1,63}(?<!-)", each) for each in labels)
 
 
+def _is_json(text: str) -> bool:
+    """Raises ValueError if it is not."""
+    metered_json(text, json.JSONDecoder(), Meter())
+    return True
+
+
 FORMATS: Final[dict[str, tuple[str, Callable[[str], object]]]] = {
     "ip_addr": ("an IP address", ipaddress.ip_address),
     "net_cidr": ("a network such as 10.0.0.0/24", lambda text: "/" in text and ipaddress.ip_interface(text)),
@@ -42,7 +49,7 @@ FORMATS: Final[dict[str, tuple[str, Callable[[str], object]]]] = {
     "dns_domain": ("a DNS name with a final dot", lambda text: _is_dns_name(text) and text[-1] == "."),
     "iso_8601": ("a time such as 2030-01-31T12:00:00Z", datetime.fromisoformat),
     "timezone": ("a time zone such as Europe/Paris", zoneinfo.ZoneInfo),
-    "json_string": ("JSON", lambda text: [json.loads(text)]),
+    "json_string": ("JSON", _is_json),
     "cron_expression": ("a cron expression", re.compile(r"@[a-z]+|[\w*/,?#-]+( +[\w*/,?#-]+){4,5}").fullmatch),
 }
 

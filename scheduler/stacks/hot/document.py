@@ -1,7 +1,7 @@
 """Reads YAML or JSON into plain JSON values, and finds the line of a path.
 
 Idea: values are built straight from libyaml's events, which lets limits stop a file early. They carry no positions: the
-text is read again when a mistake needs its line.
+text is read again for those. A long text is read again at once, because mistakes may be located in the event loop.
 
 Rejected: `yaml.load`. It is several times slower, accepts duplicate keys, and overflows the stack on deep nesting.
 
@@ -13,14 +13,17 @@ from __future__ import annotations
 import json
 import math
 import re
+from array import array
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from json.scanner import py_make_scanner  # type: ignore[attr-defined]
 from typing import Any, Final
 
 import yaml
 
 from scheduler.stacks.hot.errors import Path, TemplateError, brief
 from scheduler.stacks.hot.limits import DEPTH_MAX, NODE_BYTES, PARSED_BYTES_MAX, TOO_DEEP, Meter
+from scheduler.stacks.hot.pacing import pace
 from scheduler.stacks.hot.schema import BadProperty
 
 _Loader: Final[Any] = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
@@ -32,6 +35,10 @@ _WORDS: Final = {
 }
 _INTEGER: Final = re.compile(r"[-+]?(0b[01]{1,63}|0x[0-9a-fA-F]{1,15}|(?P<octal>0[0-7]{0,20})|[1-9](_?[0-9]){0,17})")
 _FLOAT: Final = re.compile(r"([-+]?[0-9]{1,30}\.[0-9]{0,30}|\.[0-9]{1,30})([eE][-+][0-9]{1,2})?")
+_SHORT_CHARS_MAX: Final = 16 << 10
+"""Finding the lines of such a text takes 20 ms at most."""
+_UNFINISHED: Final = (1 << 32) - 1
+_UNMETERED_ITEMS_MAX: Final = 20_000
 _TAG: Final = "tag:yaml.org,2002:"
 _TEXT_TAGS: Final = {"!", f"{_TAG}str", f"{_TAG}timestamp"}
 _TAGS: Final = _TEXT_TAGS | {_TAG + name for name in ("int", "float", "bool", "null", "map", "seq")}
@@ -42,6 +49,7 @@ class Document:
 
     def __init__(self, name: str, text: str, meter: Meter | None = None) -> None:
         self.name, self._text = name, text.removeprefix("\ufeff")
+        pace(len(text))
         if "\0" in text:
             raise TemplateError("the file has NUL characters, as UTF-16 does; save it as UTF-8", name)
         try:
@@ -53,6 +61,7 @@ class Document:
         if not isinstance(data, dict | None):
             raise TemplateError("the file must be a YAML or JSON map of sections (`name: ...`)", name)
         self.data: dict[str, Any] = data or {}
+        self._lines = _Lines(self._text) if len(text) > _SHORT_CHARS_MAX else None
 
     def _parse(self, meter: Meter) -> Any:
         if self._text.lstrip().startswith("{"):
@@ -79,17 +88,9 @@ class Document:
 
     def line(self, path: Path) -> int:
         """The line of as much of the path as is written out. 0 if there is none, or only one."""
-        if "\n" not in self._text.strip():
-            return 0
-        line, take = 0, _Loader(self._text).get_event
-        with suppress(yaml.YAMLError):
-            *_, event = take(), take(), take()
-            for key in path:
-                found = next((entry for entry in _entries(event, take) if entry[0] == str(key)), None)
-                if found is None:
-                    break
-                _, line, event = found
-        return line
+        if self._lines is None:
+            self._lines = _Lines(self._text)
+        return self._lines.find(path)
 
     def error(self, error: BadProperty, *prefix: Any) -> TemplateError:
         path = (*prefix, *error.path)
@@ -107,7 +108,9 @@ class Document:
 def parse_json(text: str, meter: Meter) -> Any:
     """Raises JSONDecodeError, or BadProperty for JSON that can't be used."""
     try:
-        value = json.loads(text, object_pairs_hook=_unique, parse_constant=str, parse_int=_plain, parse_float=_finite)
+        decoder = json.JSONDecoder(object_pairs_hook=_unique, parse_constant=str, parse_int=_plain, parse_float=_finite)
+        # This meter only stops what can't be paid for. The caller's pays for the finished value.
+        value = metered_json(text, decoder, Meter(meter.limit_bytes))
         meter.weigh(value)
         json.dumps(value, ensure_ascii=False).encode()
     except RecursionError:
@@ -115,6 +118,28 @@ def parse_json(text: str, meter: Meter) -> Any:
     except UnicodeError:
         raise BadProperty("a string has half of a surrogate pair; write the whole character") from None
     return value
+
+
+def metered_json(text: str, decoder: Any, meter: Meter) -> Any:
+    """Decode JSON with a new JSONDecoder. Raises JSONDecodeError and TooLarge.
+
+    The scanner in C keeps the GIL and builds any number of items. So a text that may have many gets the one in Python.
+    """
+    pace(len(text))
+    if sum(map(text.count, ",[{")) > _UNMETERED_ITEMS_MAX:
+
+        def paying(scan: Callable[[str, int], Any]) -> Callable[[str, int], Any]:
+            def scan_item(whole: str, index: int) -> Any:
+                meter.spend(NODE_BYTES)
+                return scan(whole, index)
+
+            return scan_item
+
+        parse_array, parse_object = decoder.parse_array, decoder.parse_object
+        decoder.parse_array = lambda at, scan: parse_array(at, paying(scan))
+        decoder.parse_object = lambda at, strict, scan, *hooks: parse_object(at, strict, paying(scan), *hooks)
+        decoder.scan_once = py_make_scanner(decoder)
+    return decoder.decode(text)
 
 
 def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -138,16 +163,58 @@ def _plain(text: str) -> Any:
     return float(text) if _FLOAT.fullmatch(text) else text
 
 
-def _entries(start: Any, take: Callable[[], Any]) -> Iterator[tuple[str, int, Any]]:
-    """The key or index, line and first event of each value of a collection."""
-    index, is_map = 0, isinstance(start, yaml.MappingStartEvent)
-    while isinstance(start, yaml.CollectionStartEvent) and not isinstance(first := take(), yaml.CollectionEndEvent):
-        event = take() if is_map else first
-        yield getattr(first, "value", "") if is_map else str(index), first.start_mark.line + 1, event
-        index, depth = index + 1, int(isinstance(event, yaml.CollectionStartEvent))
-        while depth:
-            event = take()
-            depth += isinstance(event, yaml.CollectionStartEvent) - isinstance(event, yaml.CollectionEndEvent)
+class _Lines:
+    """The entries of a text's maps and lists, in the order in which they are written. Entry 0 is the whole.
+
+    keys    a map's key, or None for an item of a list
+    ends    the number of the first entry that is not inside this one
+    """
+
+    def __init__(self, text: str) -> None:
+        self._keys: list[str | None] = []
+        self._lines = array("I")
+        self._ends = array("I")
+        if "\n" in text.strip():
+            with suppress(yaml.YAMLError):
+                take = _Loader(text).get_event
+                *_, event = take(), take(), take()
+                self._add(None, 0, event, take)
+
+    def _add(self, key: str | None, line: int, event: Any, take: Callable[[], Any]) -> None:
+        pace()
+        number = len(self._keys)
+        self._keys.append(key)
+        self._lines.append(line)
+        self._ends.append(_UNFINISHED)
+        is_map = isinstance(event, yaml.MappingStartEvent)
+        if isinstance(event, yaml.CollectionStartEvent):
+            while not isinstance(first := take(), yaml.CollectionEndEvent):
+                name = getattr(first, "value", "") if is_map else None
+                self._add(name, first.start_mark.line + 1, take() if is_map else first, take)
+        self._ends[number] = len(self._keys)
+
+    def find(self, path: Path) -> int:
+        """Return the line of as much of the path as is written out."""
+        found = 0
+        for key in map(str, path):
+            inner = self._child(found, key)
+            if inner is None:
+                break
+            found = inner
+        return self._lines[found] if found else 0
+
+    def _child(self, parent: int, key: str) -> int | None:
+        end = min(self._ends[parent], len(self._keys)) if self._keys else 0
+        wanted_index = int(key) if key.isascii() and key.isdigit() and len(key) < 10 else -1
+        number = parent + 1
+        index = 0
+        while number < end:
+            name = self._keys[number]
+            if name == key or (name is None and index == wanted_index):
+                return number
+            number = self._ends[number]
+            index += 1
+        return None
 
 
 class _Reader:

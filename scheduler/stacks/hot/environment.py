@@ -8,6 +8,7 @@ from typing import Any, Final
 from scheduler.stacks.hot.document import Document
 from scheduler.stacks.hot.errors import as_map, unknown
 from scheduler.stacks.hot.limits import Meter
+from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.parameters import Parameter
 from scheduler.stacks.hot.references import find_file, registry_base
 from scheduler.stacks.hot.registry import Registry, merge_registry
@@ -43,7 +44,7 @@ class Environment:
                     raise unknown("merge strategy", strategy, _STRATEGIES, _MERGE, name)
             self._strategies |= strategies
             for section, values in zip(_VALUES, (self.parameters, self.parameter_defaults), strict=True):
-                for name, value in as_map(data.get(section), section).items():
+                for name, value in paced(as_map(data.get(section), section).items()):
                     if value is not None:
                         with document.locating(section, name):
                             values[name] = self._merged(name, values.get(name), value, meter)

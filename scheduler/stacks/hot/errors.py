@@ -8,6 +8,7 @@ from itertools import islice
 from typing import Any
 
 from scheduler.errors import RequestError
+from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.schema import BadProperty
 
 Path = tuple[Any, ...]
@@ -49,7 +50,7 @@ def suggestion(name: object, known: Iterable[str]) -> str:
     """What to write in place of an unknown name."""
     choices = {each.lower()[:80]: each for each in islice(known, 1000)}
     # The names of types all begin alike, so they must be closer.
-    if near := difflib.get_close_matches(str(name).lower()[:80], choices, 1, 0.85 if "::" in str(name) else 0.7):
+    if near := difflib.get_close_matches(str(name).lower()[:80], paced(choices), 1, 0.85 if "::" in str(name) else 0.7):
         return f"did you mean {brief(choices[near[0]])}?"
     if not choices:
         return "there are none"

@@ -16,6 +16,7 @@ from scheduler.stacks.hot.definition import Definition, Resolver
 from scheduler.stacks.hot.errors import BadName, Path, TooLarge, brief, suggestion, unknown
 from scheduler.stacks.hot.functions import PURE, BadArguments, Undecided, expect, known, positional
 from scheduler.stacks.hot.limits import DEPTH_MAX, NODE_BYTES, Meter
+from scheduler.stacks.hot.pacing import pace
 from scheduler.stacks.hot.properties import mismatch
 from scheduler.stacks.hot.schema import BadProperty, Unknown, Values, first_unknown
 from scheduler.stacks.hot.template import Template
@@ -118,6 +119,7 @@ class Evaluation:
         if refusal := self._calls[name]:
             raise BadName(refusal, *at, name)
         self.meter.spend(NODE_BYTES * 2)
+        pace()
         if name == "if":
             return self._if(node, (*at, name))
         if name in ("not", "and", "or"):

@@ -12,6 +12,7 @@ from scheduler.stacks.hot.document import Document
 from scheduler.stacks.hot.environment import Environment
 from scheduler.stacks.hot.errors import BadName, TemplateError, brief, suggestion
 from scheduler.stacks.hot.limits import Meter, Total
+from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.references import TEMPLATE_ENDINGS, find_file
 from scheduler.stacks.hot.schema import UNKNOWN, BadProperty, Values
 from scheduler.stacks.hot.template import NestedSchema, Template, parse_template
@@ -21,7 +22,7 @@ class Library(Generic[S]):
     """Raises TemplateError. Without `need_values`, a parameter that lacks a value is `Unknown`."""
 
     def __init__(self, source: StackSource, types: Mapping[str, S], *, need_values: bool) -> None:
-        _check_size(source)
+        self._source_chars = _checked_chars(source)
         self.files, self.types, self.need_values = source.files, types, need_values
         self.work = Total(limits.WORK_BYTES_MAX, limits.TOO_MUCH)
         self.resources = {is_sample: Total(limits.RESOURCES_MAX, limits.TOO_MANY) for is_sample in (False, True)}
@@ -39,6 +40,11 @@ class Library(Generic[S]):
                 self.environment.parameters[name] = value
                 self.environment.origins.pop(("parameters", name), None)
 
+    @property
+    def size_bytes(self) -> int:
+        """About the memory that it and its stacks take."""
+        return self._source_chars + self._meter.spent_bytes + self.work.used
+
     def parameters(
         self, template: Template, given: Values, locate: Callable[[str, BadProperty], TemplateError], total: Meter
     ) -> dict[str, Any]:
@@ -48,7 +54,7 @@ class Library(Generic[S]):
             if name not in template.parameters:
                 near = suggestion(name, template.parameters)
                 raise locate(name, BadName(f"The Parameter ({brief(name)}) was not defined in template; {near}"))
-        for name, parameter in template.parameters.items():
+        for name, parameter in paced(template.parameters.items()):
             choices = (given.get(name), self.environment.parameter_defaults.get(name), parameter.default)
             value = next((each for each in choices if each is not None), None if self.need_values else UNKNOWN)
             if value is None:
@@ -67,6 +73,10 @@ class Library(Generic[S]):
             raise BadName(f"the file {brief(reference)} is missing; {advice} it with the template")
         return key
 
+    def read_file(self, reference: str, referrer: str) -> str:
+        """Raises BadProperty."""
+        return self.files[self.file_key(reference, referrer)]
+
     def template(self, reference: str, referrer: str) -> NestedSchema:
         """What a type's name stands for, if it is none of `types`. Raises BadProperty and TemplateError."""
         if not reference.endswith(TEMPLATE_ENDINGS) and not find_file(reference, referrer, self.files):
@@ -79,12 +89,17 @@ class Library(Generic[S]):
         return self.nested[key]
 
 
-def _check_size(source: StackSource) -> None:
+def _checked_chars(source: StackSource) -> int:
+    """Return the number of characters in a source. Raises TemplateError beyond a limit."""
+    if len(source.parameters) > limits.DECLARED_COUNT_MAX:
+        raise TemplateError(f"a template can have {limits.DECLARED_COUNT_MAX:,} parameters; combine some in a map")
     if len(source.files) + len(source.environments) > limits.FILES_MAX:
         raise TemplateError(f"a stack can have {limits.FILES_MAX:,} files; combine some")
     environments = (source.files.get(each, each) for each in source.environments)
-    if sum(map(len, (source.template, *source.files, *source.files.values(), *environments))) > limits.SOURCE_BYTES_MAX:
+    chars = sum(map(len, (source.template, *source.files, *source.files.values(), *environments)))
+    if chars > limits.SOURCE_BYTES_MAX:
         raise TemplateError(
             f"a template and its files can have {limits.SOURCE_BYTES_MAX // limits.MIB} MiB; "
             "let servers download large files from a bucket"
         )
+    return chars

@@ -11,6 +11,8 @@ from __future__ import annotations
 from typing import Final
 
 from scheduler.stacks.hot.errors import TooLarge
+from scheduler.stacks.hot.pacing import pace, paced
+from scheduler.stacks.hot.sizes import size_of
 
 MIB: Final = 1 << 20
 NODE_BYTES: Final = 64
@@ -27,6 +29,15 @@ NESTING_MAX: Final = 10
 """Heat allows 5. A group is a level."""
 RESOURCES_MAX: Final = 5000
 NAME_LENGTH_MAX: Final = 255
+TYPE_LENGTH_MAX: Final = 2048
+"""A type may be a template's URL. Each of the resource's events repeats it."""
+DECLARED_COUNT_MAX: Final = 5000
+"""The parameters of one template, and its outputs."""
+PROPERTY_ITEMS_MAX: Final = 20_000
+PROPERTY_CHARS_MAX: Final = MIB
+"""What a type may turn into requests to the cloud. It does so in the controller's event loop."""
+_PACE_BYTES: Final = 32 << 10
+"""About half a millisecond of work."""
 
 TOO_DEEP: Final = f"lists and maps are nested more than {DEPTH_MAX} deep; flatten them"
 TOO_MANY: Final = f"a stack can have {RESOURCES_MAX:,} resources with those of its nested stacks; split it"
@@ -38,6 +49,8 @@ class Meter:
 
     def __init__(self, limit_bytes: int = VALUE_BYTES_MAX) -> None:
         self.limit_bytes, self.spent_bytes = limit_bytes, 0
+        self._paced_bytes = 0
+        pace()
 
     def spend(self, size_bytes: int) -> None:
         self.spent_bytes += size_bytes
@@ -46,6 +59,10 @@ class Meter:
                 f"this expands to more than {self.limit_bytes // MIB} MiB or {self.limit_bytes // NODE_BYTES:,} "
                 "items; repeat less, or use smaller values"
             )
+        if self.spent_bytes - self._paced_bytes > _PACE_BYTES:
+            announced_bytes = self.spent_bytes - self._paced_bytes
+            self._paced_bytes = self.spent_bytes
+            pace(announced_bytes)
 
     def weigh(self, value: object, depth: int = 0) -> None:
         """Pay for a value. A shared part counts each time, because it is stored each time."""
@@ -56,7 +73,7 @@ class Meter:
                 raise TooLarge(TOO_DEEP)
             items = (*value, *value.values()) if isinstance(value, dict) else value
             self.spend(NODE_BYTES * len(items))
-            for item in items:
+            for item in paced(items) if len(items) > _PACE_BYTES // NODE_BYTES else items:
                 self.weigh(item, depth + 1)
 
 
@@ -67,20 +84,36 @@ def check_copies(value: object, count: int) -> None:
         raise TooLarge(TOO_MUCH)
 
 
+def check_properties_size(properties: object) -> None:
+    """Refuse properties that are too large to become requests to the cloud. Raises TooLarge."""
+    size = size_of(properties)
+    if size.items > PROPERTY_ITEMS_MAX or size.chars > PROPERTY_CHARS_MAX:
+        raise TooLarge(
+            f"the properties of this type can have {PROPERTY_ITEMS_MAX:,} items and {PROPERTY_CHARS_MAX // MIB} MiB; "
+            "split the resource, or let servers download large files from a bucket"
+        )
+
+
 class Total:
     """A sum over a tree of stacks. A step that is repeated replaces its earlier share."""
 
     def __init__(self, limit: int, refusal: str) -> None:
-        self._left, self._refusal = limit, refusal
+        self._limit, self._left, self._refusal = limit, limit, refusal
         self._shares: dict[tuple[str, ...], int] = {}
+
+    @property
+    def used(self) -> int:
+        return self._limit - self._left
 
     def set(self, key: tuple[str, ...], share: int) -> None:
         """A key begins with the path of its stack. Raises TooLarge."""
-        self._left -= share - self._shares.get(key, 0)
+        growth = share - self._shares.get(key, 0)
+        self._left -= growth  # without a call in between, so that no other thread can interfere
         self._shares[key] = share
         if self._left < 0:
             raise TooLarge(self._refusal)
 
     def forget(self, path: str) -> None:
         """Drop the shares of a stack and of those below it."""
-        self._left += sum(self._shares.pop(key, 0) for key in list(self._shares) if key[0].startswith(path))
+        freed = sum(self._shares.pop(key, 0) for key in list(self._shares) if key[0].startswith(path))
+        self._left += freed

@@ -15,7 +15,8 @@ import re
 from typing import Any, Final
 
 from scheduler.stacks.hot.errors import TooLarge
-from scheduler.stacks.hot.limits import DEPTH_MAX, NODE_BYTES, Meter
+from scheduler.stacks.hot.limits import DEPTH_MAX, NODE_BYTES, PARSED_BYTES_MAX, Meter
+from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.schema import BadProperty
 
 # These have no public names since Python 3.11.
@@ -32,11 +33,16 @@ class Pattern:
         if len(text) > PATTERN_LENGTH_MAX:
             raise BadProperty(f"a pattern can have {PATTERN_LENGTH_MAX:,} characters; shorten it")
         meter.spend(len(text) * NODE_BYTES * 4)
+        self._text = text
         try:
             parsed = _parser.parse(text)
             self._parts = _prepare(parsed, parsed.state.flags, meter, 0)
         except (re.error, OverflowError, RecursionError, ValueError) as error:
             raise BadProperty(f"this pattern can't be used: {error}") from None
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle the text, because the compiled parts have none."""
+        return _unpickled, (self._text,)
 
     def matches(self, text: str, meter: Meter) -> bool:
         try:
@@ -49,11 +55,15 @@ class Pattern:
         return bool(_ends(self._parts, set(range(len(text) + 1)), text, meter))
 
 
+def _unpickled(text: str) -> Pattern:
+    return Pattern(text, Meter(PARSED_BYTES_MAX))
+
+
 def _prepare(parsed: Any, flags: int, meter: Meter, depth: int) -> _Parts:
     if depth > DEPTH_MAX:
         raise ValueError(f"it is nested more than {DEPTH_MAX} deep")
     parts: _Parts = []
-    for code, value in parsed:
+    for code, value in paced(parsed):
         match str(code):
             case "SUBPATTERN":
                 parts += _prepare(value[3], (flags | value[1]) & ~value[2], meter, depth + 1)

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from scheduler.stacks.hot.errors import Path, kind_of, unknown
+from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.schema import BadProperty, Property, Unknown
 from scheduler.stacks.hot.versions import mistaken_call
 
@@ -109,7 +110,9 @@ def _check(field: Property, value: Any, path: Path) -> Any:
         if not isinstance(value, list):
             raise mismatch("a list (`[a, b]`)", value, *path)
         if field.items:
-            value = [_check(field.items, each, (*path, index)) for index, each in enumerate(value) if each is not None]
+            value = [
+                _check(field.items, each, (*path, index)) for index, each in enumerate(paced(value)) if each is not None
+            ]
     else:
         try:
             value = SCALARS[field.type](value)

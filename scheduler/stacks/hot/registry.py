@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from scheduler.stacks.hot.errors import Path, as_list, as_map, as_text, brief, unknown
 from scheduler.stacks.hot.limits import NAME_LENGTH_MAX, NESTING_MAX, NODE_BYTES, Meter
+from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.references import TEMPLATE_ENDINGS
 from scheduler.stacks.hot.schema import BadProperty
 
@@ -56,7 +57,7 @@ class Registry:
 
     def entries(self, resource: str) -> list[dict[str, Any]]:
         """Those that match a resource, the most specific last."""
-        keys = [key for key in self._patterns if key != resource and fnmatchcase(resource, key)]
+        keys = [key for key in paced(self._patterns) if key != resource and fnmatchcase(resource, key)]
         found = [entry for key in (*keys, resource) for entry in self._named.get(key, ())]
         self._meter.spend((len(self._patterns) + len(found)) * NODE_BYTES)
         return found

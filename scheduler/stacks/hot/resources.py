@@ -4,17 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from scheduler.stacks.hot.definition import Definition, Evaluated
 from scheduler.stacks.hot.errors import BadName, Path, TooLarge, as_list, as_text, prefixed, unknown
 from scheduler.stacks.hot.evaluation import Evaluation, Read
 from scheduler.stacks.hot.graph import ordered
-from scheduler.stacks.hot.limits import Meter
+from scheduler.stacks.hot.limits import Meter, check_properties_size
 from scheduler.stacks.hot.parameters import EMPTY
 from scheduler.stacks.hot.properties import check_fields
 from scheduler.stacks.hot.schema import UNKNOWN, BadProperty, Member, Schema, Unknown, Values
 from scheduler.stacks.hot.template import NestedSchema, Template
+
+_DEPENDENCY_BYTES: Final = 192
+"""A dependency is stored by name and by id, and lists show it in both directions."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +45,11 @@ def evaluate_resource(definition: Definition[Any], body: Values, evaluation: Eva
             for key, value in given.items()
             if key in fields or not is_lax
         }
+    if not schema.takes_large_values:
+        try:
+            check_properties_size(given)
+        except TooLarge as error:
+            raise prefixed(error, *at, "properties") from None
     is_own = definition.external_id is None
     evaluation.meter.spend(len(schema.properties or ()) * 16)
     properties = check_fields(schema.properties, given, (*at, "properties"), require=is_own)
@@ -139,7 +147,10 @@ def dependencies(
         for key in definitions[name].schema.waits_for(draft.values.properties) if name in own else ():
             meter.spend(len(providers.get(key, ())) * 32)
             optional[name].update(providers.get(key, ()))
-    return ordered(required, optional, meter)
+    order = ordered(required, optional, meter)
+    for names in order.values():
+        meter.spend(len(names) * _DEPENDENCY_BYTES + sum(map(len, names)))
+    return order
 
 
 def _depends_on(template: Template, name: str, meter: Meter) -> list[str]:

@@ -23,13 +23,19 @@ class Unknown:
 
 
 UNKNOWN: Final = Unknown()
+_CONTAINERS: Final = (dict, list)
 
 
 def first_unknown(value: object) -> Unknown | None:
     """None if the whole value is known."""
-    if isinstance(value, dict | list):
-        return next(filter(None, map(first_unknown, value.values() if isinstance(value, dict) else value)), None)
-    return value if isinstance(value, Unknown) else None
+    if not isinstance(value, _CONTAINERS):
+        return value if isinstance(value, Unknown) else None
+    for each in value.values() if isinstance(value, dict) else value:
+        if isinstance(each, Unknown):
+            return each
+        if each and isinstance(each, _CONTAINERS) and (found := first_unknown(each)):
+            return found
+    return None
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +112,8 @@ class Schema:
     """All attributes are secret once a property is. Otherwise only the attribute of that property's name is."""
     update_policy: Mapping[str, Property] = {}
     deletion_policies: tuple[str, ...] = ("Delete", "Retain")
+    takes_large_values: bool = False
+    """Its properties may be as large as any computed value, because it sends none of them to the cloud."""
     member_property: str = ""
     """For groups: the property with the definition of a member, which is validated like a resource."""
 

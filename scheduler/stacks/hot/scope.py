@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, Generic, NamedTuple
 
 from scheduler.records.stack_source import StackSource
@@ -19,7 +20,8 @@ from scheduler.stacks.hot.environment import MASK
 from scheduler.stacks.hot.errors import Path, TemplateError, TooLarge, as_text, prefixed
 from scheduler.stacks.hot.evaluation import Context, Evaluation, Read
 from scheduler.stacks.hot.library import Library
-from scheduler.stacks.hot.limits import NESTING_MAX, NODE_BYTES, WORK_BYTES_MAX, Meter
+from scheduler.stacks.hot.limits import NESTING_MAX, NODE_BYTES, TYPE_LENGTH_MAX, WORK_BYTES_MAX, Meter
+from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.registry import Registry, marks
 from scheduler.stacks.hot.resources import Draft, dependencies, draft_resource, evaluate_resource, sample_members
 from scheduler.stacks.hot.schema import UNKNOWN, BadProperty, Member, Unknown, Values, first_unknown
@@ -112,7 +114,7 @@ class Scope(Generic[S]):
             self._identity.parameters() | self.parameters,
             self.hidden,
             self.resources,
-            lambda reference: library.files[library.file_key(reference, file)],
+            partial(library.read_file, referrer=file),
             facade,
             is_secret,
         )
@@ -121,12 +123,14 @@ class Scope(Generic[S]):
         evaluation, types = Evaluation(self._context), self.library.types
         for name in self.template.conditions:
             evaluation.condition(name, ("conditions", name))
-        for name, body in self.template.resources.items():
+        for name, body in paced(self.template.resources.items()):
             if (holds := evaluation.holds(body, ("resources", name))) is False:
                 continue
             try:
+                if len(as_text(body["type"])) > TYPE_LENGTH_MAX:
+                    raise TooLarge(f"a type can have {TYPE_LENGTH_MAX:,} characters; shorten the file's name")
                 entries = self._registry.entries(name)
-                target, key = self._registry.resolve(as_text(body["type"]), entries, types)
+                target, key = self._registry.resolve(body["type"], entries, types)
                 schema = types.get(target) or self.library.template(target, "" if key else self.template.document.name)
             except BadProperty as error:
                 raise prefixed(error, "resources", name, "type") from None
@@ -151,7 +155,7 @@ class Scope(Generic[S]):
         order = dependencies(self.template, self.resources, self.drafts, meter)
         meter.spend(len(inherited) * len(order) * NODE_BYTES)
         self.library.work.set((self.path,), meter.spent_bytes)
-        for name, depends_on in order.items():
+        for name, depends_on in paced(order.items()):
             self.resources[name] = definition = self.resources.pop(name)
             definition.depends_on, definition.secret = depends_on, self.secrets.trace(name, inherited)
 
@@ -182,7 +186,7 @@ class Scope(Generic[S]):
     def as_attributes(self, resolver: Resolver) -> tuple[dict[str, Any], dict[str, str]]:
         """`output_values`, with all else that `get_attr` can read of a nested template."""
         values, errors = self.output_values(self.outputs, resolver)
-        for name, definition in self.resources.items():
+        for name, definition in paced(self.resources.items()):
             own = resolver.attribute(name, []) or {}
             own = dict.fromkeys(definition.schema.attributes, own) if isinstance(own, Unknown) else own
             values[f"resource.{name}"] = resolver.reference(name)
@@ -251,7 +255,7 @@ class Scope(Generic[S]):
         pseudo = {name: "" if isinstance(each, Unknown) else each for name, each in self._identity.parameters().items()}
         return pseudo | {
             name: MASK if name in self.hidden else self.template.parameters[name].as_text(value)
-            for name, value in self.parameters.items()
+            for name, value in paced(self.parameters.items())
         }
 
     def check_immutable(self, old: Values) -> None:

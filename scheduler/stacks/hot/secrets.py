@@ -23,6 +23,11 @@ from scheduler.stacks.hot.versions import FUNCTIONS
 
 _WORD_LENGTH_MAX: Final = 5
 """A secret this short is masked only as a whole word, or a hidden `e` would ruin every message."""
+_QUOTED_CHARS_MAX: Final = 200
+"""More than messages quote of a long value."""
+_SEARCHED_COUNT_MAX: Final = 5000
+_SEARCHED_CHARS_MAX: Final = 10_000_000
+WITHHELD: Final = "the reason is not shown, because it may quote one of very many hidden values; hide fewer to see it"
 
 
 class _Stack(Protocol):
@@ -142,8 +147,27 @@ def _is_marked(field: Property | None, value: Any) -> bool:
     return field.secret
 
 
+def can_search(text: str, secrets: list[Any]) -> bool:
+    """Whether searching the text for these secrets is quick enough for the controller's event loop."""
+    waiting: list[Any] = [secrets]
+    count = 0
+    while waiting:
+        each = waiting.pop()
+        count += len(each)
+        if count > _SEARCHED_COUNT_MAX or count * len(text) > _SEARCHED_CHARS_MAX:
+            return False
+        inner = each.values() if isinstance(each, dict) else each
+        waiting += [one for one in inner if isinstance(one, dict | list)]
+    return True
+
+
 def redact(text: str, secrets: list[Any]) -> str:
-    forms = {form for each in _leaves(secrets) for form in (each, repr(each)[1:-1], brief(each), each[:24])}
+    """Mask the secrets in a message. If there are too many to look for, withhold the message."""
+    if not can_search(text, secrets):
+        return text and WITHHELD
+    # Of a secret that is longer than the text, the text can have only the beginning.
+    leaves = (each[: len(text) + _QUOTED_CHARS_MAX] for each in _leaves(secrets))
+    forms = {form for each in leaves for form in (each, repr(each)[1:-1], brief(each), each[:24])}
     for secret in sorted((each for each in forms if each in text), key=lambda each: (-len(each), each)):
         if len(secret) > _WORD_LENGTH_MAX:
             text = text.replace(secret, MASK)

@@ -8,7 +8,8 @@ from typing import Any, Final
 
 from scheduler.stacks.hot.document import Document
 from scheduler.stacks.hot.errors import as_list, as_map, as_text, brief, unknown
-from scheduler.stacks.hot.limits import NAME_LENGTH_MAX, Meter
+from scheduler.stacks.hot.limits import DECLARED_COUNT_MAX, NAME_LENGTH_MAX, Meter
+from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.parameters import Parameter, parse_parameter
 from scheduler.stacks.hot.schema import BadProperty, Property, Schema, Values, follow
 from scheduler.stacks.hot.versions import NEWTON, VERSIONS, WALLABY, needs, version_named
@@ -46,6 +47,8 @@ class Template:
 class NestedSchema(Schema):
     """A template as a resource type: its parameters are the properties, and its outputs the attributes."""
 
+    takes_large_values = True
+
     def __init__(self, template: Template, defaults: Values) -> None:
         self.template, self.name = template, template.document.name
         self.properties = {
@@ -79,7 +82,8 @@ def parse_template(document: Document, meter: Meter) -> Template:
         version = _version(document.data)
         data = _keys(document.data, version, _SECTIONS, what="section")
         parameters = {
-            name: parse_parameter(document, name, body, meter) for name, body in _section(data, "parameters").items()
+            name: parse_parameter(document, name, body, meter)
+            for name, body in paced(_section(data, "parameters").items())
         }
         _check_groups(data.get("parameter_groups"), parameters)
         resources, outputs = _section(data, "resources"), _section(data, "outputs")
@@ -116,6 +120,8 @@ def _keys(body: object, version: str, keys: tuple[str, ...], *path: str, what: s
 
 def _section(data: Values, section: str) -> dict[str, Any]:
     found = as_map(data.get(section) or None, section)
+    if section in ("parameters", "outputs") and len(found) > DECLARED_COUNT_MAX:
+        raise BadProperty(f"a template can have {DECLARED_COUNT_MAX:,} {section}; combine some in a map", section)
     for name in found:
         if not 0 < len(name) <= NAME_LENGTH_MAX or not name.isprintable():
             raise BadProperty(f"a name must have 1 to {NAME_LENGTH_MAX} printable characters", section, name)

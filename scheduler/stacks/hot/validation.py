@@ -12,6 +12,7 @@ from scheduler.stacks.hot.environment import MASK
 from scheduler.stacks.hot.errors import Path, TemplateError, unknown
 from scheduler.stacks.hot.evaluation import Read
 from scheduler.stacks.hot.limits import RESOURCES_MAX, TOO_MANY
+from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.resources import member_attribute
 from scheduler.stacks.hot.schema import BadProperty, Property
 from scheduler.stacks.hot.scope import Scope
@@ -45,7 +46,7 @@ def validate(scope: Scope[Any]) -> list[Lookup]:
     found: list[Lookup] = []
     _visit(scope, found)
     distinct: dict[tuple[str, str, bool], Lookup] = {}
-    for each in found:
+    for each in paced(found):
         if each.constraint not in FORMATS:
             distinct.setdefault((each.constraint, each.value, each.is_parameter), each)
         elif problem := format_problem(each.constraint, each.value):
@@ -57,7 +58,7 @@ def _visit(scope: Scope[Any], found: list[Lookup]) -> int:
     """The number of resources in and below a stack."""
     found += _parameter_lookups(scope)
     count = len(scope.resources)
-    for name, definition in scope.resources.items():
+    for name, definition in paced(scope.resources.items()):
         if definition.is_certain and definition.external_id is None:
             whole = Property("map", fields=definition.schema.properties)
             for kind, value, path in _references(whole, scope.drafts[name].values.properties, ()):
@@ -98,7 +99,7 @@ def _references(field: Property, value: Any, path: Path) -> Iterator[tuple[str, 
     if isinstance(value, str) and value and field.refers_to:
         yield field.refers_to, value, path
     elif isinstance(value, list) and (items := field if field.refers_to else field.items):
-        for index, each in enumerate(value):
+        for index, each in enumerate(paced(value)):
             yield from _references(items, each, (*path, index))
     elif isinstance(value, dict) and field.fields:
         for key, each in value.items():

@@ -5,32 +5,41 @@ from __future__ import annotations
 import json
 import operator
 from collections.abc import Container, Iterator, Sequence
-from itertools import takewhile, zip_longest
+from itertools import islice, takewhile, zip_longest
 from typing import Any, Final
 
 from scheduler.requests.answers.stack_plans import PropertyChange
 from scheduler.stacks.hot.environment import MASK
+from scheduler.stacks.hot.pacing import pace
 from scheduler.stacks.hot.schema import Unknown, Values
 from scheduler.stacks.planning.changes import Decision
 
 CHARS_MAX: Final = 100
 PARTS_MAX: Final = 10
 """The changes that are shown of one property."""
+PROPERTIES_MAX: Final = 100
 _CONTEXT_CHARS: Final = 20
+_BLOCK: Final = 4096
+"""Equal slices are found a hundred times faster than equal items."""
 
 
 def describe(old: Values, new: Values, decision: Decision, secret: Container[str]) -> tuple[PropertyChange, ...]:
     changes = []
-    for name in sorted(decision.changed):
+    names = sorted(decision.changed)
+    for name in names[:PROPERTIES_MAX]:
         before, after = old.get(name), new.get(name)
+        shown = name[:CHARS_MAX]
         if name in secret:
-            parts = [(name, MASK, MASK)]
+            parts = [(shown, MASK, MASK)]
         else:
-            parts = [(path, *_texts(*pair)) for path, *pair in _parts(name, before, after)]
-        if len(parts) > PARTS_MAX:
-            parts[PARTS_MAX - 1 :] = [(f"{name}, {len(parts) - PARTS_MAX + 1} more changes", "...", "...")]
-        parts = parts or [(name, "(another value in the cloud)", _texts(None, after)[1])]
+            found = _parts(shown, before, after)
+            parts = [(path, *_texts(*pair)) for path, *pair in islice(found, PARTS_MAX)]
+            if more := sum(1 for _ in found):
+                parts[-1] = (f"{shown}, {more + 1} more changes", "...", "...")
+        parts = parts or [(shown, "(another value in the cloud)", _texts(None, after)[1])]
         changes += [PropertyChange(*each, name in decision.replacing) for each in parts]
+    if len(names) > PROPERTIES_MAX:
+        changes.append(PropertyChange(f"{len(names) - PROPERTIES_MAX} more properties", "...", "...", False))
     return tuple(changes)
 
 
@@ -44,11 +53,21 @@ def surely_differs(old: object, new: object, new_resources: Container[str]) -> b
 
 def shown_properties(properties: Values, secret: Container[str]) -> Values:
     masked = {name: MASK if name in secret and each is not None else each for name, each in properties.items()}
-    return dict(json.loads(json.dumps(masked, default=lambda _: None)))
+    return dict(_without_unknowns(masked))
+
+
+def _without_unknowns(value: Any) -> Any:
+    pace()
+    if isinstance(value, dict):
+        return {key: _without_unknowns(each) for key, each in value.items()}
+    if isinstance(value, list | tuple):
+        return list(map(_without_unknowns, value))
+    return None if isinstance(value, Unknown) else value
 
 
 def _parts(path: str, old: Any, new: Any) -> Iterator[tuple[str, Any, Any]]:
     """The smallest parts that differ."""
+    pace()
     if old == new:
         return
     if isinstance(old, dict) and isinstance(new, dict):
@@ -64,7 +83,12 @@ def _parts(path: str, old: Any, new: Any) -> Iterator[tuple[str, Any, Any]]:
 
 
 def _common_length(first: Sequence[object], second: Sequence[object]) -> int:
-    return sum(takewhile(bool, map(operator.eq, first, second)))
+    length = 0
+    while length < len(first) and first[length : length + _BLOCK] == second[length : length + _BLOCK]:
+        pace()
+        length += _BLOCK
+    rest = map(operator.eq, first[length : length + _BLOCK], second[length : length + _BLOCK])
+    return min(length, len(first)) + sum(1 for _ in takewhile(bool, rest))
 
 
 def _texts(old: object, new: object) -> tuple[str, str]:
@@ -77,6 +101,7 @@ def _texts(old: object, new: object) -> tuple[str, str]:
 
 
 def _text(value: object) -> str:
+    pace(len(value) if isinstance(value, str) else 0)
     match value:
         case None:
             return "(none)"

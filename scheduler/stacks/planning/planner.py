@@ -12,20 +12,20 @@ Invariants: nothing is written. While the stack and the cloud stay as they are, 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Container, Iterable
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
-import trio
-
 from scheduler.errors import ServiceError
 from scheduler.records.stacks import StackResourceRecord
-from scheduler.requests.answers.stack_plans import PlannedAction, PlannedResource
+from scheduler.requests.answers.stack_plans import PlannedAction, PlannedResource, PropertyChange
+from scheduler.stacks.engine.computing import Compute
 from scheduler.stacks.hot.definition import Evaluated, Identity
 from scheduler.stacks.hot.errors import TemplateError
 from scheduler.stacks.hot.schema import BadProperty, Values
 from scheduler.stacks.hot.scope import Scope
+from scheduler.stacks.hot.sizes import LEFT_OUT, Room, size_of
 from scheduler.stacks.planning import differences
 from scheduler.stacks.planning.changes import Decision
 from scheduler.stacks.planning.creations import choose
@@ -37,25 +37,27 @@ from scheduler.stacks.state import NESTED_TEMPLATE, Node, RecordedResource, Stat
 from scheduler.stacks.types.heat.groups import Group
 
 Bound = Scope[ResourceType]
-PAUSE_EVERY: Final = 20
-"""Resources between two turns of the controller's other tasks."""
+CHANGE_COUNT_MAX: Final = 20_000
+"""A plan describes this many changed properties, and then only names the resources."""
 
 
 @dataclass
 class Planner:
     """Makes one plan, in `resources` and `preview`.
 
-    compute        binds a large group without stopping the controller
+    compute        runs what may be expensive, and gives the controller's other tasks their turns
     checks_cloud   False finds only the actions, and the data at risk
     """
 
     tree: Tree
     preview: CloudPreview
-    compute: Callable[[Callable[[], Bound]], Awaitable[Bound]]
+    compute: Compute
     checks_cloud: bool = True
     with_properties: bool = False
     resources: list[PlannedResource] = field(default_factory=list)
     _surely_new: set[str] = field(default_factory=set)
+    _room: Room = field(default_factory=Room)
+    _change_count: int = 0
 
     async def plan(self, level: Forecast, *, is_scaling: bool = False) -> None:
         """One root or nested stack. Members leave a scaling group without consent."""
@@ -66,17 +68,17 @@ class Planner:
             except TemplateError as error:
                 level.opaque.add(name)
                 self.preview.refuse(error)
-            if len(self.resources) % PAUSE_EVERY == 0:
-                await trio.lowlevel.checkpoint()
         gone = [each for each in self.tree.children(level.stack_id) if each.name not in level.scope.resources]
         reason = "it is no longer in the template" if level.scope.template.version else "it leaves its group"
         await self.remove(gone, reason, needs_consent=not is_scaling)
 
     async def remove(self, nodes: Iterable[Node], reason: str = "", *, needs_consent: bool = True) -> None:
-        for node in sorted((each for each in nodes if each.state.phase != "new"), key=lambda each: each.name):
+        begun = sorted((each for each in nodes if each.state.phase != "new"), key=lambda each: each.name)
+        for node in begun:
             action: PlannedAction = "delete" if node.is_own else "retain"
             data = await self._data_at_risk(node)
-            entry = PlannedResource(self.tree.path(node), node.record.type, action, reason, data_at_risk=data)
+            path = await self.compute(partial(self.tree.path, node))
+            entry = PlannedResource(path, node.record.type, action, reason, data_at_risk=data)
             if data and not needs_consent:
                 entry = replace(entry, reason=f"the group shrinks, which destroys {data}", data_at_risk="")
             self.resources.append(replace(entry, physical_id=shown_id(node), is_nested=node.is_nested))
@@ -85,7 +87,8 @@ class Planner:
 
     async def _plan_resource(self, level: Forecast, name: str) -> None:
         scope, definition = level.scope, level.scope.resources[name]
-        kind, wanted = definition.type or NESTED_TEMPLATE, scope.evaluate(name, level)
+        kind = definition.type or NESTED_TEMPLATE
+        wanted = await self.compute(partial(scope.evaluate, name, level))
         creations = self.tree.creations(level.stack_id, name)
         try:
             chosen = choose(kind, creations, wanted.properties, str(definition.external_id or ""))
@@ -126,14 +129,16 @@ class Planner:
             is_certain=level.is_certain and definition.is_certain,
             is_nested=(kind is NESTED_TEMPLATE or isinstance(kind, Group)) and not is_external,
             requires=tuple(sorted(definition.depends_on)),
-            properties=differences.shown_properties(properties, definition.secret) if self.with_properties else {},
+            properties=await self._shown(properties, definition.secret) if self.with_properties else {},
         )
         if node is None or (node.state.phase == "creating" and decision.action != "replace"):
             return entry
         old, is_replaced = node.properties, decision.action == "replace"
         causes = [key for key in decision.replacing or decision.changed if old.get(key) != properties.get(key)]
-        is_certain = not causes or any(
-            differences.surely_differs(old.get(key), properties.get(key), self._surely_new) for key in causes
+        is_certain = not causes or await self.compute(
+            lambda: any(
+                differences.surely_differs(old.get(key), properties.get(key), self._surely_new) for key in causes
+            )
         )
         effect = (
             kind.effect(properties, decision.changed, is_replaced=is_replaced)
@@ -145,13 +150,27 @@ class Planner:
             entry,
             action="update" if doubt and not is_replaced else decision.action,
             reason="; ".join(filter(None, (decision.reason, effect, doubt))),
-            changes=differences.describe(old, properties, decision, {*definition.secret, *node.state.secret}),
+            changes=await self._changes(old, properties, decision, {*definition.secret, *node.state.secret}),
             is_certain=entry.is_certain and (is_certain or bool(decision.reason)),
             data_at_risk=await self._data_at_risk(node, is_certain=is_certain and not doubt)
             if is_replaced or doubt
             else kind.data_dropped(old, properties, node.state.secret),
             physical_id=shown_id(node),
         )
+
+    async def _shown(self, properties: Values, secret: Container[str]) -> Values:
+        if not self._room.takes(await self.compute(partial(size_of, properties))):
+            return LEFT_OUT
+        return await self.compute(partial(differences.shown_properties, properties, secret))
+
+    async def _changes(
+        self, old: Values, new: Values, decision: Decision, secret: Container[str]
+    ) -> tuple[PropertyChange, ...]:
+        if not decision.changed or self._change_count >= CHANGE_COUNT_MAX:
+            return ()
+        changes = await self.compute(partial(differences.describe, old, new, decision, secret))
+        self._change_count += len(changes)
+        return changes
 
     async def _plan_change(
         self, level: Forecast, name: str, kind: ResourceType, properties: Values, kept: Node | None, decision: Decision
@@ -191,10 +210,13 @@ class Planner:
             is_certain=bool(kept) or entry.is_certain,
         )
         if not isinstance(kind, Group):
-            await self.plan(inner := inside(level.scope.child(name, wanted, identity)))
-            attributes, level.errors[name] = inner.as_attributes()
+            inner = inside(await self.compute(partial(level.scope.child, name, wanted, identity)))
+            await self.plan(inner)
+            attributes, level.errors[name] = await self.compute(inner.as_attributes)
             level.outcomes[name] = Outcome(attributes, reference=attributes.get("OS::stack_id") or reference)
-        elif (members := kind.members(wanted.properties, data, wanted.update_policy)) is None:
+        elif (
+            members := await self.compute(partial(kind.members, wanted.properties, data, wanted.update_policy))
+        ) is None:
             level.opaque.add(name)
             level.outcomes[name] = Outcome(reference=reference)
             entry = replace(entry, reason="its members are known only later, so this plan does not cover them")
@@ -202,7 +224,8 @@ class Planner:
             inner = inside(await self.compute(partial(level.scope.group, name, members, identity)))
             await self.plan(inner, is_scaling=kind.is_scaling_group)
             outcomes = {key: (inner.scope.resources[key].schema, each) for key, each in inner.outcomes.items()}
-            level.outcomes[name] = replace(kind.outcome(outcomes, data), reference=reference)
+            outcome = await self.compute(partial(kind.outcome, outcomes, data))
+            level.outcomes[name] = replace(outcome, reference=reference)
             level.opaque.update([name] * bool(inner.opaque))
             if policy := kind.rolling_policy(wanted.properties, wanted.update_policy):
                 entry = replace(entry, reason=entry.reason or self._roll(index, policy["max_batch_size"]))

@@ -14,9 +14,8 @@ import hashlib
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import astuple
+from itertools import accumulate
 from typing import Final
-
-import trio
 
 from ringstead.api.console.cloud import things
 from ringstead.api.console.frame.routes import Routes, cloud
@@ -41,16 +40,18 @@ _TONES: Final[Mapping[str, Tone]] = {
     "retain": "plain",
 }
 _SHOW_PLAN: Final = "Show plan"
+_PLAN_LINES_MAX: Final = 4000
+"""Rendering these takes about 50 ms. Data that is at risk is listed in full beside them."""
 
 
 def _plan_block(plan: StackPlan) -> Block:
     counts = Counter[str](each.action for each in plan.resources)
     changing = [each for each in plan.resources if each.action != "keep"]
     summary = ", ".join(f"{counts[action]:,} to {action}" for action in (*_TONES, "keep") if counts[action])
-    return Custom(
-        "stack_plan.html",
-        {"changing": changing, "summary": summary if changing else "no resource changes", "tones": _TONES},
-    )
+    line_counts = accumulate(2 + len(each.changes) for each in changing)
+    shown = [each for each, count in zip(changing, line_counts, strict=True) if count <= _PLAN_LINES_MAX]
+    values = {"changing": shown, "more": len(changing) - len(shown), "tones": _TONES}
+    return Custom("stack_plan.html", values | {"summary": summary if changing else "no resource changes"})
 
 
 def _at_risk(plan: StackPlan) -> dict[str, str]:
@@ -99,7 +100,7 @@ async def _create_form(visit: Visit) -> Form:
 
 @routes.action("/stacks/create", "Create stack", cloud("stack.create"), form=_create_form)
 async def create(visit: Visit) -> Done:
-    wanted = visit.text("new_name"), visit.project, await trio.to_thread.run_sync(read_source, visit)
+    wanted = visit.text("new_name"), visit.project, await read_source(visit, visit.project)
     planning = PlanStack(*wanted, is_new=True)
     if question := _question(visit, planning, await visit.ask(planning)):
         return question
@@ -124,7 +125,7 @@ async def update(visit: Visit) -> Done:
     stack = await visit.ask(stacks.FindStack(*things.target(visit)))
     target, patch, converge = (stack.id, stack.project), visit.flag("patch"), visit.flag("converge")
     present = (await visit.ask(stacks.ShowStackDocuments(*target))).files if patch and visit.all("file_name") else {}
-    source = await trio.to_thread.run_sync(read_source, visit, present)
+    source = await read_source(visit, stack.project, present)
     planning = PlanStack(*target, source, patch, converge=converge)
     plan = await visit.ask(planning)
     if question := _question(visit, planning, plan):

@@ -15,14 +15,20 @@ from ringstead.api.console.frame.routes import Menu, Routes, cloud
 from ringstead.api.console.frame.view import Badge, Block, Button, Cell, Code, Facts, Link, Notice, Page, Table, Time
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.stacks.resources import resource_blocks, state_badge
+from scheduler.loop_turns import in_turns
 from scheduler.records.stacks import FAILED, IN_PROGRESS, RESUME, ROLLBACK, SUSPEND
 from scheduler.requests.answers.stacks import StackOutput, StackSummary
 from scheduler.requests.stacks import FindStack, ListStackEvents, ListStackResources, ListStacks, ShowStack
 from scheduler.stacks.hot.limits import NESTING_MAX
+from scheduler.stacks.hot.sizes import Room, Size, size_of
+from scheduler.stacks.redaction import DESCRIPTION_CHARS_MAX
 
 routes = Routes()
 
 EVENTS_MAX: Final = 1000
+_VALUE_MAX: Final = Size(5000, 256 << 10)
+_PAGE_MAX: Final = Size(20_000, 2 << 20)
+"""Indenting and escaping these values takes about 50 ms."""
 _SCRIPTS: Final = ("stacks.js",)
 _STYLES: Final = ("stacks.css",)
 _ACTIONS: Final = tuple(f"/stacks/{verb}" for verb in ("update", "cancel", "check", "suspend", "resume", "delete"))
@@ -112,24 +118,34 @@ async def events(visit: Visit) -> Page:
     return await _page(visit, stack, [table])
 
 
-def _output(output: StackOutput) -> Cell:
+def _output(output: StackOutput, room: Room) -> Cell:
     if output.error:
         return Badge("error", "bad"), output.error
     if output.value is None:
         return "\N{EN DASH}"
-    return Code(
-        output.value if isinstance(output.value, str) else json.dumps(output.value, indent=2, ensure_ascii=False),
-        copy=True,
-    )
+    return _value(output.value, room, copy=True)
+
+
+def _value(value: object, room: Room, *, copy: bool = False) -> Cell:
+    size = size_of(value, stop_at=_VALUE_MAX)
+    if size.exceeds(_VALUE_MAX) or not room.takes(size):
+        return "Too large for this page. Use `ringstead stack show`."
+    return Code(value if isinstance(value, str) else json.dumps(value, indent=2, ensure_ascii=False), copy=copy)
 
 
 @routes.page("/stacks/outputs", "Outputs", cloud("stack.show"))
 async def outputs(visit: Visit) -> Page:
     """Outputs are read from the cloud, so the page is live only while the stack changes."""
     details = await visit.ask(ShowStack(*things.shown(visit)))
+    room = Room(_PAGE_MAX)
+    cells = {each.key: _output(each, room) async for each in in_turns(details.outputs)}
     table = Table(
         details.outputs,
-        {"Output": lambda one: one.key, "Value": _output, "Description": lambda one: one.description},
+        {
+            "Output": lambda one: one.key,
+            "Value": lambda one: cells[one.key],
+            "Description": lambda one: one.description[:DESCRIPTION_CHARS_MAX],
+        },
         empty="No outputs.",
     )
     return replace(await _page(visit, details.stack, [table]), live=details.stack.status == IN_PROGRESS)
@@ -140,7 +156,9 @@ async def parameters(visit: Visit) -> Page:
     details = await visit.ask(ShowStack(*things.shown(visit), resolve_outputs=False))
     stack, values = details.stack, details.parameters
     names = sorted(name for name in values if not name.startswith("OS::"))
-    table = Table(names, {"Parameter": str, "Value": lambda name: Code(values[name])}, empty="No parameters.")
+    room = Room(_PAGE_MAX)
+    cells = {name: _value(values[name], room) for name in names}
+    table = Table(names, {"Parameter": str, "Value": cells.__getitem__}, empty="No parameters.")
     facts: dict[str, Cell] = {
         "After a failure": "Roll back" if stack.rolls_back else "Keep what was done",
         "Tags": ", ".join(stack.tags),

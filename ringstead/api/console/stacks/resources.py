@@ -42,6 +42,8 @@ _PAGES: Final = {
 }
 _BUCKETS: Final = ("OS::Swift::Container", "Ringstead::Bucket")
 _NAMES_MAX: Final = 8
+_DRAWN_DEPENDENCIES_MAX: Final = 30_000
+"""Laying these out takes about 50 ms. A stack with more gets only the list."""
 
 
 def state_badge(thing: StackSummary | StackResource | stacks.StackEventRecord) -> Badge:
@@ -98,7 +100,7 @@ def _box(node: Node, stack: StackSummary) -> _Box:
 
 def resource_blocks(stack: StackSummary, resources: Sequence[StackResource], box_of: str) -> list[Block]:
     """The graph and the list, or only the list of those that share a box with the resource `box_of`."""
-    if not resources:
+    if not resources or sum(len(each.requires) for each in resources) > _DRAWN_DEPENDENCIES_MAX:
         return [_table(stack, resources, "Resources")]
     graph = lay_out(resources)
     for node in graph.boxes:

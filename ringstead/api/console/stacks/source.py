@@ -14,6 +14,7 @@ from posixpath import basename
 from ringstead.api.console.frame.inputs import Inputs
 from ringstead.api.console.frame.view import Field, Refused
 from ringstead.api.console.text_lists import pairs, pairs_field
+from scheduler.parser_pool import run_parser
 from scheduler.records.stack_source import StackSource
 from scheduler.stacks.hot.errors import TemplateError
 from scheduler.stacks.hot.references import environment_files, template_files
@@ -36,8 +37,8 @@ def source_fields(*, is_new: bool) -> list[Field]:
     ]
 
 
-def read_source(inputs: Inputs, present_files: Iterable[str] = ()) -> StackSource:
-    """Uploads also replace the `present_files` of a stack. Parses templates, so run it in a thread. Raises Refused."""
+async def read_source(inputs: Inputs, project: str, present_files: Iterable[str] = ()) -> StackSource:
+    """Read a form's source. Uploads also replace the `present_files` of a stack. Raises Refused and ServiceError."""
     # Not stripped: mistakes are reported by line, and the last line break may belong to a script.
     template, environment = (
         inputs.exact(name, "").replace("\r\n", "\n") if inputs.text(name, "") else ""
@@ -53,6 +54,10 @@ def read_source(inputs: Inputs, present_files: Iterable[str] = ()) -> StackSourc
     )
     if not uploads:
         return source
+    return await run_parser(_with_uploads, source, uploads, list(present_files), project=project, what="the template")
+
+
+def _with_uploads(source: StackSource, uploads: Mapping[str, str], present_files: Iterable[str]) -> StackSource:
     referenced = _referenced(source, uploads)
     names = set(map(basename, referenced))
     keys: dict[str, str] = {}

@@ -14,7 +14,7 @@ from typing import Any, Final
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import RequestError
 from scheduler.first_boot.servers import FirstBoot
-from scheduler.first_boot.user_data import check_user_data
+from scheduler.first_boot.user_data import accept_user_data, check_user_data
 from scheduler.lifecycle.servers.labels import Labels, check_tags
 from scheduler.lifecycle.servers.needs import Need
 from scheduler.lifecycle.servers.new_server import BlockDevice, DefaultNetwork, NewServer
@@ -26,6 +26,7 @@ from scheduler.requests.guests import ShowUserData
 from scheduler.requests.ports import ListPorts
 from scheduler.requests.server_changes import RebuildServer, RenameServer, ResizeServer
 from scheduler.requests.servers import DeleteServer, SetServer, SwitchServer
+from scheduler.stacks.hot.pacing import pace
 from scheduler.stacks.hot.schema import BadProperty, Values, follow
 from scheduler.stacks.resource_type import Cloud, Demand, Outcome, Preview, Resource, ResourceFailed, ResourceType, Step
 from scheduler.stacks.types.compute import server_disks, server_nics, steps
@@ -35,6 +36,9 @@ from scheduler.stacks.types.lookups import UUID, differences, find, or_none, res
 
 _OWN: Final = ("port", "floating_ip", "volume_id")
 _WITHOUT_DISK: Final = (ServerState.BUILDING, ServerState.ERROR, ServerState.DELETING)
+
+_YAML_SLOWNESS: Final = 512
+"""PyYAML can't be interrupted. At worst it takes this much longer for a character than the meter assumes."""
 
 
 class Server(ResourceType):
@@ -60,7 +64,7 @@ class Server(ResourceType):
             check_tags([each for each in known(properties["tags"]) or () if isinstance(each, str)])
         except RequestError as error:
             raise BadProperty(str(error), "tags") from None
-        _encoded(known(properties["user_data"]) or "")
+        _check_user_data(known(properties["user_data"]) or "")
 
     def waits_for(self, properties: Values) -> Iterable[Hashable]:
         if server_nics.is_automatic(properties):  # the cloud may choose the stack's own network
@@ -205,9 +209,11 @@ def _differences(resource: Resource, server: ServerRecord, last: Outcome) -> dic
 
 
 @lru_cache(maxsize=4)  # the members of a group share their cloud-config, and parsing it is slow
-def _encoded(user_data: str) -> bytes:
+def _check_user_data(user_data: str) -> None:
+    if "cloud-config" in user_data:
+        pace(len(user_data) * _YAML_SLOWNESS)
     try:
-        return check_user_data(user_data.encode())
+        check_user_data(user_data.encode())
     except RequestError as error:
         raise BadProperty(str(error), "user_data") from None
 
@@ -216,7 +222,10 @@ async def _user_data(step: Step) -> bytes:
     text = step.properties["user_data"] or ""
     if UUID.fullmatch(text) and (text := (await step.data_of(text)).get("config")) is None:
         raise ResourceFailed("user_data refers to no config: use a SoftwareConfig, CloudConfig or MultipartMime")
-    return _encoded(text)
+    try:
+        return await accept_user_data(text.encode(), step.project)
+    except RequestError as error:
+        raise BadProperty(str(error), "user_data") from None
 
 
 async def _placement(cloud: Cloud, properties: Values, devices: Iterable[BlockDevice]) -> dict[str, Any]:
@@ -304,7 +313,8 @@ async def _rebuild(step: Step, server: ServerRecord, changed: Set[str]) -> None:
         image = await resolve(step, "glance.image", step.properties["image"])
     if "user_data" in changed and step.properties["user_data_update_policy"] == "REBUILD":
         user_data = await _user_data(step)
-        if await step.ask(ShowUserData(step.id, step.project)) not in (user_data, check_user_data(user_data)):
+        as_stored = await accept_user_data(user_data, step.project)
+        if await step.ask(ShowUserData(step.id, step.project)) not in (user_data, as_stored):
             boot = FirstBoot(user_data=user_data, no_user_data=not user_data)
     if image != server.image_id or boot != FirstBoot():
         await run(step, RebuildServer(step.id, step.project, image, boot))

@@ -7,7 +7,7 @@ Every change replaces a config, so whatever refers to it sees a change too.
 from __future__ import annotations
 
 import email
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from email.message import Message
 from email.mime.multipart import MIMEMultipart
 from email.mime.text import MIMEText
@@ -15,19 +15,29 @@ from typing import Final
 
 import yaml
 
+from scheduler.stacks.hot.limits import MIB, NODE_BYTES, VALUE_BYTES_MAX
+from scheduler.stacks.hot.pacing import pace
 from scheduler.stacks.hot.schema import BadProperty, Property, Values
+from scheduler.stacks.hot.sizes import size_of
 from scheduler.stacks.resource_type import Outcome, ResourceFailed, ResourceType, Step
 from scheduler.stacks.types.lookups import UUID
 
 MESSAGE_BYTES_MAX: Final = 1 << 20
 """Far more than a server takes. Without a limit, messages that include each other twice would double at each level."""
 
+PART_COUNT_MAX: Final = 1000
+_WRITER_SLOWNESS: Final = 64
+_PARSER_SLOWNESS: Final = 1024
+"""PyYAML and `email` can't be interrupted. At worst they take this much longer for a character than the meter assumes."""
+_PART_CHARS: Final = 256
+"""A part takes as long as this much text."""
 _GROUP: Final = Property("string", "A label. It does not change the text.", default="Heat::Ungrouped")
 
 
 class _Config(ResourceType):
     attributes: Mapping[str, str] = {"config": "The text."}
     reveals_properties = True
+    takes_large_values = True
 
     async def text(self, step: Step) -> str:
         return step.properties["config"] or ""
@@ -58,7 +68,7 @@ class CloudConfig(_Config):
     properties = {"cloud_config": Property("map", "The settings.")}
 
     async def text(self, step: Step) -> str:
-        return "#cloud-config\n" + yaml.safe_dump(step.properties["cloud_config"] or {})
+        return await step.parse(_cloud_config, step.properties["cloud_config"] or {}, what="the cloud-config")
 
 
 class MultipartMime(_Config):
@@ -69,6 +79,7 @@ class MultipartMime(_Config):
         "parts": Property(
             "list",
             "The parts, in order.",
+            maximum=PART_COUNT_MAX,
             items=Property(
                 "map",
                 fields={
@@ -91,16 +102,46 @@ class MultipartMime(_Config):
                     raise BadProperty(f"the {key} must be one line of text", "parts", index, key)
 
     async def text(self, step: Step) -> str:
-        message, size_bytes = MIMEMultipart(boundary=f"=={step.part_id('boundary')}=="), 0
+        parts = []
+        size_bytes = 0
         for part in step.properties["parts"] or ():
             text = part["config"]
             if UUID.fullmatch(text) and (text := (await step.data_of(text)).get("config")) is None:
                 raise ResourceFailed(f"{part['config']} is not a config: refer to a SoftwareConfig or CloudConfig")
             if (size_bytes := size_bytes + len(text.encode())) > MESSAGE_BYTES_MAX:
                 raise ResourceFailed("the parts have more than 1 MiB: let the server download large files")
+            parts.append({**part, "config": text})
+        return await step.parse(_message, parts, f"=={step.part_id('boundary')}==", what="the MIME message")
+
+
+def _cloud_config(settings: Values) -> str:
+    size = size_of(settings)
+    pace((size.chars + size.items * NODE_BYTES) * _WRITER_SLOWNESS)
+    return _checked("#cloud-config\n" + yaml.safe_dump(settings))
+
+
+def _message(parts: Sequence[Values], boundary: str) -> str:
+    for part in parts:
+        headers = len(part["filename"] or "") + len(part["subtype"] or "")
+        parsed = headers + (len(part["config"]) if part["type"] == "multipart" else 0)
+        pace((len(part["config"]) + _PART_CHARS) * _WRITER_SLOWNESS + parsed * _PARSER_SLOWNESS)
+    message = MIMEMultipart(boundary=boundary)
+    try:
+        for part in parts:
+            text = part["config"]
             for each in _parts_of(text) if part["type"] == "multipart" else [_text_part(text, part)]:
                 message.attach(each)
-        return message.as_string()
+        return _checked(message.as_string())
+    except RecursionError:
+        raise ResourceFailed("a part of type multipart is nested too deeply: flatten it") from None
+
+
+def _checked(text: str) -> str:
+    if len(text) > VALUE_BYTES_MAX:
+        raise ResourceFailed(
+            f"the text has more than {VALUE_BYTES_MAX // MIB} MiB: let the server download large files"
+        )
+    return text
 
 
 def _parts_of(text: str) -> list[Message]:

@@ -10,17 +10,18 @@ Invariant: no batch begins before the members of the previous one are healthy.
 
 from __future__ import annotations
 
-import hashlib
 import itertools
-import json
 import math
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 import trio
 
-from scheduler.stacks.hot.limits import check_copies
+from scheduler.stacks.hot.limits import check_copies, check_properties_size
+from scheduler.stacks.hot.pacing import pace, paced
 from scheduler.stacks.hot.schema import BadProperty, Member, Property, Schema, Unknown, Values, first_unknown, follow
+from scheduler.stacks.hot.sizes import json_digest
 from scheduler.stacks.resource_type import Outcome, ResourceFailed, ResourceType, Step
 from scheduler.stacks.types.heat.group_rules import batches
 
@@ -52,6 +53,7 @@ class Group(ResourceType):
     """Its outcome has all that its members have reported, under `members`. The attributes are derived from that."""
 
     secret_attributes = ("members",)
+    takes_large_values = True
 
     def member(self, properties: Values, name: str) -> Member:
         given = properties[self.member_property]
@@ -71,7 +73,7 @@ class Group(ResourceType):
     def outcome(self, members: Mapping[str, tuple[Schema, Outcome]], data: Values) -> Outcome:
         listed = [
             {"name": name, "ref": each.reference, "values": dict(each.attributes), "is_group": isinstance(kind, Group)}
-            for name, (kind, each) in sorted(members.items(), key=lambda item: (len(item[0]), item[0]))
+            for name, (kind, each) in paced(sorted(members.items(), key=lambda item: (len(item[0]), item[0])))
         ]
         return Outcome({"members": listed, "is_scaling": self.is_scaling_group, "removed": data.get("removed", [])})
 
@@ -82,18 +84,22 @@ class Group(ResourceType):
 
     def digest(self, step: Step, name: str) -> str:
         member = self.member(step.properties, name)
-        text = json.dumps([step.template_digest, member.type, member.properties, member.metadata], sort_keys=True)
-        return hashlib.sha256(text.encode()).hexdigest()[:16]
+        return json_digest([step.template_digest, member.type, member.properties, member.metadata])[:16]
+
+    async def digests(self, step: Step, names: Collection[str]) -> dict[str, str]:
+        """Return the digests of these members' present definitions."""
+        return await step.compute(lambda: {name: self.digest(step, name) for name in names})
 
     async def apply(self, step: Step, changed: Collection[str], kept: Collection[str] = ()) -> Outcome:
         """Give the `changed` members the present definition, and delete all others that are not `kept`."""
         digests = step.data.get("digests", {})
-        await step.save(digests=digests | {name: self.digest(step, name) for name in changed})
-        wanted = {**dict.fromkeys(sorted(kept)), **{name: self.member(step.properties, name) for name in changed}}
+        await step.save(digests=digests | await self.digests(step, changed))
+        defined = await step.compute(lambda: {name: self.member(step.properties, name) for name in paced(changed)})
+        wanted = {**dict.fromkeys(sorted(kept)), **defined}
         members = await step.apply_members(wanted)
         if step.data["digests"].keys() - wanted.keys():
             await step.save(digests={name: each for name, each in step.data["digests"].items() if name in wanted})
-        return self.outcome(members, step.data)
+        return await step.compute(partial(self.outcome, members, step.data))
 
     async def roll(
         self, step: Step, names: Sequence[str], spare_names: Iterator[str], policy: Values, healthy_s: float = math.inf
@@ -102,11 +108,13 @@ class Group(ResourceType):
         states, digests, unfinished = (
             await step.read_members(),
             step.data.get("digests", {}),
-            step.data.get("batch", ()),
+            set(step.data.get("batch", ())),
         )
-        is_current = {name: name not in unfinished and digests.get(name) == self.digest(step, name) for name in states}
+        wanted = await self.digests(step, states)
+        is_current = {name: name not in unfinished and digests.get(name) == wanted[name] for name in states}
         unhealthy = {name for name, each in states.items() if each.fault or name in unfinished}
-        unused = (name for name in spare_names if name not in names and (name not in states or name in unhealthy))
+        taken = set(names)
+        unused = (name for name in spare_names if name not in taken and (name not in states or name in unhealthy))
         for index, batch in enumerate(batches(names, is_current, unhealthy, unused, policy)):
             await trio.sleep(policy["pause_time"] if index else 0)
             await step.save(batch=list(batch.changed))
@@ -114,10 +122,10 @@ class Group(ResourceType):
             await _until_healthy(step, batch.changed, healthy_s)
         await step.save(batch=[])
 
-    def must_roll(self, step: Step, names: Sequence[str]) -> bool:
+    async def must_roll(self, step: Step, names: Sequence[str]) -> bool:
         digests = step.data.get("digests", {})
-        outdated = (name for name in names if name in digests and digests[name] != self.digest(step, name))
-        return bool(step.data.get("batch")) or any(outdated)
+        wanted = await self.digests(step, [name for name in names if name in digests])
+        return bool(step.data.get("batch")) or any(digests[name] != each for name, each in wanted.items())
 
 
 async def _until_healthy(step: Step, names: Sequence[str], timeout_s: float) -> None:
@@ -163,6 +171,7 @@ def _attribute(values: Values, path: Sequence[Any]) -> Any:
 
 
 def _of_member(member: Values, path: Sequence[Any]) -> Any:
+    pace()
     return (_attribute if member["is_group"] else Schema().attribute)(member["values"], path)
 
 
@@ -211,6 +220,7 @@ class ResourceGroup(Group):
     def validate(self, properties: Values) -> None:
         if isinstance(properties["count"], int):
             check_copies(properties["resource_def"], properties["count"])
+        check_properties_size(properties["removal_policies"])
 
     def member(self, properties: Values, name: str) -> Member:
         plain = super().member(properties, name)
@@ -220,17 +230,19 @@ class ResourceGroup(Group):
         if first_unknown({**properties, "resource_def": None}) or not self.is_defined(properties):
             return None
         names = itertools.islice(_names(_removed(properties, data)), properties["count"])
-        return {name: self.member(properties, name) for name in names}
+        return {name: self.member(properties, name) for name in paced(names)}
 
     async def create(self, step: Step) -> Outcome:
-        await step.save(removed=(removed := _removed(step.properties, step.data)))
+        removed = await step.compute(partial(_removed, step.properties, step.data))
+        await step.save(removed=removed)
         names, is_new = list(itertools.islice(_names(removed), step.properties["count"])), "refs" not in step.data
         policy = step.update_policy.get("batch_create" if is_new else "rolling_update")
-        if policy and (is_new or self.must_roll(step, names)):
+        if policy and (is_new or await self.must_roll(step, names)):
             await self.roll(step, names, _names(removed), policy)
         outcome = await self.apply(step, names)
         # A removed member's reference stays known, because the template may go on listing it.
-        earlier = {name: ref for name, ref in step.data.get("refs", {}).items() if name in removed}
+        known = step.data.get("refs", {})
+        earlier = {name: known[name] for name in removed if name in known}
         await step.save(refs=earlier | _attribute(outcome.attributes, ["refs_map"]), batch=[])
         return outcome
 
@@ -250,6 +262,7 @@ def _removed(properties: Values, data: Values) -> list[str]:
 
 
 def _indexed(value: Any, variable: str, name: str) -> Any:
+    pace(len(value) if isinstance(value, str) else 0)
     if isinstance(value, dict):
         return {key: _indexed(each, variable, name) for key, each in value.items()}
     if isinstance(value, list):

@@ -27,6 +27,7 @@ from typing import Any, Final
 
 from scheduler.errors import RequestError
 from scheduler.stacks.hot.limits import check_copies
+from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.schema import BadProperty, Member, Property, Values, first_unknown, follow
 from scheduler.stacks.resource_type import MemberState, Outcome, ResourceFailed, ResourceType, Signalled, Step
 from scheduler.stacks.types.heat.group_rules import adjusted_size, cooldown_left_s, survivors
@@ -102,7 +103,7 @@ class AutoScalingGroup(Group):
     def members(self, properties: Values, data: Values, update_policy: Values) -> Mapping[str, Member] | None:
         if first_unknown([properties[key] for key in _SIZES]) or not self.is_defined(properties):
             return None
-        return {name: self.member(properties, name) for name in _resized(properties, data)["names"]}
+        return {name: self.member(properties, name) for name in paced(_resized(properties, data)["names"])}
 
     async def create(self, step: Step) -> Outcome:
         outcome = await (self._scale if step.is_unattended else self._converge)(step)
@@ -111,7 +112,7 @@ class AutoScalingGroup(Group):
 
     async def _converge(self, step: Step) -> Outcome:
         await step.save(**_updated(step))
-        if self.must_roll(step, names := step.data["names"]):
+        if await self.must_roll(step, names := step.data["names"]):
             spares = (f"{_SPARE}{number}" for number in itertools.count(1))
             grace_s = step.properties["health_check"]["grace_period"]
             await self.roll(step, names, spares, step.properties["rolling_updates"], grace_s)

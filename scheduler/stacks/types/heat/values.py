@@ -37,6 +37,7 @@ class Placeholder(ResourceType):
 
     name = "OS::Heat::None"
     properties = None
+    takes_large_values = True
 
     def has_attribute(self, name: str) -> bool:
         return True
@@ -55,6 +56,7 @@ class Value(ResourceType):
     }
     attributes = {"value": "The value."}
     reveals_properties = True
+    takes_large_values = True
     changes_attributes = {"type": ("value",)}
 
     def validate(self, properties: Values) -> None:
@@ -151,6 +153,7 @@ class Trial(ResourceType):
     }
     attributes = {"output": "The string."}
     reveals_properties = True
+    takes_large_values = True
     changes_attributes = {"value": ("output",)}
 
     def replacing(self, old: Values, new: Values, changed: Set[str]) -> Set[str]:

@@ -30,13 +30,19 @@ INNER = text_of({"resources": {"note": {"type": "OS::Heat::Value", "properties":
 PAGE = "/stacks/show?name=web"
 
 
-def test_an_upload_takes_the_place_that_refers_to_it() -> None:
+async def test_an_upload_takes_the_place_that_refers_to_it() -> None:
     """That may be in the stack's present files. Two places for one upload are refused."""
     uploads = [("file_name", "inner.yaml"), ("file_text", INNER), ("file_name", "a.txt"), ("file_text", "a")]
-    assert read_source(Inputs([("template", OUTER), *uploads])).files == {"lib/inner.yaml": INNER, "a.txt": "a"}
-    assert read_source(Inputs(uploads), ["old/inner.yaml", "other"]).files.keys() == {"old/inner.yaml", "a.txt"}
+    assert (await read_source(Inputs([("template", OUTER), *uploads]), "demo")).files == {
+        "lib/inner.yaml": INNER,
+        "a.txt": "a",
+    }
+    assert (await read_source(Inputs(uploads), "demo", ["old/inner.yaml", "other"])).files.keys() == {
+        "old/inner.yaml",
+        "a.txt",
+    }
     with pytest.raises(Refused, match="both"):
-        read_source(Inputs(uploads), ["one/a.txt", "two/a.txt"])
+        await read_source(Inputs(uploads), "demo", ["one/a.txt", "two/a.txt"])
 
 
 @pytest.mark.slow

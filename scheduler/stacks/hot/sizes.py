@@ -1,0 +1,109 @@
+"""Measures and encodes JSON values. Encoding a value takes time for each item, and room for each character."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import islice
+from typing import Any, Final
+
+from scheduler.stacks.hot.pacing import pace, paced
+
+LONG_CHARS: Final = 2048
+"""A text of this length is worth storing only once."""
+_UNPACED_ITEMS_MAX: Final = 500
+
+
+@dataclass(frozen=True, slots=True)
+class Size:
+    """`items` counts the entries of lists and maps, and `chars` the characters of their keys and strings."""
+
+    items: int = 0
+    chars: int = 0
+
+    def __add__(self, other: Size) -> Size:
+        return Size(self.items + other.items, self.chars + other.chars)
+
+    def __sub__(self, other: Size) -> Size:
+        return Size(self.items - other.items, self.chars - other.chars)
+
+    def exceeds(self, limit: Size) -> bool:
+        return self.items > limit.items or self.chars > limit.chars
+
+    def __str__(self) -> str:
+        return f"{self.chars >> 20} MiB or {self.items:,} items"
+
+
+ANSWER_MAX: Final = Size(600_000, 32 << 20)
+"""The values in one answer, which is encoded in the event loop. It has room for any single computed value."""
+LEFT_OUT: Final = {"ringstead:not_shown": "these values are too large for this answer"}
+"""Stands for a map of values that does not fit."""
+_AT_ONCE_MAX: Final = Size(20_000, 2 << 20)
+"""The encoder in C keeps the GIL. It takes about 20 ms for this."""
+_PIECE_COUNT: Final = 100
+
+
+def size_of(value: object, long_texts: dict[str, None] | None = None, *, stop_at: Size | None = None) -> Size:
+    """Measure a value. If `long_texts` is given, long strings are added to it, and their characters are not counted.
+
+    With `stop_at`, measuring may end once the value is known to have more items.
+    """
+    items = 0
+    chars = 0
+    waiting: list[list[object] | tuple[object, ...] | dict[object, object]] = [[value]]
+    while waiting:
+        pace()
+        container = waiting.pop()
+        items += len(container)
+        if stop_at and items - 1 > stop_at.items:
+            break
+        if isinstance(container, dict):
+            chars += sum(len(key) for key in container if isinstance(key, str))
+        entries = container.values() if isinstance(container, dict) else container
+        for each in paced(entries) if len(entries) > _UNPACED_ITEMS_MAX else entries:
+            if isinstance(each, str):
+                if long_texts is None or len(each) < LONG_CHARS:
+                    chars += len(each)
+                else:
+                    long_texts[each] = None
+            elif each and isinstance(each, dict | list | tuple):
+                waiting.append(each)
+    return Size(items - 1, chars)
+
+
+class Room:
+    """What is left for the values in one answer."""
+
+    def __init__(self, limit: Size = ANSWER_MAX) -> None:
+        self._limit = limit
+        self._used = Size()
+
+    def takes(self, size: Size) -> bool:
+        """Count a value if it still fits."""
+        fits = not (self._used + size).exceeds(self._limit)
+        if fits:
+            self._used += size
+        return fits
+
+
+def json_pieces(value: object, **options: Any) -> Iterator[bytes]:
+    """Yield what `json.dumps` gives for these options. A large value is encoded in Python, which can be paced."""
+    size = size_of(value)
+    pace(size.chars)
+    if not size.exceeds(_AT_ONCE_MAX):
+        yield json.dumps(value, **options).encode()
+        return
+    pieces = json.JSONEncoder(**options).iterencode(value)
+    while text := "".join(islice(pieces, _PIECE_COUNT)):
+        pace(len(text))
+        yield text.encode()
+
+
+def json_digest(value: object) -> str:
+    """Return the SHA-256 of a value's JSON with sorted keys."""
+    digest = hashlib.sha256()
+    for piece in json_pieces(value, sort_keys=True, default=repr):
+        digest.update(piece)
+    return digest.hexdigest()
