@@ -77,7 +77,6 @@ from scheduler.images.allow_list import AllowList
 from scheduler.libvirt.controller.connect import ClusterHosts
 from scheduler.libvirt.wire import Access
 from scheduler.lifecycle.controller import Controller, ControllerSettings
-from scheduler.lifecycle.database_space import keep_small
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.servers.default_flavors import DEFAULT_FLAVORS
 from scheduler.networks.operations.subnets import VLAN_MAX
@@ -94,6 +93,7 @@ from scheduler.records.types import PoolRecord
 from scheduler.requests.images import CreateFlavor, ListFlavors
 from scheduler.requests.pools import AddPool, ListPools
 from scheduler.service.alarms import run_alarms
+from scheduler.service.infrastructure.records_upkeep import keep_small
 from scheduler.service.service import CloudService
 from scheduler.sql import space
 from scheduler.sql.database import Database

@@ -8,12 +8,11 @@ from typing import Any
 import pytest
 from sqlalchemy import Connection, Engine
 
-from scheduler.lifecycle import database_space
 from scheduler.records import store
 from scheduler.records.networks import NetworkQuotaRecord
 from scheduler.records.stacks import DeletedStackRecord, StackEventRecord, StackRecord, StackSourceRecord
 from scheduler.records.types import TaskRecord, TaskState
-from scheduler.service.infrastructure import records_health
+from scheduler.service.infrastructure import records_health, records_upkeep
 from scheduler.sql.database import Database
 from scheduler.stacks.engine import events
 from scheduler.tasks import tasks
@@ -37,8 +36,8 @@ async def test_a_project_near_its_quota_keeps_only_recent_history(
     engine: Engine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Tasks that ended after a running destructive one began stay, and so does the history of other projects."""
-    monkeypatch.setattr(database_space, "EVENTS_KEPT", 3)
-    monkeypatch.setattr(database_space, "ROWS_AT_ONCE", 2)
+    monkeypatch.setattr(records_upkeep, "EVENTS_KEPT", 3)
+    monkeypatch.setattr(records_upkeep, "ROWS_AT_ONCE", 2)
     tools: Any = SimpleNamespace(database=Database(engine), now_s=lambda: NOW_S, is_time_agreed=lambda: True)
     with engine.begin() as connection:
         add_history(connection, "full")
@@ -46,8 +45,8 @@ async def test_a_project_near_its_quota_keeps_only_recent_history(
         tasks.submit(connection, "revert", "running", "third", {}, 100.0)
         tasks.submit(connection, "snapshot", "harmless", "third", {}, 0.0)
         store.add(connection, NetworkQuotaRecord("full", {"record_bytes": 1000}))
-    while await database_space.shorten_histories(tools):
-        await database_space.give_back_space(tools)
+    while await records_upkeep.shorten_histories(tools):
+        await records_upkeep.give_back_space(tools)
     with engine.begin() as connection:
         assert [task.finished_s for task in store.all_of(connection, TaskRecord, project="full")] == [200.0, NOW_S]
         assert [event.time_s for event in store.all_of(connection, StackEventRecord, root_id="full")] == [7, 8, 9]
