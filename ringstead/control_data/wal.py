@@ -17,15 +17,21 @@ from __future__ import annotations
 
 import io
 import struct
+from collections.abc import Iterator
 from functools import cache
+from itertools import takewhile
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
 
 _HEADER_BYTES: Final = 32
 _SALT: Final = slice(16, 24)
 _FRAME: Final = struct.Struct(">II8sII")
 """The page's number; the database's page count if this frame commits; the log's salt; the running checksum."""
 _WORD: Final = 0xFFFFFFFF
+_FRAMES_AT_ONCE: Final = 64
 
 
 class Changes(NamedTuple):
@@ -128,27 +134,48 @@ class LogReader:
 
     def _read_commits(self, log: BinaryIO) -> set[int]:
         """Go on to the last whole commit. Returns the numbers of the pages on the way."""
-        header, frame_bytes = self._header, _FRAME.size + self._page_bytes
-        word_pairs = ">II" if header[3] & 1 else "<II"
-        sums = struct.unpack(">II", (self._last_commit[-1] if self._last_commit else header)[-8:])
         changed, frames, offsets = set[int](), list[bytes](), dict[int, int]()
-        log.seek(self._end)
-        while len(frame := log.read(frame_bytes)) == frame_bytes:
-            number, page_count, salt, *checksum = _FRAME.unpack_from(frame)
-            if salt != header[_SALT]:
-                break
-            sums = _checksum(_checksum(sums, frame[:8], word_pairs), frame[_FRAME.size :], word_pairs)
-            if checksum != [*sums]:
-                break
-            frames.append(frame[: _FRAME.size])
-            offsets[number] = log.tell() - self._page_bytes
+        for offset, frame in self._valid_frames(log):
+            number, page_count, *_ = _FRAME.unpack(frame)
+            frames.append(frame)
+            offsets[number] = offset + _FRAME.size
             if page_count:
                 changed.update(offsets)
                 self._offsets.update(offsets)
-                self._end, self._last_commit, self.page_count = log.tell(), frames, page_count
+                self._end, self._last_commit = offsets[number] + self._page_bytes, frames
+                self.page_count = page_count
                 frames, offsets = [], {}
-        self._has_reached_end = len(frame) < frame_bytes
         return changed
+
+    def _valid_frames(self, log: BinaryIO) -> Iterator[tuple[int, bytes]]:
+        """The offsets and headers of the next frames whose salt and checksum are right.
+
+        It stops where the file ends now, or a fast writer could keep it reading for ever.
+        """
+        salt, frame_bytes = self._header[_SALT], _FRAME.size + self._page_bytes
+        word_type = ">u4" if self._header[3] & 1 else "<u4"
+        weights, (of_first, of_both, of_second) = _checksum_factors(self._page_bytes)
+        first, second = struct.unpack(">II", (self._last_commit[-1] if self._last_commit else self._header)[-8:])
+        self._has_reached_end = False
+        for start in range(self._end, log.seek(0, io.SEEK_END), _FRAMES_AT_ONCE * frame_bytes):
+            log.seek(start)
+            data = log.read(_FRAMES_AT_ONCE * frame_bytes)
+            places = range(0, len(data) - frame_bytes + 1, frame_bytes)
+            frames = [*takewhile(lambda frame: frame[8:16] == salt, (data[at : at + _FRAME.size] for at in places))]
+            words = np.frombuffer(data, word_type, len(frames) * len(weights)).reshape(-1, len(weights))
+            for place, frame, (to_first, to_second) in zip(places, frames, (words @ weights).tolist(), strict=False):
+                first, second = (
+                    (of_first * first + of_both * second + to_first) & _WORD,
+                    (of_both * first + of_second * second + to_second) & _WORD,
+                )
+                if (first, second) != _FRAME.unpack(frame)[3:]:
+                    return
+                yield start + place, frame
+            if len(frames) < len(places):
+                return
+            if len(frames) < _FRAMES_AT_ONCE:
+                break
+        self._has_reached_end = True
 
     def _present_header(self) -> bytes:
         with self._open() as log:
@@ -161,22 +188,17 @@ class LogReader:
             return io.BytesIO()
 
 
-def _checksum(sums: tuple[int, ...], data: bytes, word_pairs: str) -> tuple[int, int]:
-    """SQLite's running checksum, continued over the data."""
-    first, second = sums
-    if data == bytes(len(data)):  # a large deletion logs hundreds of megabytes of such pages
-        before, middle, after = _factors_of_zeros(len(data) // 8)
-        return (before * first + middle * second) & _WORD, (middle * first + after * second) & _WORD
-    for even, odd in struct.iter_unpack(word_pairs, data):
-        first = (first + even + second) & _WORD
-        second = (second + odd + first) & _WORD
-    return first, second
-
-
 @cache
-def _factors_of_zeros(pair_count: int) -> tuple[int, int, int]:
-    """Each pair of zeros takes the sums two steps along a Fibonacci sequence. These are F(2n - 1), F(2n) and F(2n + 1)."""
-    before, middle = 1, 0
-    for _ in range(2 * pair_count):
-        before, middle = middle, (before + middle) & _WORD
-    return before, middle, (before + middle) & _WORD
+def _checksum_factors(page_bytes: int) -> tuple[NDArray[np.uint32], tuple[int, int, int]]:
+    """What each word of a frame adds to the two sums of the checksum, and the factors of the sums before the frame.
+
+    SQLite adds each word and the other sum to the two sums in turn. So a word counts with a Fibonacci number, by its
+    distance from the end. A product of matrices then replaces the loop. Salt and checksum don't count.
+    """
+    count = (8 + page_bytes) // 4
+    fibonacci = [0, 1]
+    for _ in range(count):
+        fibonacci.append((fibonacci[-1] + fibonacci[-2]) & _WORD)
+    weights = [(fibonacci[distance], fibonacci[distance + 1]) for distance in reversed(range(count))]
+    weights[2:2] = [(0, 0)] * ((_FRAME.size - 8) // 4)
+    return np.array(weights, np.uint32), (fibonacci[count - 1], fibonacci[count], fibonacci[count + 1])
