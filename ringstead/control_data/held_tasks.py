@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from ringstead.errors import RingsteadError
+from scheduler.leases.lease import LEASE_KINDS
 from scheduler.records.types import TaskData
 from scheduler.tasks.holds import NEVER_S, hold_text
 from scheduler.tasks.task_kinds import kind_of
@@ -34,7 +35,7 @@ def hold_tasks(image: Path, cause: str) -> None:
 
 
 def end_leases(image: Path) -> None:
-    """End the task leases of a controller that has stopped. Blocks. Raises RingsteadError.
+    """End the leases of a controller that has stopped. Blocks. Raises RingsteadError.
 
     Pauses between attempts end too, because that controller's clock may have been ahead. Holds stay.
     """
@@ -52,21 +53,26 @@ def with_leases_ended(image: bytes) -> bytes:
 
 
 def _hold_all(database: sqlite3.Connection, cause: str) -> bool:
-    return _hold(database, cause) | _change_stacks(database, "halt_cause", cause)
+    return _hold(database, cause) | _halt_stacks(database, cause)
 
 
 def _end_leases(database: sqlite3.Connection) -> bool:
-    statement = (
-        "UPDATE tasks SET lease_until_s = 0, not_before_s = CASE WHEN not_before_s < ? THEN 0 ELSE not_before_s END"
-        " WHERE state = 'open'"
-    )
-    return (database.execute(statement, (NEVER_S,)).rowcount > 0) | _change_stacks(database, "lease_until_s", 0)
+    hurry = "UPDATE tasks SET not_before_s = 0 WHERE state = 'open' AND not_before_s < ?"
+    count = database.execute(hurry, (NEVER_S,)).rowcount
+    for kind in LEASE_KINDS:
+        table, until = kind.table.name, kind.until.name
+        if _has_table(database, table):
+            count += database.execute(f"UPDATE {table} SET {until} = 0 WHERE {until} != 0").rowcount
+    return count > 0
 
 
-def _change_stacks(database: sqlite3.Connection, column: str, value: object) -> bool:
-    """Set a column of the stacks that have work."""
-    has_stacks = bool(database.execute("SELECT 1 FROM pragma_table_info('stacks')").fetchall())
-    return has_stacks and database.execute(f"UPDATE stacks SET {column} = ? WHERE is_due", (value,)).rowcount > 0
+def _halt_stacks(database: sqlite3.Connection, cause: str) -> bool:
+    halt = "UPDATE stacks SET halt_cause = ? WHERE is_due"
+    return _has_table(database, "stacks") and database.execute(halt, (cause,)).rowcount > 0
+
+
+def _has_table(database: sqlite3.Connection, name: str) -> bool:
+    return bool(database.execute("SELECT 1 FROM pragma_table_info(?)", (name,)).fetchall())
 
 
 def _has_tasks(database: sqlite3.Connection) -> bool:

@@ -160,7 +160,7 @@ def of_held_tasks(count: int) -> Finding:
     """The controller does not run these tasks until the operator decides."""
     text = "1 task is held, because it" if count == 1 else f"{count} tasks are held, because they"
     remedy = "see `ringstead task list`, then `ringstead task run` or `ringstead task drop`"
-    return Finding(Level.ATTENTION, f"{text} may have run already", remedy, "tasks-held")
+    return Finding(Level.ATTENTION, f"{text} may have run already, or killed controllers", remedy, "tasks-held")
 
 
 def of_pools_down(problems: Mapping[str, str]) -> Finding:

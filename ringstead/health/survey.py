@@ -60,7 +60,7 @@ _OF_CONTROLLER: Final = (
     "host-down", "host-maintenance", "pool-down", "servers-down", "servers-paused", "single-copy", "routers-down",
     "balancers-down", "storage-full", "storage-low", "backup-failed", "failover", "no-room", "tasks-held", "ring-disks",
     "chains-growing", "servers-importing", "volumes-lost", "images-lost",
-    "single-copy-volumes", "servers-left-off", "address-conflict", "node-ports", "machine-failed",
+    "single-copy-volumes", "servers-left-off", "address-conflict", "node-ports", "machine-failed", "work-held",
     "database-down", "database-stuck", "database-archive", "database-backup", "database-disk", "database-test",
     "records-large", "project-records",
 )  # fmt: skip

@@ -30,6 +30,7 @@ from scheduler.drivers.access import KnownHosts, access_verbs
 from scheduler.drivers.hypervisor import Hypervisor, HypervisorError
 from scheduler.drivers.network_plan import Cluster
 from scheduler.errors import SchedulerError
+from scheduler.leases import handover
 from scheduler.lifecycle.backups.planner import run_planner
 from scheduler.lifecycle.failover.fencing import Fencer
 from scheduler.lifecycle.failover.keeper import FailoverKeeper
@@ -200,6 +201,7 @@ class Controller:
         async def run_once() -> None:
             before_s = self.tools.now_s() - KEEP_TASKS_S
             await self.tools.database.transact(lambda c: tasks.forget_closed(c, before_s))
+            await self.tools.database.transact(handover.forget_ended)
             await self.tools.database.block(lambda: self.tools.claims.forget_keys(before_s))
 
         await self.tools.jobs.repeat("housekeeping", run_once, HOUSEKEEPING_S, retry_s=HOUSEKEEPING_RETRY_S)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from scheduler.leases.attempts import HELD
 from scheduler.managed_databases.guest_protocol import Phase
 from scheduler.records.databases import DatabaseRecord, DatabaseState, RepositoryRecord
 from scheduler.requests.answers.databases import DatabaseProblem
@@ -26,11 +27,19 @@ def is_healthy(record: DatabaseRecord, now_s: float) -> bool:
     return record.report.phase == Phase.RUNNING and now_s - record.report.at_s < REPORT_AGE_S_MAX
 
 
+def is_held(record: DatabaseRecord) -> bool:
+    """Tell whether controllers leave it alone until its next request, because they kept dying in it."""
+    return record.fault.startswith(HELD)
+
+
 def used_share(record: DatabaseRecord) -> float:
     return min(1.0, record.report.used_bytes / record.report.capacity_bytes) if record.report.capacity_bytes else 0.0
 
 
 def problems_of(record: DatabaseRecord, repository: RepositoryRecord | None, now_s: float) -> Iterator[DatabaseProblem]:
+    if is_held(record):
+        yield DatabaseProblem("stuck", record.fault)
+        return
     report = record.report
     is_changing = record.state is not DatabaseState.ERROR and record.applied_generation != record.generation
     if is_changing and record.fault and now_s - record.changed_s > STUCK_AFTER_S:

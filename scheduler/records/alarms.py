@@ -15,6 +15,7 @@ SERVER_THRESHOLD: Final = "gnocchi_resources_threshold"
 GROUP_THRESHOLD: Final = "gnocchi_aggregation_by_resources_threshold"
 EVENT: Final = "event"
 MEMBER_HEALTH: Final = "loadbalancer_member_health"
+NOT_EVALUATED: Final = "Not evaluated yet"
 SEVERITIES: Final = ("low", "moderate", "critical")
 CREATION, RULE_CHANGE, TRANSITION, REPEAT = "creation", "rule change", "state transition", "repeat"
 
@@ -66,7 +67,7 @@ class AlarmRecord:
     time_constraints: tuple[Mapping[str, Any], ...] = ()
     sealed_actions: bytes | None = field(default=None, repr=False)
     state: str = NO_DATA
-    reason: str = "Not evaluated yet"
+    reason: str = NOT_EVALUATED
     state_s: float = 0.0
     updated_s: float = 0.0
     watching_s: float = 0.0
@@ -117,6 +118,7 @@ class AlarmLeaseRecord:
     id: str
     owner: str
     until_s: float
+    fence: int = 0
 
 
 @dataclass(frozen=True, slots=True)

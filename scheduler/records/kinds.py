@@ -404,6 +404,7 @@ KINDS: Final = (
         ),
     ),
     Kind("installer", Stored("scheduler.records.machines.InstallerRecord", "machine_installers", wide="log")),
+    Kind("attempt", Stored("scheduler.records.attempts.AttemptRecord", "attempts")),
     Kind("database lease", Stored("scheduler.records.databases.DatabaseLeaseRecord", "database_leases")),
     Kind(
         "stack source",

@@ -205,7 +205,7 @@ def count_of(connection: Connection, kind: type[R], /, **where: Any) -> int:
     return int(statements.stored_rows(connection, _count(TABLES[kind], *where), values)[0][0])
 
 
-def get(connection: Connection, kind: type[R], record_id: str, *, lock: bool = False) -> R:
+def get(connection: Connection, kind: type[R], record_id: str | int, *, lock: bool = False) -> R:
     """The record of an id that another record has. NoSuchRecord."""
     found = find(connection, kind, record_id, lock=lock)
     if found is None:

@@ -23,6 +23,7 @@ from scheduler.alarms.outbox import Outbox, Send
 from scheduler.alarms.settings import checked_settings, settings_of
 from scheduler.alarms.wording import condition_text
 from scheduler.errors import RequestError
+from scheduler.leases.attempts import HELD
 from scheduler.lifecycle.controller import Controller
 from scheduler.records import store
 from scheduler.records.alarms import (
@@ -30,6 +31,7 @@ from scheduler.records.alarms import (
     CREATION,
     EVENT,
     NO_DATA,
+    NOT_EVALUATED,
     RULE_CHANGE,
     TRANSITION,
     AlarmHistoryRecord,
@@ -111,6 +113,8 @@ async def update_alarm(request: UpdateAlarm, context: Context) -> AlarmRecord:
         if changed.keys() & {"rule", "enabled"}:
             _begin_watching(connection, alarm.project, alarm.id, settings)
             columns["watching_s"] = now_s
+        if changed.get("enabled") and alarm.reason.startswith(HELD):
+            columns["reason"] = NOT_EVALUATED
         if request.new_name not in ("", displayed(alarm)):
             changed["name"] = request.new_name
             columns |= _new_names(connection, alarm, request)

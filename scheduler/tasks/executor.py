@@ -9,7 +9,8 @@ if the kernel stops one for longer than a lease. Pools then refuse the overtaken
 finds the rest.
 
 Invariants: an action starts only with at least `MARGIN` of its lease ahead. Nothing is stored without the fence.
-A destructive task that may have run already is held instead (`scheduler.tasks.holds`).
+A destructive task that may have run already is held instead (`scheduler.tasks.holds`). So is a task whose stage
+controllers keep dying in (`scheduler.leases.attempts`).
 """
 
 from __future__ import annotations
@@ -25,12 +26,16 @@ import trio
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
+from scheduler.leases import attempts
+from scheduler.leases.attempts import Attempt
+from scheduler.leases.lease import TASK
+from scheduler.leases.suspects import Run
 from scheduler.records.types import TaskRecord, TaskState
 from scheduler.tasks import holds, task_fence, tasks
 from scheduler.tasks.machine import Event, cancel, postpone
 from scheduler.tasks.task_guard import MayHaveRun, TaskGuard, write_end_marks
 from scheduler.tasks.task_kinds import all_kinds
-from scheduler.tasks.task_results import note
+from scheduler.tasks.task_results import note, set_fault
 from scheduler.tasks.tools import Job, LostLease, Outcome, Tools, outcome_of
 
 log = structlog.get_logger("scheduler.lifecycle")
@@ -73,6 +78,14 @@ class ExecutorStatistics:
     defects: int
 
 
+@dataclass(frozen=True, slots=True)
+class _Taken:
+    """A task under this controller's lease."""
+
+    task: TaskRecord
+    attempt: Attempt
+
+
 class Executor:
     """Performs the tasks of one controller. `owner` is its name, by which it holds leases."""
 
@@ -83,6 +96,8 @@ class Executor:
         self._wake = trio.Event()
         self._steps: WeakValueDictionary[int, trio.Event] = WeakValueDictionary()
         self._working = 0
+        self._waiting_count = 0
+        """Suspects that wait for their turn. They must not keep other tasks from starting."""
         self._performed = 0
         self._lost = 0
         self._defects = 0
@@ -103,9 +118,11 @@ class Executor:
 
         async def start_tasks() -> None:
             self._wake = trio.Event()
-            while self._working < self._settings.tasks_max and (task := await self._take()) is not None:
+            while self._working - self._waiting_count < self._settings.tasks_max:
+                if (taken := await self._take()) is None:
+                    return
                 self._working += 1
-                nursery.start_soon(self._work, task)
+                nursery.start_soon(self._work, taken)
 
         jobs = self._tools.jobs
         async with trio.open_nursery() as nursery:
@@ -116,22 +133,24 @@ class Executor:
     async def run_until_idle(self) -> None:
         """Work until there is nothing that can be done now; for tests."""
         await write_end_marks(self._tools)
-        while (task := await self._take()) is not None:
+        while (taken := await self._take()) is not None:
             self._working += 1
-            await self._work(task)
+            await self._work(taken)
 
-    async def _take(self) -> TaskRecord | None:
-        def take(connection: Connection) -> TaskRecord | None:
-            now_s, lease_now_s = self._tools.now_s(), self._lease_now(connection)
-            return tasks.take(connection, self._owner, now_s, self._settings.lease_s, lease_now_s=lease_now_s)
+    async def _take(self) -> _Taken | None:
+        def take(connection: Connection) -> _Taken | None:
+            now_s, lease_now_s = self._tools.now_s(), self._tools.lease_now_s(connection)
+            task = tasks.take(connection, self._owner, now_s, self._settings.lease_s, lease_now_s=lease_now_s)
+            return None if task is None else _Taken(task, attempts.begin(connection, TASK.of(task)))
 
         return await self._tools.database.transact(take)
 
-    async def _work(self, task: TaskRecord) -> None:
+    async def _work(self, taken: _Taken) -> None:
         """Perform stages until the task is closed, must wait, or is taken over."""
+        task = taken.task
         try:
-            current: TaskRecord | None = task
-            while current is not None and current.state is TaskState.OPEN:
+            current: _Taken | None = taken
+            while current is not None:
                 current = await self._stage(current)
         except LostLease as error:
             self._lost += 1
@@ -142,28 +161,32 @@ class Executor:
             self._working -= 1
             self._wake.set()
 
-    async def _stage(self, task: TaskRecord) -> TaskRecord | None:
+    async def _stage(self, taken: _Taken) -> _Taken | None:
         """Perform one stage. Returns the task if its next stage is due at once."""
+        task = taken.task
         if task.cancelled:
-            await self._store(task, cancel(task, self._tools.now_s()), Outcome())
+            await self._store(taken, cancel(task, self._tools.now_s()), Outcome())
+            return None
+        if taken.attempt.must_be_held:
+            await self._hold(taken)
             return None
         kind = KINDS.get(task.kind)
         if kind is None or task.stage not in kind.stages:
             reason = f"stage {task.stage} of a {task.kind} task needs a newer controller"
-            return await self._store(task, postpone(task, reason, self._tools.now_s()), Outcome())
+            return await self._store(taken, postpone(task, reason, self._tools.now_s()), Outcome())
         progress = _Progress()
         job = Job(self._tools, task, progress)
         guard = TaskGuard(job)
         try:
-            outcome = await self._perform(job, guard, progress)
+            outcome = await self._perform(job, taken.attempt, guard, progress)
         except MayHaveRun as doubt:
             log.warning("a task is held for the operator", task=task.id, kind=task.kind, reason=str(doubt))
-            await self._store(task, holds.held(holds.with_cleared(task, doubt.marks), str(doubt)), Outcome())
+            await self._store(taken, holds.held(holds.with_cleared(task, doubt.marks), str(doubt)), Outcome())
             return None
         task = tasks.with_data(task, guard.data)
         self._performed += 1
         if outcome is None:
-            await self._store(task, cancel(task, self._tools.now_s()), Outcome())
+            await self._store(taken, cancel(task, self._tools.now_s()), Outcome())
             return None
         now_s = self._tools.now_s()
         # An action may return a changed copy of its data, which has the marks from before this stage.
@@ -181,42 +204,53 @@ class Executor:
                 attempt=task.attempt,
             )
         if after.state is TaskState.OPEN:
-            return await self._store(task, after, outcome)
-        await self._store(task, after, outcome)
+            return await self._store(taken, after, outcome)
+        await self._store(taken, after, outcome)
         await guard.after_task()
         return None
 
-    async def _store(self, held: TaskRecord, after: TaskRecord, outcome: Outcome) -> TaskRecord | None:
-        now_s = self._tools.now_s()
-        go_on = after.state is TaskState.OPEN and after.not_before_s <= now_s
+    async def _hold(self, taken: _Taken) -> None:
+        """Hold a task that controllers keep dying in, and tell its subject's owner."""
+        task = holds.held(taken.task, attempts.CAUSE)
+        log.warning("a task is held for the operator", task=task.id, kind=task.kind, reason=attempts.CAUSE)
+        report = Outcome(changes=[lambda connection: set_fault(connection, task.subject, task.error)])
+        await self._store(taken, task, report)
 
-        def store(connection: Connection) -> None:
-            until_s = self._lease_now(connection) + self._settings.lease_s if go_on else 0.0
+    async def _store(self, taken: _Taken, after: TaskRecord, outcome: Outcome) -> _Taken | None:
+        held = taken.task
+        go_on = after.state is TaskState.OPEN and after.not_before_s <= self._tools.now_s()
+        is_postponed = after.attempt > held.attempt
+
+        def store(connection: Connection) -> _Taken | None:
+            until_s = self._tools.lease_now_s(connection) + self._settings.lease_s if go_on else 0.0
             if not task_fence.carry_on(connection, held, after, keep_until_s=until_s):
                 raise LostLease(f"task {held.id} has another fence than {held.fence}")
             for change in outcome.changes:
                 change(connection)
             note(connection, after)
+            if go_on:
+                return _Taken(after, taken.attempt if is_postponed else taken.attempt.note_progress(connection))
+            if is_postponed:
+                taken.attempt.pause(connection)
+            else:
+                taken.attempt.forget(connection)
+            return None
 
-        await self._tools.database.transact(store)
+        going_on = await self._tools.database.transact(store)
         if (step := self._steps.pop(after.id, None)) is not None:
             step.set()
         if after.state is not TaskState.OPEN:
             log.info("task ended", task=after.id, kind=after.kind, subject=after.subject, state=after.state.value)
-        return after if go_on else None
+        return going_on
 
-    def _lease_now(self, connection: Connection) -> float:
-        clock = self._tools.lease_clock
-        return self._tools.now_s() if clock is None else clock(connection)
-
-    async def _perform(self, job: Job, guard: TaskGuard, progress: _Progress) -> Outcome | None:
+    async def _perform(self, job: Job, attempt: Attempt, guard: TaskGuard, progress: _Progress) -> Outcome | None:
         """Run the action under a renewed lease. None when somebody cancelled the task. Raises LostLease, MayHaveRun."""
         task = job.task
         ended: list[Outcome | LostLease | MayHaveRun] = []
         watch = _Watch()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_lease, task, progress, nursery.cancel_scope, watch)
-            ended.append(await self._act(job, guard))
+            ended.append(await self._act(job, attempt, guard))
             nursery.cancel_scope.cancel()
         if ended:
             if isinstance(ended[0], Exception):
@@ -226,11 +260,14 @@ class Executor:
             return None
         raise LostLease(f"the lease of task {task.id} ran out")
 
-    async def _act(self, job: Job, guard: TaskGuard) -> Outcome | LostLease | MayHaveRun:
+    async def _act(self, job: Job, attempt: Attempt, guard: TaskGuard) -> Outcome | LostLease | MayHaveRun:
         """Perform the action. An unexpected error is logged and retried, because giving up would skip the rollback."""
+        kind = KINDS[job.task.kind]
         try:
-            await guard.before_stage()
-            return await KINDS[job.task.kind].stages[job.task.stage].action(job)
+            with self._tools.suspects.running(attempt, is_recovery=kind.is_recovery) as run:
+                await self._await_turn(run)
+                await guard.before_stage()
+                return await kind.stages[job.task.stage].action(job)
         except (LostLease, MayHaveRun) as error:
             return error
         except Exception as error:
@@ -240,6 +277,13 @@ class Executor:
                 log.exception("an action failed unforeseen", task=job.task.id, stage=job.task.stage)
                 return Outcome(Event.AGAIN, f"a defect: {type(error).__name__}: {error}"[:1000])
             return outcome
+
+    async def _await_turn(self, run: Run) -> None:
+        self._waiting_count += run.attempt.is_suspect
+        try:
+            await self._tools.suspects.admit(run, self._tools.database)
+        finally:
+            self._waiting_count -= run.attempt.is_suspect
 
     async def _keep_lease(self, task: TaskRecord, progress: _Progress, action: trio.CancelScope, watch: _Watch) -> None:
         """Renew the lease; cancel the action when that fails in time, or when the task is cancelled."""
@@ -263,7 +307,7 @@ class Executor:
 
     def _renewal(self, task: TaskRecord, progress: _Progress) -> Callable[[Connection], tuple[bool, bool]]:
         return lambda connection: task_fence.renew(
-            connection, task, self._lease_now(connection), self._settings.lease_s, progress.done
+            connection, task, self._tools.lease_now_s(connection), self._settings.lease_s, progress.done
         )
 
 

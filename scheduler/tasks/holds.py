@@ -11,6 +11,8 @@ not held. See docs/decisions/pools-witness-tasks.md.
 A database from the middle of a task's last stage knows all of that task's marks. So the last one is replaced by its *end
 mark*, which a database knows only if it shows the task as closed.
 
+A task is also held if controllers keep dying in it (`scheduler.leases.attempts`).
+
 A hold is a field of the task's data and a `not_before_s` that never comes. Earlier releases therefore respect it too.
 
 Invariant: a mark is removed from a pool only after a newer one is there that covers at least the same tasks.
@@ -24,6 +26,7 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Final
 
+from scheduler.leases.attempts import CAUSE
 from scheduler.records.types import TaskRecord, TaskState
 
 NEVER_S: Final = 1e18
@@ -99,10 +102,8 @@ def is_held(task: TaskRecord) -> bool:
 
 
 def hold_text(task_id: int, cause: str) -> str:
-    return (
-        f"held: it may have run already, because {cause}. "
-        f"`ringstead task run {task_id}` continues it, `ringstead task drop {task_id}` ends it"
-    )
+    why = cause if cause == CAUSE else f"it may have run already, because {cause}"
+    return f"held: {why}. `ringstead task run {task_id}` continues it, `ringstead task drop {task_id}` ends it"
 
 
 def held(task: TaskRecord, cause: str) -> TaskRecord:

@@ -75,6 +75,7 @@ class TaskKind:
     blocks_failover   whether it changes where its server is, so that a failover waits for it
     delays_start      it decides whether its server runs, or may leave disks half changed, so a failover's start waits
     reads_images      the images that its data names cannot be deleted while it is open
+    is_recovery       it brings back the servers of a lost host. See `scheduler.leases.suspects`
     """
 
     name: str
@@ -93,6 +94,7 @@ class TaskKind:
     blocks_failover: Callable[[TaskRecord], bool] = lambda _: False
     delays_start: bool = False
     reads_images: bool = False
+    is_recovery: bool = False
 
     def with_stages(self, **stages: Stage[Action]) -> TaskKind:
         return replace(self, stages=stages)

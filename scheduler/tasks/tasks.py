@@ -3,13 +3,8 @@
 Problem: several controllers look for work in one table, one of them may stop for a minute in the middle of anything, and
 work on one server must never overtake other work on it.
 
-Idea: a task is taken by an UPDATE that only succeeds if it is open, due, nobody's (or its lease has run out) and the oldest
-open one of its subject; the same UPDATE raises `fence`. Every later change names the fence it was taken with and changes
-nothing if that has moved on. A lease is renewed while the work goes on, and given back at its end. Only a failover
-need not be the oldest: see `scheduler.lifecycle.actions.failover`.
-
-The clock by which leases run out is the database's where controllers share one over a network (PostgreSQL), so that skewed
-clocks cannot make two believe that they hold a lease; with SQLite it is the machine's.
+Idea: a task's lease (`scheduler.leases.lease`) is taken only if the task is open, due, and the oldest open one of its
+subject. Only a failover need not be the oldest: see `scheduler.lifecycle.actions.failover`.
 """
 
 from __future__ import annotations
@@ -21,6 +16,8 @@ from typing import Any, Final
 
 from sqlalchemy import Connection, and_, bindparam, exists, select, text, update
 
+from scheduler.leases import handover
+from scheduler.leases.lease import TASK
 from scheduler.records import store
 from scheduler.records.tables import BACKUPS, SNAPSHOTS, TASK_BACKUP, TASK_CLONE_OF, TASK_SNAPSHOT, TASKS
 from scheduler.records.types import TaskData, TaskRecord, TaskState
@@ -42,7 +39,7 @@ _DUE: Final = (
         TASKS.c.state == TaskState.OPEN.value,
         (TASKS.c.not_before_s <= bindparam("now_s"))
         | TASKS.c.not_before_s.between(bindparam("too_late_s"), NEVER_S / 2),
-        TASKS.c.lease_until_s <= bindparam("lease_now_s"),
+        TASK.is_free,
         (TASKS.c.kind == FAILOVER)
         | ~exists().where(
             _EARLIER.c.subject == TASKS.c.subject, _EARLIER.c.state == TaskState.OPEN.value, _EARLIER.c.id < TASKS.c.id
@@ -50,15 +47,6 @@ _DUE: Final = (
     )
     .order_by(TASKS.c.id)
     .limit(8)
-)
-_TAKE: Final = (
-    update(TASKS)
-    .where(
-        TASKS.c.id == bindparam("number"),
-        TASKS.c.lease_until_s <= bindparam("lease_now_s"),
-        TASKS.c.state == TaskState.OPEN.value,
-    )
-    .values(fence=TASKS.c.fence + 1)
 )
 _OPEN_CLONES: Final = select(TASKS.c.id).where(
     TASKS.c.state == TaskState.OPEN.value,
@@ -134,19 +122,17 @@ def take(
     lease_now_s = now_s if lease_now_s is None else lease_now_s
     times = {"now_s": now_s, "too_late_s": now_s + PAUSE_S_MAX, "lease_now_s": lease_now_s}
     for (number,) in statements.stored_rows(connection, _DUE, times):
-        lease = {"lease_owner": owner, "lease_until_s": lease_now_s + lease_s}
-        if statements.write(connection, _TAKE, {**lease, "number": number, "lease_now_s": lease_now_s}) == 1:
-            return store.find(connection, TaskRecord, number)
+        if TASK.take(connection, number, owner, lease_now_s, lease_s):
+            task = store.get(connection, TaskRecord, number)
+            if task.state is TaskState.OPEN:
+                return task
+            TASK.of(task).give_back(connection)  # another controller has ended it meanwhile
     return None
 
 
 def give_back_all(connection: Connection, owner: str) -> int:
     """End the leases of an owner that is known to be dead: of the process that had this name before. How many there were."""
-    return connection.execute(
-        update(TASKS)
-        .where(TASKS.c.lease_owner == owner, TASKS.c.state == TaskState.OPEN.value)
-        .values(lease_until_s=0.0)
-    ).rowcount
+    return handover.after_crash(connection, owner)
 
 
 def forget_closed(connection: Connection, before_s: float, *, project: str = "", count_max: int | None = None) -> int:

@@ -30,6 +30,7 @@ from scheduler.drivers.metrics import MetricStore
 from scheduler.errors import ClaimStateError, Conflict, KeyReused, KeySpent, NoValidHost, QuotaExceeded, SchedulerError
 from scheduler.images.library import ImageLibrary as ImageLibrary
 from scheduler.images.library import ImageUnreadable as ImageUnreadable
+from scheduler.leases.suspects import Suspects
 from scheduler.placement.claim import Change as ClaimsChange
 from scheduler.placement.claim import Claim, Role
 from scheduler.placement.placement import Explanation, VolumePlacement
@@ -158,6 +159,11 @@ class Tools:
     metrics: MetricStore | None = None
     site: Site | None = None
     """The cluster that installs machines."""
+    suspects: Suspects = field(default_factory=Suspects)
+
+    def lease_now_s(self, connection: Connection) -> float:
+        """Read the clock by which leases run out."""
+        return self.now_s() if self.lease_clock is None else self.lease_clock(connection)
 
 
 @dataclass(frozen=True)

@@ -143,7 +143,7 @@ def show_status(data: Path, config: Path | None, *, as_json: bool, strict: bool 
         _print(found)
     require_one_up(found.devices, "node start" if _is_node(settings) else "up")
     cloud_waits = found.has_outage or any(
-        finding.kind in ("tasks-held", "controller-job") for finding in found.problems
+        finding.kind in ("tasks-held", "work-held", "controller-job") for finding in found.problems
     )
     lacks_backup = found.control_backups and found.control_backups.findings
     needs_operator = lacks_backup or found.silent or wrong_clocks(found.clocks) or cloud_waits

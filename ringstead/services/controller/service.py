@@ -74,6 +74,7 @@ from scheduler.drivers.hypervisor import Hypervisor
 from scheduler.errors import RequestError, SchedulerError, ServiceError
 from scheduler.first_boot.keys import public_keys
 from scheduler.images.allow_list import AllowList
+from scheduler.leases import handover
 from scheduler.libvirt.controller.connect import ClusterHosts
 from scheduler.libvirt.wire import Access
 from scheduler.lifecycle.controller import Controller, ControllerSettings
@@ -105,6 +106,8 @@ from storage_node.cluster_time import MajorityClock
 log = structlog.get_logger("ringstead.controller")
 __getattr__ = renamed_in(__name__)
 
+GIVE_BACK_S_MAX: Final = 3.0
+"""A database that does not answer must not hold up the stop."""
 SIMULATOR_USER: Final = "root"
 SIMULATOR_PASSWORD: Final = "root"
 SIMULATOR_WAIT_S: Final = 10.0
@@ -306,7 +309,18 @@ async def _control(
         if relay is not None:
             await relay.drain()
         nursery.cancel_scope.cancel()
+    with trio.move_on_after(GIVE_BACK_S_MAX):
+        await trio.to_thread.run_sync(_give_leases_back, engine, controller.name, abandon_on_cancel=True)
     engine.dispose()
+
+
+def _give_leases_back(engine: Engine, name: str) -> None:
+    """Let a successor go on at once, and count no death. With failover, the last copy of the database follows."""
+    try:
+        with engine.begin() as connection:
+            handover.after_clean_stop(connection, name)
+    except DBAPIError as error:
+        log.warning("the leases could not be given back", reason=str(error.orig))
 
 
 async def _job_statuses(tools: Tools, _message: object) -> Answer:

@@ -383,7 +383,9 @@ def _describe(task: TaskRecord) -> str:
 
 
 KINDS: Final = (
-    TaskKind("drain", "empty", HostsData, destructive=False, title="evacuate host", describe=_describe).with_stages(
+    TaskKind(
+        "drain", "empty", HostsData, destructive=False, title="evacuate host", describe=_describe, is_recovery=True
+    ).with_stages(
         plan=step(plan_drain, "planning moves", "wait", attempts_max=None).after(Event.ARRIVED, DONE),
         wait=step(await_moves, "moving servers", "plan", "plan", attempts_max=None),
     ),

@@ -104,7 +104,9 @@ def open_tasks(connection: Connection) -> list[TaskRecord]:
 
 
 KINDS: Final = (
-    TaskKind(FAILOVER, "fail over server", FailoverData, destructive=False, blocks_failover=always).with_stages(
+    TaskKind(
+        FAILOVER, "fail over server", FailoverData, destructive=False, blocks_failover=always, is_recovery=True
+    ).with_stages(
         claim=step(claim_failover, "reserving capacity", "take", "back"),
         take=step(take_server, "taking over its disks", "settle", "back"),
         settle=until_done(settle_failover, "finishing the move", "start"),

@@ -389,7 +389,13 @@ KINDS: Final = (
         back=until_done(abort_move, "rolling back", DECIDE, changes_pool=False).after(Event.ARRIVED, "settle"),
     ),
     TaskKind(
-        "evacuate", "evacuate server", MoveData, destructive=True, rounds_max=MOVE_ROUNDS_MAX, blocks_failover=always
+        "evacuate",
+        "evacuate server",
+        MoveData,
+        destructive=True,
+        rounds_max=MOVE_ROUNDS_MAX,
+        blocks_failover=always,
+        is_recovery=True,
     ).with_stages(
         claim=claiming(claim_target, "choosing a host", "fence"),
         fence=step(

@@ -140,7 +140,9 @@ KINDS: Final = (
         repeatable=_is_repeatable,
         delays_start=True,
     ).with_stages(do=step(power_server)),
-    TaskKind("restart", "start server again", RestartData, destructive=False, blocks_failover=always).with_stages(
+    TaskKind(
+        "restart", "start server again", RestartData, destructive=False, blocks_failover=always, is_recovery=True
+    ).with_stages(
         wait=step(await_turn, "waiting for its turn", "start", attempts_max=None),
         start=step(start_again, "starting the server", DONE, attempts_max=10),
     ),

@@ -5,15 +5,16 @@ Invariant: a cloud without instances and repositories writes nothing, and takes 
 
 from __future__ import annotations
 
-import math
 from functools import partial
 from typing import Final
 
 import trio
 from sqlalchemy import Connection, select
 
-from scheduler.errors import SchedulerError, ServiceError
-from scheduler.managed_databases.engine import backups, lease
+from scheduler.errors import ErrorKind, SchedulerError, ServiceError
+from scheduler.leases.lease import DATABASES, Lease
+from scheduler.leases.standing import StandingLease
+from scheduler.managed_databases.engine import backups
 from scheduler.managed_databases.engine.step import Ask, Tenure
 from scheduler.managed_databases.engine.worker import OnStatus, Worker
 from scheduler.managed_databases.repositories import Repositories
@@ -25,6 +26,7 @@ from scheduler.tasks.tools import Tools
 POLL_S: Final = 2.0
 """For the work that other controllers have accepted."""
 REPOSITORIES_S: Final = 300.0
+LEASE_KEY: Final = "databases"
 _CHANGES: Final = select(*store.TABLES[DatabaseRecord].c["id", "generation", "test_asked_s"])
 
 
@@ -36,16 +38,22 @@ def _read_work(connection: Connection) -> tuple[dict[str, object], bool]:
     return marks, bool(rows or store.count_of(connection, RepositoryRecord))
 
 
+def _require(lease: Lease, connection: Connection) -> None:
+    """Begins each transaction of the holder, also those of its requests to the cloud."""
+    if not lease.is_held(connection, shared=True):
+        raise ServiceError(ErrorKind.UNAVAILABLE, "another controller has taken over the databases")
+
+
 class DatabaseRunner:
     """The managed databases of one controller. `name` is the controller's."""
 
     def __init__(self, name: str, tools: Tools, secrets: PoolSecrets, ask: Ask) -> None:
-        self._name, self._tools, self._secrets, self._ask = name, tools, secrets, ask
+        self._tools, self._secrets, self._ask = tools, secrets, ask
         self.repositories: Repositories | None = None
         """Without it there are no databases."""
         self.on_status: OnStatus = lambda *_: None
         self._woken = trio.Event()
-        self._fence, self._renewed_s = 0, -math.inf
+        self._lease = StandingLease(DATABASES, LEASE_KEY, name, tools)
         self._tenure: tuple[Tenure, trio.Nursery] | None = None
         self._workers: dict[str, tuple[Worker, object]] = {}
 
@@ -64,14 +72,13 @@ class DatabaseRunner:
         marks, has_work = await self._tools.database.read_cached(_read_work)
         if not has_work or self.repositories is None:
             return
-        if trio.current_time() - self._renewed_s > lease.LEASE_S / 3:
-            await self._hold_lease(outer, self.repositories)
+        await self._hold_lease(outer, self.repositories)
         if self._tenure is None:
             return
         tenure, nursery = self._tenure
         for key, mark in marks.items():
             if key not in self._workers:
-                worker = Worker(tenure, key, lambda *news: self.on_status(*news))
+                worker = Worker(tenure, self._lease, key, lambda *news: self.on_status(*news))
                 nursery.start_soon(self._work, self._workers, key, worker)
             elif (worker := self._workers[key][0]) and mark != self._workers[key][1]:
                 worker.wake()
@@ -86,18 +93,15 @@ class DatabaseRunner:
         del workers[key]
 
     async def _hold_lease(self, outer: trio.Nursery, repositories: Repositories) -> None:
-        before, began_s = self._fence, trio.current_time()
-        self._fence = await self._tools.database.transact(lambda c: lease.hold(c, self._tools, self._name, before))
-        self._renewed_s = began_s if self._fence else -math.inf
-        if self._fence != before:
-            if self._tenure is not None:
-                self._tenure[1].cancel_scope.cancel()
-            self._tenure, self._workers = None, {}
-            if self._fence:
-                tenure = Tenure(
-                    self._tools, self._secrets, repositories, self._ask, partial(lease.require, self._fence)
-                )
-                self._tenure = tenure, await outer.start(self._serve, tenure)
+        before = self._lease.lease
+        if (lease := await self._lease.keep()) is before:
+            return
+        if self._tenure is not None:
+            self._tenure[1].cancel_scope.cancel()
+        self._tenure, self._workers = None, {}
+        if lease is not None:
+            tenure = Tenure(self._tools, self._secrets, repositories, self._ask, partial(_require, lease))
+            self._tenure = tenure, await outer.start(self._serve, tenure)
 
     async def _serve(self, tenure: Tenure, task_status: trio.TaskStatus[trio.Nursery]) -> None:
         async def maintain() -> None:

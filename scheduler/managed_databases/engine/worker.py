@@ -16,6 +16,8 @@ import trio
 from sqlalchemy.exc import DBAPIError
 
 from scheduler.errors import ErrorKind, SchedulerError, ServiceError
+from scheduler.leases.attempts import CAUSE, HELD
+from scheduler.leases.standing import MustBeHeld, NotNow, StandingLease
 from scheduler.managed_databases.engine import backups, parts, restore_tests
 from scheduler.managed_databases.engine.converge import Grants, converge
 from scheduler.managed_databases.engine.deletion import delete
@@ -23,7 +25,7 @@ from scheduler.managed_databases.engine.step import Step, Tenure, Waiting, is_fi
 from scheduler.managed_databases.guest import call_guest
 from scheduler.managed_databases.guest_protocol import ReadStatus, Status
 from scheduler.managed_databases.instances import ask_for, find_instance
-from scheduler.managed_databases.problems import used_share
+from scheduler.managed_databases.problems import is_held, used_share
 from scheduler.records import store
 from scheduler.records.databases import BaseBackup, DatabaseRecord, DatabaseReport, DatabaseState
 from scheduler.records.types import ServerState
@@ -78,8 +80,9 @@ def _essence(report: DatabaseReport) -> tuple[object, ...]:
 
 
 class Worker:
-    def __init__(self, tenure: Tenure, instance_id: str, on_status: OnStatus) -> None:
+    def __init__(self, tenure: Tenure, lease: StandingLease, instance_id: str, on_status: OnStatus) -> None:
         self._tenure, self._id, self._on_status = tenure, instance_id, on_status
+        self._lease = lease
         self.error: Exception | None = None
         """A defect that ended the last pass."""
         self._woken = trio.Event()
@@ -101,21 +104,35 @@ class Worker:
                 if instance is None:
                     return
                 step = Step(self._tenure, instance)
-                waiting = await self._pass(step, status)
+                waiting = await self._attempt(step, status)
                 self.error, status = None, await self._wait(step, waiting, began_s)
             except Exception as error:
-                if not isinstance(error, ServiceError | SchedulerError | DBAPIError):
+                if not isinstance(error, ServiceError | SchedulerError | DBAPIError | NotNow):
                     self.error = error
                     log.exception("a pass over a database instance failed", instance=self._id)
                 status = None
                 with trio.move_on_after(WAIT_S):
                     await self._woken.wait()
 
+    async def _attempt(self, step: Step, fresh: Status | None) -> Waiting | None:
+        """Make a pass, unless controllers keep dying in this instance's passes. Any new request ends the hold."""
+        record = step.record
+        if record.state is DatabaseState.ERROR or is_held(record):
+            return None
+        try:
+            async with self._lease.step(self._id, str(record.generation)):
+                return await self._pass(step, fresh)
+        except MustBeHeld:
+            log.warning("a database instance is held", instance=self._id, reason=CAUSE)
+        if record.tested_id and record.state is not DatabaseState.DELETING:
+            await restore_tests.end(step, None, CAUSE)
+        else:
+            await step.conclude(fault=f"{HELD}. Restart the instance to go on, or delete it")
+        return None
+
     async def _pass(self, step: Step, fresh: Status | None) -> Waiting | None:
         """Returns what it waits for; None if there is nothing to do."""
         record = step.record
-        if record.state is DatabaseState.ERROR:
-            return None
         await self._observe(step, fresh)
         is_backing_up = False
         if step.record.has_data and not record.tested_id and record.state is not DatabaseState.DELETING:

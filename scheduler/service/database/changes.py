@@ -17,6 +17,7 @@ from scheduler.lifecycle.servers.needs import Need
 from scheduler.lifecycle.servers.new_server import BlockDevice
 from scheduler.managed_databases.datastores import ENGINES, find_datastore
 from scheduler.managed_databases.instances import ask_for, read_instance
+from scheduler.managed_databases.problems import is_held
 from scheduler.records import store
 from scheduler.records.databases import DatabaseRecord, DatabaseSource, DatabaseState, RepositoryRecord
 from scheduler.records.types import ServerRecord
@@ -111,6 +112,14 @@ def _names(connection: Connection, record: DatabaseRecord, name: str, any_name: 
 
 @handles(RestartDatabase)
 async def restart_database(request: RestartDatabase, context: Context) -> DatabaseDetails:
+    def go_on(transaction: TransactionContext) -> DatabaseDetails | None:
+        """A held instance only continues its work, also its build or its deletion."""
+        record = references.owned(transaction.connection, DatabaseRecord, request.name, request.project, lock=True)
+        return describer(context, transaction.connection)(ask_for(transaction, record)) if is_held(record) else None
+
+    if released := await context.request(go_on):
+        context.service.databases.wake()
+        return released
     return await _change(request, context, lambda *_: {"state": DatabaseState.RESTARTING})
 
 

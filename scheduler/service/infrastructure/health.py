@@ -23,6 +23,7 @@ from scheduler.requests.databases import ListDatabases
 from scheduler.requests.stats import ShowCloudHealth, ShowCloudLoss
 from scheduler.service.disk_safety import ring_without
 from scheduler.service.infrastructure.database_health import with_databases
+from scheduler.service.infrastructure.held_work import held_concerns
 from scheduler.service.infrastructure.machine_health import machine_concerns, with_machines
 from scheduler.service.infrastructure.records_health import records_concerns
 from scheduler.service.service import Context, handles
@@ -34,7 +35,7 @@ POLL_S_MAX: Final = 2.0
 async def show_cloud_health(request: ShowCloudHealth, context: Context) -> CloudHealth | None:
     context.require_operator("see the health of all projects")
     controller, tools = context.controller, context.tools
-    without_pools = await controller.read(lambda c: [*machine_concerns(c), *records_concerns(c)])
+    without_pools = await controller.read(lambda c: [*machine_concerns(c), *records_concerns(c), *held_concerns(c)])
     if not tools.pools.links:
         return with_machines(CloudHealth(), without_pools) if without_pools else None
     facts = await read_facts(tools, controller.servers)

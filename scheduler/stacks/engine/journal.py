@@ -23,9 +23,18 @@ import trio
 from sqlalchemy import Connection
 
 from scheduler.errors import QuotaExceeded, RequestError
+from scheduler.leases.lease import RENEW_SHARE, STACK
 from scheduler.records import store
-from scheduler.records.stacks import CREATE, IN_PROGRESS, UPDATE, StackEventRecord, StackResourceRecord
-from scheduler.stacks.engine import events, leases
+from scheduler.records.stacks import (
+    COMPLETE,
+    CREATE,
+    IN_PROGRESS,
+    UPDATE,
+    StackEventRecord,
+    StackRecord,
+    StackResourceRecord,
+)
+from scheduler.stacks.engine import events
 from scheduler.stacks.engine.computing import Compute
 from scheduler.stacks.engine.footprint import SLACK, Footprint
 from scheduler.stacks.hot.pacing import paced
@@ -36,7 +45,7 @@ from scheduler.stacks.state import Node, State, Tree, state_place
 from scheduler.tasks.tools import Tools
 from scheduler.transactions.size_guard import within_quota
 
-_RENEW_S: Final = leases.LEASE_S / 3
+_RENEW_S: Final = RENEW_SHARE * STACK.length_s
 
 
 @dataclass
@@ -53,12 +62,26 @@ class _Batch:
     is_committed: trio.Event = field(default_factory=trio.Event)
 
 
+def renew_lease(tools: Tools, held: StackRecord, connection: Connection) -> bool:
+    """Lock the stack and renew its lease. False if another controller or another operation has taken over.
+
+    A new operation does not take the lease away: its holder first waits for the requests that it has in flight.
+    """
+    if not STACK.of(held).renew(connection, tools.lease_now_s(connection) + STACK.length_s):
+        return False
+    return store.get(connection, StackRecord, held.id).version == held.version
+
+
 class Journal:
     def __init__(self, tools: Tools, tree: Tree, compute: Compute) -> None:
         self._tools, self._tree, self._batch = tools, tree, _Batch()
         self.accepting = trio.CancelScope()
         """For all steps. It is cancelled when their changes take too much room, and `refusal` says why."""
         self.refusal = ""
+        self.on_progress: Callable[[], None] = lambda: None
+        """Called when a resource is done that no earlier run of this operation has finished."""
+        complete = (each.record for each in tree.nodes.values() if each.record.status == COMPLETE)
+        self._done_before = {(each.id, each.action) for each in complete if each.updated_s >= tree.stack.started_s}
         self._compute = compute
         self._is_waiting = True
         self._sealer = Sealer(tree.secrets, tree.stack.id)
@@ -98,6 +121,8 @@ class Journal:
         now_s = self._tools.now_s()
         self.set_columns(node, action=action, status=status, reason=plain(reason), updated_s=now_s)
         self._batch.events += events.of_change(self._tree, node, now_s)
+        if status == COMPLETE and (node.id, action) not in self._done_before:
+            self.on_progress()
 
     def remark(self, node: Node, reason: str, action: str = "", status: str = "") -> None:
         """An event that leaves the status as it is."""
@@ -172,7 +197,7 @@ class Journal:
         return self._batch
 
     def _store(self, batch: _Batch, connection: Connection) -> bool:
-        if leases.keep(connection, self._tools, self._tree.stack) is None:
+        if not renew_lease(self._tools, self._tree.stack, connection):
             return False
         with within_quota(connection, self._tree.stack.project) if batch.needs_quota else nullcontext():
             self._write(batch, connection)

@@ -1,29 +1,35 @@
 """Finds the stacks that have work, takes their leases, and runs their operations to the end.
 
 Nothing here is remembered across a restart. Whatever stops a run (a crash, a newer operation, an error of the database),
-the next one reads the rows and walks the graph again.
+the next one reads the rows and walks the graph again. A stack that controllers keep dying in is halted instead
+(`scheduler.leases.attempts`).
 """
 
 from __future__ import annotations
 
 import os
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final
 
 import trio
-from sqlalchemy import Connection
+from sqlalchemy import Connection, select
 
+from scheduler.errors import ErrorKind, ServiceError
+from scheduler.leases import attempts, suspects
+from scheduler.leases.attempts import Attempt
+from scheduler.leases.lease import STACK
 from scheduler.records import store
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.stacks import CREATE, DELETE, IN_PROGRESS, ROLLBACK, UPDATE, StackRecord
-from scheduler.stacks.engine import guest_signals, leases
+from scheduler.sql.statements import stored_rows
+from scheduler.stacks.engine import guest_signals
 from scheduler.stacks.engine.access import Access, Turns
 from scheduler.stacks.engine.actions import act
 from scheduler.stacks.engine.converge import converge
 from scheduler.stacks.engine.healing import Healer
-from scheduler.stacks.engine.journal import Journal
+from scheduler.stacks.engine.journal import Journal, renew_lease
 from scheduler.stacks.engine.operations import Operations, forget_expired
 from scheduler.stacks.engine.removal import clean_up, protect_new_data
 from scheduler.stacks.engine.run import DATABASE_ERRORS, Run, cause_of, describe, log
@@ -45,6 +51,9 @@ DEFAULT_TIMEOUT_S: Final = 3600.0
 DRAIN_S: Final = 120.0
 FIRST_POLL_S: Final = 8.0
 EXPIRY_S: Final = 3600.0
+TURN_POLL_S: Final = 3.0
+"""How often a suspect renews its lease while it waits for its turn."""
+_FREE: Final = select(STACK.table.c.id).where(STACK.table.c.is_due, STACK.is_free_or_own)
 
 
 @dataclass
@@ -52,6 +61,7 @@ class _Work:
     """A stack as it was when its lease was taken, and how its run has ended."""
 
     stack: StackRecord
+    attempt: Attempt
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     failure: str = ""
     changes: dict[str, Any] = field(default_factory=dict)
@@ -92,33 +102,58 @@ class Engine:
     async def _poll(self, nursery: trio.Nursery) -> None:
         self._woken, database = trio.Event(), self.tools.database
         self.scopes.expire()
-        due, now_s = await database.look_up(lambda each: (leases.due(each), leases.now_s(each, self.tools)))
+        due, free = await database.look_up(self._read_due)
         for key, work in self._working.items():
             if key not in due or (due[key].version, due[key].fence) != (work.stack.version, work.stack.fence):
                 work.scope.cancel()
-        for key in [key for key in due if key not in self._working and leases.is_free(due[key], self._name, now_s)]:
-            if stack := await database.transact(partial(self._take, key, seen_marks(self.tools.pools))):
-                self._working[key] = _Work(stack)
-                nursery.start_soon(self._drive, self._working[key])
+        for key in [key for key in due if key in free and key not in self._working]:
+            if taken := await database.transact(partial(self._take, key, seen_marks(self.tools.pools))):
+                self._working[key] = taken
+                nursery.start_soon(self._drive, taken)
 
-    def _take(self, stack_id: str, marks: set[Mark], connection: Connection) -> StackRecord | None:
-        stack = store.find(connection, StackRecord, stack_id, lock=True)
-        if not (stack and stack.is_due and leases.is_free(stack, self._name, leases.now_s(connection, self.tools))):
+    def _read_due(self, connection: Connection) -> tuple[dict[str, StackRecord], set[str]]:
+        """The stacks that have work, and the ids of those whose lease this controller can take."""
+        due = {each.id: each for each in store.all_of(connection, StackRecord, is_due=True)}
+        values = {"lease_now_s": self.tools.lease_now_s(connection), "taker": self._name}
+        return due, {row[0] for row in stored_rows(connection, _FREE, values)} if due else set()
+
+    def _take(self, stack_id: str, marks: set[Mark], connection: Connection) -> _Work | None:
+        """Take a stack's lease. A stack that must not go on is halted instead."""
+        before = store.find(connection, StackRecord, stack_id, lock=True)
+        if before is None or not before.is_due:
             return None
-        cause, is_resumed = stack.halt_cause, stack.leased_by or stack.started_s < self._started_s
-        if is_resumed and any(
-            each.created_ms_max >= int(stack.started_s * 1000) for each in unknown_marks(connection, marks)
-        ):
-            cause = cause or "a pool has seen work that the controller's database does not know"
-        if not cause:
-            return leases.take(connection, self.tools, stack, self._name)
-        Operations(connection, self.secrets, stack, self.tools.now_s()).halt_after_restore(cause)
+        now_s = self.tools.lease_now_s(connection)
+        if not STACK.take(connection, stack_id, self._name, now_s, STACK.length_s, own_too=True):
+            return None
+        stack = store.get(connection, StackRecord, stack_id)
+        attempt = attempts.begin(connection, STACK.of(stack), f"{stack.operation} {stack.action}")
+        operations = Operations(connection, self.secrets, stack, self.tools.now_s())
+        if cause := self._restore_cause(connection, before, marks):
+            operations.halt_after_restore(cause)
+        elif attempt.must_be_held:
+            log.warning("a stack is held", stack=stack_id, reason=attempts.CAUSE)
+            operations.halt(f"{attempts.HELD}. Update the stack to go on, or delete it")
+        else:
+            return _Work(stack, attempt)
+        attempt.forget(connection)
+        attempt.lease.give_back(connection)
         return None
+
+    def _restore_cause(self, connection: Connection, stack: StackRecord, marks: set[Mark]) -> str:
+        """Why the stack's rows may be older than the cloud; empty if they are not."""
+        is_resumed = stack.leased_by or stack.started_s < self._started_s
+        if stack.halt_cause or not is_resumed:
+            return stack.halt_cause
+        if any(each.created_ms_max >= int(stack.started_s * 1000) for each in unknown_marks(connection, marks)):
+            return "a pool has seen work that the controller's database does not know"
+        return ""
 
     async def _drive(self, work: _Work) -> None:
         try:
             try:
-                await self._supervise(work)
+                with self.tools.suspects.running(work.attempt) as run:
+                    if await self._await_turn(work, run):
+                        await self._supervise(work, run)
             except Exception as error:
                 if isinstance(cause_of(error), DATABASE_ERRORS):
                     raise
@@ -131,13 +166,28 @@ class Engine:
             del self._working[work.stack.id]
         self.wake()
 
-    async def _supervise(self, work: _Work) -> None:
+    async def _await_turn(self, work: _Work, run: suspects.Run) -> bool:
+        """False if another controller or another operation takes over first."""
+        database = self.tools.database
+        while not await self.tools.suspects.admit(run, database, TURN_POLL_S):
+            if not await database.transact(partial(renew_lease, self.tools, work.stack)):
+                return False
+        return True
+
+    def _note_progress(self, work: _Work, run: suspects.Run, journal: Journal) -> None:
+        if work.attempt.death_count:
+            journal.write(work.attempt.note_progress)
+            work.attempt = replace(work.attempt, death_count=0)
+            self.tools.suspects.clear(run)
+
+    async def _supervise(self, work: _Work, run: suspects.Run) -> None:
         stack = work.stack
         tree = await self.scopes.tree(self.secrets, stack)
-        log_in = partial(self.log_in, stack, partial(leases.require, stack))
+        log_in = partial(self.log_in, stack, partial(_require_lease, stack))
         async with trio.open_nursery() as nursery:
             journal = Journal(self.tools, tree, self.scopes.computing.of(stack.project))
             access = Access(stack.project, log_in, self._turns, nursery)
+            journal.on_progress = partial(self._note_progress, work, run, journal)
             nursery.start_soon(journal.run, work.scope.cancel)
             with work.scope, journal.accepting:
                 work.failure = await _operate(
@@ -150,9 +200,13 @@ class Engine:
             nursery.cancel_scope.cancel()
 
     def _finish(self, work: _Work, connection: Connection) -> None:
-        stack = leases.keep(connection, self.tools, work.stack, release=True)
-        if stack is None or work.scope.cancelled_caught:
+        if not work.attempt.lease.give_back(connection):
             return
+        stack = store.get(connection, StackRecord, work.stack.id)
+        if stack.version != work.stack.version or work.scope.cancelled_caught:
+            work.attempt.pause(connection)
+            return
+        work.attempt.forget(connection)
         operations = Operations(connection, self.secrets, stack, self.tools.now_s())
         match stack.status == IN_PROGRESS, work.failure:
             case True, "":
@@ -163,6 +217,12 @@ class Engine:
                 operations.end_requests()
             case False, reason:
                 operations.halt(reason)
+
+
+def _require_lease(held: StackRecord, connection: Connection) -> None:
+    """Begins each transaction of a request to the cloud. Nobody can take the lease until that has ended."""
+    if not STACK.of(held).is_held(connection, shared=True):
+        raise ServiceError(ErrorKind.UNAVAILABLE, f"another controller has taken over stack {held.name}")
 
 
 async def _operate(run: Run, work: _Work) -> str:

@@ -9,6 +9,7 @@ from ringstead.api.core.rights import Reader
 from scheduler.alarms import evaluator, events, history, observer
 from scheduler.drivers.fabric import BalancerStatus, FabricStatus
 from scheduler.errors import RequestError, ServiceError
+from scheduler.leases.lease import ALARMS
 from scheduler.records import store
 from scheduler.records.alarms import ALARM, MEMBER_HEALTH, NO_DATA, OK, SERVER_THRESHOLD
 from scheduler.records.balancers import BalancerRecord, MemberPoolRecord, MemberRecord
@@ -104,8 +105,8 @@ async def test_a_decision_that_was_overtaken_is_dropped(rig, mock_clock, change)
         decided = await decide(observed)
         assert decided
         if change == "lease":
-            rig.clock.jump(evaluator.LEASE_S + 1)
-            assert rig.write(rig.another("two").evaluator._take_lease)
+            rig.clock.jump(ALARMS.length_s + 1)
+            assert await rig.another("two").evaluator._lease.keep()
         else:
             await rig.ask(UpdateAlarm("it", "demo", {"enabled": False}))
         return decided

@@ -11,6 +11,7 @@ from __future__ import annotations
 import contextlib
 import random
 from dataclasses import dataclass, replace
+from functools import partial
 
 import pytest
 import trio
@@ -20,10 +21,13 @@ from trio.testing import MockClock
 
 from scheduler.drivers.hypervisor import MigrationFailed, NextHost, PowerAction, TryAgain, Unreachable
 from scheduler.errors import SchedulerError
+from scheduler.leases.attempts import CAUSE
+from scheduler.lifecycle import held_operations
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.servers import group_operations, server_operations
 from scheduler.lifecycle.volumes import volume_operations
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState
+from scheduler.tasks import holds
 from tests.scheduler.lifecycle.invariants import check_always, check_settled
 from tests.scheduler.lifecycle.world import GIB, Step, World
 
@@ -164,6 +168,9 @@ async def live(history: History) -> World:
         heal(world)
         with trio.fail_after(5000):
             while any(task.state is TaskState.OPEN for task in world.records(TaskRecord)):
+                for task in world.records(TaskRecord):
+                    if holds.is_held(task) and task.data.held == CAUSE:  # the deaths have struck one stage five times
+                        world.ask(partial(held_operations.run_task, task_id=task.id, marks=()))
                 await trio.sleep(1.0)
         nursery.cancel_scope.cancel()
     tools, _ = world.tools()

@@ -8,14 +8,16 @@ import trio
 
 from ringstead.control_data import held_tasks
 from scheduler.drivers.hypervisor import NextHost, Refused
+from scheduler.leases.attempts import HELD, HOLD_AFTER, SUSPECT_AFTER
+from scheduler.leases.lease import DATABASES
 from scheduler.managed_databases.engine.converge import PATIENCE_S
-from scheduler.managed_databases.engine.lease import LEASE_S
 from scheduler.managed_databases.engine.step import Step
 from scheduler.managed_databases.guest_protocol import Phase, Status
 from scheduler.records import store
 from scheduler.records.databases import DatabaseRecord, DatabaseState
 from scheduler.records.types import TaskRecord
 from scheduler.requests import databases as requests
+from scheduler.requests.stats import ShowCloudHealth
 from scheduler.requests.tasks import RunTask
 from tests.support.database_models import ModelGuest
 from tests.support.databases import GIB, OPERATOR, database_cloud
@@ -179,7 +181,7 @@ async def test_a_change_ends_if_the_guest_was_shut_down_for_a_forgotten_deletion
 
 async def test_a_copy_of_a_silent_instance_fails(autojump_clock, monkeypatch):
     """Until then that instance can't be deleted."""
-    monkeypatch.setattr("scheduler.managed_databases.engine.converge.SILENT_S_MAX", 2 * LEASE_S)
+    monkeypatch.setattr("scheduler.managed_databases.engine.converge.SILENT_S_MAX", 2 * DATABASES.length_s)
     async with database_cloud() as cloud:
         cloud.guest(await cloud.create("shop")).is_silent = True
         await cloud.add_image("16.1")
@@ -228,3 +230,36 @@ async def test_a_slow_initdb_has_no_fault(autojump_clock, monkeypatch):
         with patch.object(Step, "conclude", autospec=True, side_effect=Step.conclude) as conclude:
             await cloud.create("shop")
         assert {each.kwargs["fault"] for each in conclude.call_args_list} == {""}
+
+
+@pytest.mark.parametrize("way_out", ["restart", "delete"])
+async def test_a_deadly_instance_is_held_and_its_neighbour_is_not(autojump_clock, way_out):
+    """Its owner and the operator are told. A restart continues its build, and a deletion works."""
+    died = trio.Event()
+
+    async def deadly(verb, _step, subject):
+        if verb == "guest" and subject == shop.record.server_id:
+            died.set()
+            await trio.sleep_forever()
+
+    async with database_cloud() as cloud:
+        await cloud.create("other")
+        shop = await cloud.ask(SHOP)
+        for death_count in range(20):  # noqa: B007
+            cloud.scope.cancel()
+            died = trio.Event()
+            await cloud.start(step=deadly)
+            with trio.move_on_after(100):
+                await died.wait()
+            if not died.is_set():
+                break
+        assert death_count <= SUSPECT_AFTER + HOLD_AFTER
+        assert (await cloud.show("shop")).record.fault == f"{HELD}. Restart the instance to go on, or delete it"
+        concerns = (await cloud.ask(ShowCloudHealth(), OPERATOR)).concerns
+        assert [(each.kind, each.subject) for each in concerns if HELD in each.text] == [
+            ("database-stuck", shop.record.id)
+        ]
+        await cloud.do(requests.RestartDatabase("other", "demo"))
+        cloud.scope.cancel()
+        await cloud.start()
+        await (cloud.do(requests.RestartDatabase("shop", "demo")) if way_out == "restart" else cloud.delete("shop"))

@@ -21,7 +21,7 @@ NOT_OF_PROJECTS = {
     *("aggregates", "flavors", "hosts", "pools", "pool_templates", "srs", "volume_types", "qos_specs"),
     *("machines", "machine_ports", "machine_chassis", "machine_installers", "host_bmcs", "host_failures"),
     *("guest_services", "reported_zones", "volume_type_limits", "network_quotas"),
-    *("database_leases", "alarm_leases", "alarm_cursors", "deleted_images"),
+    *("database_leases", "alarm_leases", "attempts", "alarm_cursors", "deleted_images"),
 }
 
 

@@ -9,13 +9,15 @@ Invariants:
 - No acknowledged server, volume or snapshot is destroyed without a request.
 - At most one controller is active, and one that was replaced never acts.
 - No controller starts without a database.
-- With a journal, only a restore loses an answered request or holds a task.
 - A controller starts with an intact database, also if the file was growing and shrinking.
+- With a journal, only a restore loses an answered request or holds a task that has killed no controller.
+- With a journal, a step that kills each controller is held after five deaths, on whichever machines they were.
 """
 
 from __future__ import annotations
 
 import itertools
+import math
 import sqlite3
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
@@ -40,6 +42,7 @@ from ringstead.control_data.stored_database import StoredDatabase
 from scheduler.claims.sql import SqlClaims
 from scheduler.drivers.hypervisor import Gone, PowerState, Refused, Unreachable
 from scheduler.errors import SchedulerError
+from scheduler.leases import attempts, handover
 from scheduler.lifecycle import held_operations
 from scheduler.lifecycle.actions import server_snapshots
 from scheduler.lifecycle.backups import planner
@@ -68,6 +71,7 @@ from tests.scheduler.lifecycle.world import World as Cloud
 from tests.sim.area import MILD, Area, Canary, small
 from tests.sim.clients import Action, Clients
 from tests.sim.cluster import CLUSTER_KEY, Lost, Proxy, SimCluster
+from tests.sim.deadly import DeadlyStep
 from tests.sim.interruptions import Interruption
 from tests.sim.world import Violation
 from tests.support.task_actions import ACTIONS
@@ -96,6 +100,8 @@ HABITS = {
     "clones": {"clone": 5, "delete clone": 2, "decide": 3, "fail over": 1, "restore": 2, "reconcile": 1},
 }
 """What the operator does, with weights. Two seeds in eight draw "all"."""
+DEADLY_HABIT = {"create": 3, "revert": 1, "decide": 1}
+"""Where a creation kills controllers."""
 JOURNAL_FOCUS = {"habit": "failovers", "automatic failover": True, "journal": True}
 
 
@@ -108,6 +114,7 @@ class Node:
     is_on: bool = True
     promoted: bool = False
     boots_cut_off: bool = False
+    down_until_s: float = 0.0
     life: trio.CancelScope = field(default_factory=trio.CancelScope)
     ended: trio.Event | None = None
     """Set when its process has closed the database."""
@@ -149,6 +156,9 @@ class Controllers(Clients):
         self._copy_is_late = self._world.choice("first copy is late", random.random() < 0.3) and not self._automatic
         self._has_journal = self._automatic and self._world.choice("journal", random.random() < 0.8)
         self._shrinks = self._world.choice("the database shrinks", random.random() < 0.5)
+        self._has_deadly_step = self._world.choice("deadly step", self._world.stream("deadly").random() < 0.15)
+        deaths_max = attempts.HOLD_AFTER if self._has_journal else math.inf
+        self._deadly = DeadlyStep(self._world, ("create_disk", "create_server") * self._has_deadly_step, deaths_max)
         self._answered: set[tuple[int, str, float]] = set()
         """The tasks that the operator was shown since the last restore."""
         self._was_restored = False
@@ -209,7 +219,8 @@ class Controllers(Clients):
 
     async def _supervise(self, node: Node) -> None:
         while True:
-            if node.is_on and (proxy := self._cluster.proxies.get(node.number)):
+            is_up = node.is_on and trio.current_time() >= node.down_until_s
+            if is_up and (proxy := self._cluster.proxies.get(node.number)):
                 with suppress(Lost):
                     await proxy.call(partial(self._live, node, proxy))
             await trio.sleep(TICK_S)
@@ -328,6 +339,10 @@ class Controllers(Clients):
             await trio.lowlevel.checkpoint()
             return
         self._check_pools(verb, step, subject)
+        if self._deadly.kills(verb, subject):
+            self._holder.life.cancel()
+            if self._automatic and self._deadly.death_count == 2:  # the standby takes over
+                self._holder.down_until_s = trio.current_time() + 2 * LEASE_S
         await trio.sleep(0.02)
         if self._cluster.faulty and verb != "inventory" and self._random.random() < (0.25 if verb == "power" else 0.01):
             self._world.counts["fault: a pool fails"] += 1
@@ -348,7 +363,8 @@ class Controllers(Clients):
         }
         actions: dict[str, Action] = {name: partial(self._request, draw) for name, draw in requests.items()}
         actions |= {"fail over": self._fail_over, "restore": self._restore, "reconcile": self._reconcile}
-        return [(weight, actions[name]) for name, weight in HABITS[self._habit].items()]
+        habit = DEADLY_HABIT if self._has_deadly_step else HABITS[self._habit]
+        return [(weight, actions[name]) for name, weight in habit.items()]
 
     async def _request(self, draw: Callable[[Random, TransactionContext], object], random: Random, _: Proxy) -> None:
         if self._tools is None:
@@ -436,6 +452,7 @@ class Controllers(Clients):
         self._world.counts["fault: the database is restored"] += 1
         await self._switch_off(node)
         self._answered, self._was_restored = set(), True
+        self._deadly.deaths_max = math.inf
         SqliteFile(node.path).install(image if by_hand else held_tasks.with_tasks_held(image, held_tasks.RESTORED))
         node.is_on = True
 
@@ -460,7 +477,9 @@ class Controllers(Clients):
         present = self._cloud.records(TaskRecord)
         if lost := sorted(self._answered - set(map(_identity, present))):
             self._world.fail(Violation(f"the answered tasks {lost} are lost"))
-        if not self._was_restored and (held := [task.id for task in present if holds.is_held(task)]):
+        is_guilty = self._deadly.death_count >= attempts.SUSPECT_AFTER
+        innocent = (task for task in present if not (is_guilty and task.subject == self._deadly.subject))
+        if not self._was_restored and (held := [task.id for task in innocent if holds.is_held(task)]):
             self._world.fail(Violation(f"the tasks {held} are held, though no change can be missing"))
 
     def _count_revert(self, noun: str, subject: str) -> None:
@@ -585,17 +604,24 @@ AREA = Area(
     canaries=(
         Canary(
             "a commit is answered before it is stored",
-            (1,),
+            (3,),
             replaced=lambda: patch.object(GroupCommit, "wait", _no_wait),
             kinds=MILD,
             focus=JOURNAL_FOCUS,
         ),
         Canary(
             "a takeover skips the journal",
-            (1,),
+            (6,),
             replaced=lambda: patch.object(Journal, "replay", _no_replay),
             kinds=MILD,
             focus=JOURNAL_FOCUS,
+        ),
+        Canary(
+            "deaths are not counted",
+            (1,),
+            replaced=lambda: patch.object(handover, "after_crash", handover.after_clean_stop),
+            kinds=MILD,
+            focus=JOURNAL_FOCUS | {"deadly step": True},
         ),
         Canary(
             "reconcile deletes what is forgotten",
@@ -613,7 +639,7 @@ AREA = Area(
         ),
         Canary(
             "a volume's revert is not witnessed",
-            (1,),
+            (2,),
             replaced=lambda: patch.object(TaskGuard, "before_stage", _no_guard),
             kinds=MILD,
             focus={"habit": "volume reverts", "pools keep marks": True},

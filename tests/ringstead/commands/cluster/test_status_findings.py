@@ -74,7 +74,7 @@ def test_held_tasks_name_the_commands_that_end_them() -> None:
     verdict, _ = with_findings(verdict_on(first_ring(nodes(3), 6, 1)), [of_held_tasks(2)])
     assert verdict.level == Level.ATTENTION
     assert str(verdict).startswith(
-        "all data has 3 copies, but 2 tasks are held, because they may have run already; see"
+        "all data has 3 copies, but 2 tasks are held, because they may have run already, or killed controllers; see"
     )
 
 

@@ -21,10 +21,11 @@ import pytest
 
 from ringstead.errors import ClusterDown
 from ringstead.processes.control import ask, control_path
+from scheduler.leases.attempts import CAUSE, HOLD_AFTER
 from tests.support.cluster import TestCluster
 from tests.support.sizes import FULL_SIZE, full_size_only
 from tests.support.waiting import until
-from tests.support.xensim import running_xensim
+from tests.support.xensim import Xensim, running_xensim
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -128,9 +129,15 @@ class Controllers:
 
 
 @pytest.fixture
-def controllers(make_cluster: Callable[..., TestCluster]) -> Iterator[Controllers]:
+def pool() -> Iterator[Xensim]:
+    with running_xensim("--hosts", "4", "--latency", "0") as started:
+        yield started
+
+
+@pytest.fixture
+def controllers(make_cluster: Callable[..., TestCluster], pool: Xensim) -> Iterator[Controllers]:
     data = make_cluster("--zones", "3", "--devices-per-zone", "1", "--workers", "1").data
-    with running_xensim("--hosts", "4", "--latency", "0") as pool, ExitStack() as stack:
+    with ExitStack() as stack:
         made = Controllers(data, pool.urls[0], stack)
         for name in "abc":
             made.start(name)
@@ -154,6 +161,32 @@ def test_answered_changes_survive_kills_and_no_task_is_held(controllers: Control
             controllers.busy(1, other_than=name)
             print(f"kill {count + 1}: answer {len(controllers.answered_by)} after {time.monotonic() - killed_s:.1f} s")
     assert {path.name for path in controllers.data.glob("?/replaced-*")} <= {"replaced-last"}
+
+
+def test_a_step_that_each_controller_dies_in_is_held(controllers: Controllers, pool: Xensim) -> None:
+    """The count passes from machine to machine, and leaves out a clean stop. The operator can continue the task."""
+    hang = {"method": "VM.start_on", "hang": True, "count": 1}
+    pool.control("POST", "/faults", hang)
+    wanted = {"name": "web", "project": "default", "flavor": "tiny", "template": "Debian Bookworm 12"}
+    number = controllers.request("CreateServer", wanted=wanted)["task"]
+
+    def task() -> dict[str, Any]:
+        return controllers.request("WaitForTask", task_id=number, within_s=0.1)["task"]
+
+    for ending in (signal.SIGKILL, signal.SIGTERM, *[signal.SIGKILL] * (HOLD_AFTER - 1)):
+        until(lambda: not pool.control("GET", "/faults"), task)
+        assert not task()["held"]
+        name = controllers.answered_by[-1]
+        pool.control("POST", "/faults", hang)
+        controllers.processes[name].send_signal(ending)
+        controllers.processes[name].wait()
+        controllers.start(name)
+    until(lambda: task()["held"], task)
+    assert pool.control("GET", "/faults"), "the step has run again"
+    assert CAUSE in controllers.request("ListServers")["servers"][0]["fault"]
+    pool.control("DELETE", "/faults")
+    controllers.request("RunTask", task_id=number)
+    until(lambda: task()["state"] == "done", task)
 
 
 @full_size_only

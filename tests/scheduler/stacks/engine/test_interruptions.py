@@ -10,6 +10,7 @@ from sqlalchemy.exc import OperationalError
 
 from ringstead.control_data.held_tasks import RESTORED, with_tasks_held
 from scheduler.errors import ServiceError
+from scheduler.leases.lease import STACK
 from scheduler.records import store
 from scheduler.records.schema import open_database
 from scheduler.records.stacks import StackSourceRecord
@@ -17,7 +18,7 @@ from scheduler.requests.servers import CreateGroup, ListGroups
 from scheduler.requests.stacks import CancelStack
 from scheduler.service.service import Caller
 from scheduler.sql.database import Database
-from scheduler.stacks.engine import leases, runner
+from scheduler.stacks.engine import runner
 from scheduler.tasks.holds import Mark
 from tests.scheduler.stacks.engine.conftest import scaling, service_on, sqlite_of, template, thing
 from tests.support.stacks import running_stacks
@@ -92,7 +93,7 @@ async def test_a_deletion_waits_for_the_request_in_flight(autojump_clock, stacks
 
 async def test_a_stalled_controller_is_fenced(autojump_clock, stacks):
     """Another one waits for the lease and deletes the stack; the request that arrives afterwards creates nothing."""
-    delay_creations(stacks.service, 3 * leases.LEASE_S, outlives_crash=True)
+    delay_creations(stacks.service, 3 * STACK.length_s, outlives_crash=True)
     await stacks.create("s", template(g=GROUP), expect=None)
     await trio.sleep(1)
     async with (
@@ -100,7 +101,7 @@ async def test_a_stalled_controller_is_fenced(autojump_clock, stacks):
         trio.open_nursery() as nursery,
     ):
         nursery.start_soon(stacks.crash)
-        assert leases.LEASE_S <= (await other.delete("s")).deleted_s < 3 * leases.LEASE_S
+        assert STACK.length_s <= (await other.delete("s")).deleted_s < 3 * STACK.length_s
     assert not await stacks.ask(ListGroups("demo"))
 
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 from functools import partial
 from unittest.mock import patch
 
-from scheduler.managed_databases.engine import backups, deletion, lease
+from scheduler.leases.standing import StandingLease
+from scheduler.managed_databases.engine import backups, deletion
 from tests.sim.area import Canary
 from tests.sim.areas.databases.checks import DAY_S
-from tests.sim.areas.databases.run import CRASH, FAILOVER
+from tests.sim.areas.databases.run import CRASH, DEADLY, FAILOVER
 
 
 def _canary(name: str, bug: tuple, kind: str, *operations: str) -> Canary:
@@ -25,8 +26,8 @@ async def _retain_from_yesterday(step) -> None:
     await backups.store_description(step, step.instance.description(step.tenure.tools.now_s() - DAY_S))
 
 
-def _only_own(connection, tools, controller, fence, hold=lease.hold) -> int:
-    return hold(connection, tools, controller, fence) if controller == "controller0" else 0
+async def _only_own(lease, keep=StandingLease.keep):
+    return await keep(lease) if lease._holder == "controller0" else None
 
 
 CANARIES = (
@@ -34,5 +35,6 @@ CANARIES = (
     _canary(
         "the retention begins early", (deletion, "_start_retention", _retain_from_yesterday), CRASH, "delete", "wait"
     ),
-    _canary("the lease is never taken over", (lease, "hold", _only_own), FAILOVER),
+    _canary("the lease is never taken over", (StandingLease, "keep", _only_own), FAILOVER),
+    _canary("a deadly instance is never found", (StandingLease, "is_careful", False), DEADLY),
 )

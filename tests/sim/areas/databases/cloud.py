@@ -16,6 +16,7 @@ from scheduler.errors import ServiceError
 from scheduler.requests.base import Request
 from scheduler.service.service import Caller
 from tests.scheduler.lifecycle import world as records
+from tests.sim.deadly import DeadlyStep
 from tests.sim.world import World
 from tests.support.database_models import ModelRepositories
 from tests.support.databases import MEMBER, DatabaseCloud, model_world
@@ -63,6 +64,10 @@ class Process:
 
     async def _step(self, verb: str, step: str, subject: str) -> None:
         cloud, is_change = self.cloud, verb not in ("database", "inventory", "read_marks", "find_server")
+        if cloud.deadly and self is cloud.active and cloud.deadly.kills(verb, subject):
+            self.scope.cancel()
+            cloud.start(self.name if cloud.deadly.death_count % 2 else "", self.skew_s)
+            await trio.lowlevel.checkpoint()
         if cloud.has_changed() or is_change:
             cloud.on_change()
         if is_change or step == "before":
@@ -92,6 +97,7 @@ class Cloud:
         self.sql = database.engine.raw_connection().driver_connection
         self.on_change: Callable[[], None] = lambda: None
         self.pool_errors: list[HypervisorError] = []
+        self.deadly: DeadlyStep | None = None
         self.processes: list[Process] = []
         self._change_count = -1
         self.start()

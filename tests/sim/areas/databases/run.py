@@ -15,16 +15,19 @@ import trio
 from ringstead.control_data import held_tasks
 from scheduler.drivers.hypervisor import Refused, Unreachable
 from scheduler.errors import SchedulerError
+from scheduler.leases.attempts import HOLD_AFTER, SUSPECT_AFTER
+from scheduler.leases.lease import DATABASES
 from scheduler.lifecycle import controller
 from scheduler.managed_databases.engine import worker
-from scheduler.managed_databases.engine.lease import LEASE_S
 from scheduler.managed_databases.guest_protocol import Phase
+from scheduler.managed_databases.problems import is_held
 from scheduler.records.databases import DatabaseRecord
 from scheduler.requests import databases, tasks
 from scheduler.tasks import executor, periodic
 from tests.sim.areas.databases.checks import DAY_S, RETENTION_DAYS, Checks
 from tests.sim.areas.databases.cloud import Cloud
 from tests.sim.areas.stacks.cloud import failing_on_defects
+from tests.sim.deadly import DeadlyStep
 from tests.sim.world import Violation, World
 from tests.support.database_models import ModelGuest
 from tests.support.databases import GIB, OPERATOR, image_request
@@ -38,6 +41,7 @@ class Story:
         self.cloud, self.world, self.checks, self.kinds = cloud, cloud.world, Checks(cloud), kinds
         self.random, self.seen = self.world.stream("story"), set[str]()
         self._due: list[tuple[int, str]] = []
+        self._deadly: list[DeadlyStep] = []
         self._step_count = self._fault_count = 0
 
     async def run(self) -> None:
@@ -63,6 +67,7 @@ class Story:
         self._due = []
         while self._fault_count:
             await trio.sleep(1)
+            await self._operate()
         self.cloud.pool_errors = []
         self.world.note("all heals")
 
@@ -90,8 +95,18 @@ class Story:
         for task_id in self.checks.values("SELECT id FROM tasks WHERE state = 'open' AND data LIKE '%\"held\"%'"):
             await self.cloud.ask(tasks.RunTask(task_id), OPERATOR)
         for record in self.checks.present:
-            if record.id in self.checks.forgotten and "--force" in record.fault:
+            if is_held(record):
+                await self._release(record)
+            elif record.id in self.checks.forgotten and "--force" in record.fault:
                 await self._delete(record, force=True)
+
+    async def _release(self, record: DatabaseRecord) -> None:
+        """Its guest is harmless from now on. A copy also calls the guest of its source."""
+        called = {each.server_id for each in self.checks.present if each.id in (record.id, record.source.repository_id)}
+        if called.isdisjoint(each.subject for each in self._deadly):
+            raise Violation(f"{record.name} is held, though its guest has killed nobody")
+        self.cloud.deadly = None
+        await self.cloud.ask(databases.RestartDatabase(record.name, "demo"))
 
     # ---------------------------------------------------------------------------------------------------------- users
 
@@ -189,9 +204,20 @@ class Story:
         self.cloud.active.scope.cancel()
         self.cloud.start(self.cloud.active.name if returns else "")
 
+    async def _make_deadly(self) -> None:
+        """The next guest that is called kills its callers. A user's request starts the count again."""
+        self.cloud.deadly = deadly = DeadlyStep(self.world, ("guest",), SUSPECT_AFTER + 3 * HOLD_AFTER)
+        self._deadly.append(deadly)
+        seen = -1
+        while deadly.death_count > seen and self.cloud.deadly is deadly:
+            seen = deadly.death_count
+            await trio.sleep(90)
+        if self.cloud.deadly is deadly:
+            self.cloud.deadly = None
+
     def _compete(self, *, stalls: bool) -> Awaitable[None]:
         """A second controller takes the requests. A stalled one wakes up during or after its work."""
-        old, stall_s = self.cloud.active, self.random.uniform(LEASE_S, LEASE_S + 40) * stalls
+        old, stall_s = self.cloud.active, self.random.uniform(DATABASES.length_s, DATABASES.length_s + 40) * stalls
         old.stalled_until_s = trio.current_time() + stall_s
         self.cloud.start()
         return self._after(stall_s + (3 if stalls else 20), old.scope.cancel)
@@ -271,6 +297,7 @@ OPERATIONS: dict[str, Callable[[Story], Awaitable[None]]] = {
     },
 }
 CRASH, FAILOVER, OUTAGE = "a controller crashes", "a controller is replaced", "the store is unavailable"
+DEADLY = "a guest kills controllers"
 FAULTS: dict[str, Callable[[Story], Awaitable[None] | None]] = {
     CRASH: partial(Story._crash, returns=True),
     FAILOVER: partial(Story._crash, returns=False),
@@ -283,6 +310,7 @@ FAULTS: dict[str, Callable[[Story], Awaitable[None] | None]] = {
     "the pool fails": Story._fail_pool,
     "a controller's clock is wrong": Story._skew,
     "the database is restored": Story._restore,
+    DEADLY: Story._make_deadly,
 }
 HARMLESS = {*list(FAULTS)[:7]}
 """These must not make a change or a test restore fail."""

@@ -16,10 +16,10 @@ from ringstead.services.controller.buckets import lifetime
 from ringstead.services.controller.buckets.client import Apis
 from ringstead.services.controller.buckets.service import StoreBuckets
 from scheduler.errors import ErrorKind, ServiceError
+from scheduler.leases.lease import STACK
 from scheduler.records.stacks import StackRecord
 from scheduler.requests import stacks
 from scheduler.requests.base import Request
-from scheduler.stacks.engine.leases import LEASE_S
 from tests.sim.areas.stack_buckets.project import ACCOUNT, Name
 from tests.sim.areas.stacks.cloud import Process, model_cloud
 from tests.sim.cluster import CLUSTER_KEY, Proxy, SimCluster
@@ -194,7 +194,7 @@ class BucketsWorkload(WebClients):
         if self._fault == "pause":
             wait_s = self._draw("pause_s", 0.01, 2.0, 2.0, 7.0)
         elif self._fault == "stall":
-            wait_s = LEASE_S + self._random.uniform(0, 12)
+            wait_s = STACK.length_s + self._random.uniform(0, 12)
             process.stalled_until_s = trio.current_time() + wait_s
             process.scope.deadline = process.stalled_until_s + 3
         else:

@@ -6,10 +6,11 @@ import uuid
 from functools import partial
 from unittest.mock import patch
 
+from scheduler.leases import attempts, lease
 from scheduler.records import store
-from scheduler.records.stacks import StackRecord
 from scheduler.service.service import CloudService
-from scheduler.stacks.engine import leases, run, runner
+from scheduler.stacks.catalog import resource_types
+from scheduler.stacks.engine import run, runner
 from scheduler.stacks.hot.schema import Unknown
 from scheduler.stacks.state import Node
 from scheduler.stacks.types.compute.volumes import Volume
@@ -17,7 +18,9 @@ from scheduler.stacks.types.network import ports
 from tests.sim.area import Canary
 from tests.sim.areas.stacks.cloud import OPERATOR
 from tests.sim.areas.stacks.designs import KNOBS
-from tests.sim.areas.stacks.run import FAILOVER, RESTORE, REVOCATION
+from tests.sim.areas.stacks.run import DEADLY_STACK, FAILOVER, RESTORE, REVOCATION
+
+resource_types()  # a module that is first imported under a canary's patch would keep the bug
 
 SMALL = {
     "server": None,
@@ -52,8 +55,9 @@ def _unredacted(node, error, redact):
     return _unredacted(node, error.__context__, redact) if error.__context__ else str(error)
 
 
-def _take_anyway(engine, stack_id, marks, connection):
-    return leases.take(connection, engine.tools, store.get(connection, StackRecord, stack_id), engine._name)
+def _only_own(kind, connection, key, taker, *times, own_too=False, take=lease.LeaseKind.take):
+    is_own = kind is not lease.STACK or store.get(connection, kind.record, key).leased_by in ("", taker)
+    return is_own and take(kind, connection, key, taker, *times, own_too=own_too)
 
 
 def _only_known(kind, old, new, changed):
@@ -89,7 +93,7 @@ CANARIES = (
     _canary(
         "a restored stack goes on",
         3,
-        (runner.Engine, "_take", _take_anyway),
+        (runner.Engine, "_restore_cause", lambda *_: ""),
         (RESTORE,),
         volume="empty",
         attached=True,
@@ -98,7 +102,8 @@ CANARIES = (
     _canary(
         "a lease is never taken over",
         1,
-        (leases, "is_free", lambda stack, name, _: stack.leased_by in ("", name)),
+        (lease.LeaseKind, "take", _only_own),
         (FAILOVER,),
     ),
+    _canary("a deadly stack is never held", 1, (attempts.Attempt, "must_be_held", False), (DEADLY_STACK,)),
 )

@@ -30,9 +30,11 @@ from scheduler.testing.hypervisor_memory import MemoryHypervisor
 from scheduler.testing.networking_memory import MemoryNetworking
 from scheduler.testing.pool_memory import MemoryPool
 from tests.scheduler.lifecycle import world as records
+from tests.sim.deadly import DeadlyStep
 from tests.sim.world import World
 
 ALICE, OPERATOR = Caller("demo:alice", "demo"), Caller("root", admin=True)
+LOG_IN = "a request of the stack"
 SECRETS = PoolSecrets(bytes(32))
 SETTINGS = controller.ControllerSettings(
     look_s=15.0,
@@ -71,7 +73,7 @@ class Process:
             name, replace(tools, secrets=SECRETS, buckets=buckets), chooser, lambda pool: drivers[pool.id], SETTINGS
         )
         self.service = cloud.database.service(self.controller, may)
-        self.service.present_rights = cloud.present_rights
+        self.service.present_rights = self._present_rights
 
     async def run(self) -> None:
         with self.scope:
@@ -82,7 +84,21 @@ class Process:
                 self.is_ready.set()
         self.is_ready.set()
 
+    async def _present_rights(self, caller: Caller) -> Caller:
+        """Each request of a stack begins here."""
+        await self._survive(LOG_IN, "")
+        return await self.cloud.present_rights(caller)
+
+    async def _survive(self, verb: str, subject: str) -> None:
+        """Every second successor has another name, and so waits for the leases."""
+        deadly = self.cloud.deadly
+        if deadly and self is self.cloud.active and deadly.kills(verb, subject):
+            self.scope.cancel()
+            self.cloud.start(self.name if deadly.death_count % 2 else "")
+            await trio.lowlevel.checkpoint()
+
     async def _step(self, verb: str, step: str, subject: str) -> None:
+        await self._survive(verb, subject)
         cloud, is_change = self.cloud, verb not in ("database", "inventory", "read_marks", "find_server")
         if cloud.has_changed() or is_change:
             cloud.on_change()
@@ -111,6 +127,7 @@ class Cloud:
         self.on_change: Callable[[], None] = lambda: None
         self.pool_errors: list[HypervisorError] = []
         self.has_rights, self._change_count = True, -1
+        self.deadly: DeadlyStep | None = None
         self.processes: list[Process] = []
         self.start()
 

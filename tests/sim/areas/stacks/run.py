@@ -14,19 +14,22 @@ import trio
 from ringstead.control_data import held_tasks
 from scheduler.drivers.hypervisor import Refused, Unreachable
 from scheduler.errors import ServiceError
+from scheduler.leases import lease
+from scheduler.leases.attempts import CAUSE, HELD, HOLD_AFTER
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.requests import networks, ports, routers, servers, stacks, tasks, volumes
 from scheduler.requests.base import Request
 from scheduler.requests.stack_plans import PlanStack
-from scheduler.stacks.engine.leases import LEASE_S
 from tests.sim.areas.stacks import designs
 from tests.sim.areas.stacks.checks import Checks
-from tests.sim.areas.stacks.cloud import OPERATOR, Cloud, model_cloud
+from tests.sim.areas.stacks.cloud import LOG_IN, OPERATOR, Cloud, model_cloud
+from tests.sim.deadly import TASK_VERBS, DeadlyStep
 from tests.sim.world import Violation, World
 
 STACK = ("app", "demo")
 ALL_DATA = ("data", "group")
 REST_S_MAX = 400.0
+"""And as much again for each controller that a step kills: suspects wait for their turns."""
 
 
 class Story:
@@ -38,6 +41,8 @@ class Story:
         self.design, self.good = designs.draw(self.random), None
         self._due: list[tuple[int, str]] = []
         self._step_count, self._busy_count, self.seen = 0, 0, set()
+        self._deadly: list[DeadlyStep] = []
+        self._fault_count = 0
         cloud.on_change = self._on_change
 
     async def prepare(self) -> None:
@@ -119,15 +124,30 @@ class Story:
 
     async def _rest(self) -> None:
         work = "SELECT action FROM stacks WHERE is_due UNION ALL SELECT kind || error FROM tasks WHERE state = 'open'"
-        deadline_s = trio.current_time() + REST_S_MAX
+        began_s = trio.current_time()
         while (found := self.checks.values(work)) or self._busy_count:
-            if trio.current_time() > deadline_s:
+            death_count = sum(each.death_count for each in self._deadly)
+            if trio.current_time() > began_s + REST_S_MAX * (1 + death_count):
                 raise Violation(f"the work does not end: {found}")
             await trio.sleep(0.5)
+            self._check_holds()
             for task_id in self.checks.values("SELECT id FROM tasks WHERE state = 'open' AND data LIKE '%\"held\"%'"):
                 await self.cloud.ask(tasks.RunTask(task_id), OPERATOR)
         self._due, self.cloud.pool_errors, self.cloud.has_rights, self.checks.last_task_id = [], [], True, None
+        self._deadly, self.cloud.deadly = [], None
         self.checks.at_rest()
+
+    def _check_holds(self) -> None:
+        """Only the work with the deadly step is held. That step is harmless once the operator runs its task."""
+        has_task = bool(self.checks.values(f"SELECT id FROM tasks WHERE state = 'open' AND error LIKE '%{CAUSE}%'"))
+        has_stack = bool(self.checks.values(f"SELECT id FROM stacks WHERE reason LIKE '{HELD}%'"))
+        verbs = {each.verb for each in self._deadly}
+        if has_task and verbs.isdisjoint(TASK_VERBS):
+            raise Violation("an innocent task is held")
+        if has_stack and LOG_IN not in verbs:
+            raise Violation("an innocent stack is held")
+        if has_task:
+            self.cloud.deadly = None
 
     # ---------------------------------------------------------------------------------------------------------- users
 
@@ -180,6 +200,7 @@ class Story:
     # --------------------------------------------------------------------------------------------------------- faults
 
     def _disturb(self, *kinds: str, steps_max: int = 35) -> None:
+        self._fault_count = len(kinds)
         self._due = sorted((self._step_count + self.random.randint(1, steps_max), each) for each in kinds)
 
     def _on_change(self) -> None:
@@ -205,6 +226,11 @@ class Story:
         self.cloud.active.scope.cancel()
         self.cloud.start(self.cloud.active.name if returns else "")
 
+    def _make_deadly(self, *verbs: str) -> None:
+        """Progress elsewhere in the work starts the count again, and so does each other fault's request."""
+        self.cloud.deadly = DeadlyStep(self.world, verbs, (HOLD_AFTER + 2) * self._fault_count)
+        self._deadly.append(self.cloud.deadly)
+
     def _stall(self) -> Awaitable[None]:
         """It wakes up during or after its successor's work, and works beside it for a while."""
 
@@ -213,7 +239,7 @@ class Story:
             old.scope.cancel()
 
         old = self.cloud.active
-        old.stalled_until_s = trio.current_time() + self.random.uniform(LEASE_S, LEASE_S + 6)
+        old.stalled_until_s = trio.current_time() + self.random.uniform(lease.STACK.length_s, lease.STACK.length_s + 6)
         self.cloud.start()
         return end()
 
@@ -244,6 +270,7 @@ class Story:
 
 CRASH, STALL, RESTORE = "a controller crashes", "a controller stalls", "the database is restored"
 FAILOVER, REVOCATION = "a controller is replaced", "the user loses the rights"
+DEADLY_STACK, DEADLY_TASK = "a stack kills controllers", "a task kills controllers"
 FAULTS: dict[str, Callable[[Story], Awaitable[None] | None]] = {
     CRASH: partial(Story._crash, returns=True),
     FAILOVER: partial(Story._crash, returns=False),
@@ -256,6 +283,8 @@ FAULTS: dict[str, Callable[[Story], Awaitable[None] | None]] = {
     "the pool fails": Story._fail_pool,
     REVOCATION: Story._revoke,
     RESTORE: Story._restore,
+    DEADLY_STACK: lambda story: story._make_deadly(LOG_IN),
+    DEADLY_TASK: lambda story: story._make_deadly(*TASK_VERBS),
 }
 HARMLESS = {*list(FAULTS)[:4]}
 """These must not make an operation fail."""
