@@ -36,12 +36,18 @@ _FREE_WORDS: Final = frozenset(
     )
 )
 """An action with one of these words removes or ends something, or keeps what exists running."""
-_FREE_ACTIONS: Final = frozenset(("server.resize-revert",))
+_FREE_ACTIONS: Final = frozenset(("server.resize-revert", "stack.signal"))
+"""A signal may shrink a group, or let a deletion go on. It asks `is_full` itself."""
 
 
 def is_bounded(action: str) -> bool:
     """Whether the quota can refuse a changing request with this action."""
     return action not in _FREE_ACTIONS and _FREE_WORDS.isdisjoint(action.replace(".", "-").split("-"))
+
+
+def is_full(connection: Connection, project: str) -> bool:
+    """Whether the project has used up its quota."""
+    return project_bytes.used_bytes(connection, project) >= quotas.record_bytes_max(connection, project)
 
 
 class _Growth:

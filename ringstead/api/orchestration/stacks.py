@@ -55,7 +55,7 @@ _SORT_KEYS: Final = {
     **dict.fromkeys(("stack_name", "name"), "name"),
     **dict.fromkeys(("stack_status", "status"), "state"),
 }
-_LISTED_MAX: Final = Size(2000, 256 << 10)
+_LISTED_MAX: Final = Size(1000, 256 << 10)
 """The description and the parameters of one stack in a list."""
 _SWITCHES: Final = ("show_deleted", "show_nested", "show_hidden", "global_tenant", "with_count")
 

@@ -24,6 +24,7 @@ from scheduler.stacks.hot.schema import Schema, Values
 from scheduler.stacks.redaction import without_secrets
 from scheduler.stacks.state import Tree, merge_data, reference_digest, signal_secret
 from scheduler.transactions.operations import TransactionContext
+from scheduler.transactions.size_guard import is_full
 
 _WITH_SECRET: Final = re.compile(r"/signal/([0-9a-zA-Z-]+)/([^/]+)$")
 _BY_NAME: Final = re.compile(r"/stacks/[^/]+/([^/]+)/resources/([^/]+)/signal$")
@@ -60,6 +61,8 @@ def deliver_to(transaction: TransactionContext, project: str | None, resource_id
     if node.state.phase != "created" or node.state.external_id:
         state = "external" if node.state.external_id else f"{node.record.action}_{node.record.status}"
         raise RequestError(f"resource {node.name} is {state}, and takes no signals")
+    if node.type.has_large_data and is_full(transaction.connection, target.tree.stack.project):
+        raise RequestError("the project's quota of records is used up, so the signal can't be kept; delete something")
     text = without_secrets(node.type.signal(target, body), node.state.properties, node.state.secret)
     target.commit(text)
     return text
@@ -123,8 +126,9 @@ class SignalledResource:
             self._writes.append(partial(change, StackRecord, stack.id, is_due=True, started_s=self.now_s))
 
     def commit(self, reason: str, action: str = SIGNAL, status: str = COMPLETE) -> None:
-        """Write the changes, with an event unless the reason is empty."""
+        """Write the changes, with an event unless the reason is empty or the project has no room."""
         for write in self._writes:
             write()
-        event = events.of_resource(self.tree, self.node, action, status, reason, self.now_s)
-        events.add(self._transaction.connection, event.root_id, [event] if reason else [])
+        if reason and not is_full(self._transaction.connection, self.tree.stack.project):
+            event = events.of_resource(self.tree, self.node, action, status, reason, self.now_s)
+            events.add(self._transaction.connection, event.root_id, [event])

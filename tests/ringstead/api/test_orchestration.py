@@ -6,6 +6,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from ringstead.api.orchestration.bodies import BODY_BYTES_MAX
+from scheduler.records import store
+from scheduler.records.stacks import StackSourceRecord
+from scheduler.stacks.hot.sizes import LEFT_OUT
 from tests.ringstead.api.support import served_api
 
 pytestmark = pytest.mark.slow
@@ -182,3 +185,29 @@ async def test_an_operators_own_heat_replaces_ours_in_the_catalog(api):
     assert await names() == ["real"]
     await send("PATCH", "service", service, enabled=False)
     assert "heat" in await names()
+
+
+async def test_one_bad_stack_hides_no_other_in_a_list(api):
+    """One has a damaged source, and one has huge parameters."""
+    alice = await api.user()
+    damaged = (await create(alice, "damaged")).rpartition("/")[2]
+    await create(alice, "huge", parameters={"text": "x" * 300_000})
+    await create(alice, "good")
+    sources = store.TABLES[StackSourceRecord]
+    damage = sources.update().where(sources.c.root_id == damaged).values(sealed=bytes(100))
+    await api.cloud.service.tools.database.transact(lambda connection: connection.execute(damage))
+    await api.stacks.crash()
+    listed = {each["stack_name"]: each["parameters"] for each in (await get(alice, f"{V1}/stacks/detail"))["stacks"]}
+    assert listed["good"]["text"] == "first"
+    assert (listed["damaged"], listed["huge"]) == ({}, LEFT_OUT)
+
+
+async def test_an_output_that_does_not_fit_beside_the_others_can_be_read_alone(api):
+    """Those before it are shown."""
+    alice = await api.user()
+    outputs = {f"o{index}": {"value": {"get_file": "data"}} for index in range(9)}
+    url = await create(alice, template=EMPTY | {"outputs": outputs}, files={"data": "x" * 4_000_000})
+    *shown, last = (await get(alice, url))["stack"]["outputs"]
+    assert {len(each["output_value"]) for each in shown} == {4_000_000}
+    assert "ask for this output alone" in last["output_error"]
+    assert len((await get(alice, f"{url}/outputs/o8"))["output"]["output_value"]) == 4_000_000
