@@ -16,7 +16,7 @@ Invariants:
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from operator import attrgetter
 from typing import Final
@@ -45,27 +45,28 @@ def _state_of(copies: Replication) -> object:
     return _SET_STATE(copies), [*map(_COPY_STATE, copies.copies)], copies.incoming and _COPY_STATE(copies.incoming)
 
 
-def is_in_share(disk: Disk, host: str, stores: Iterable[str]) -> bool:
-    """Whether a host answers for a disk on the ring: as its holder, or else with the first copy that answers."""
-    if disk.holder:
-        return disk.holder == host
-    answering = disk.replication.answering if disk.replication else ()
-    return bool(answering) and answering[0].sr in stores
+@dataclass(frozen=True)
+class Share:
+    """Says for which disks on the ring a host answers."""
 
+    host: str
+    stores: frozenset[str]
+    used: frozenset[str]
+    """The ids of its VMs' disks. The controller must know whether this host reaches them, whoever holds them."""
 
-def _with_share(report: Report) -> tuple[Report, tuple[Disk, ...]]:
-    """Split a report into one with only the host's share of the ring, and the list of all disks there.
+    @classmethod
+    def of(cls, report: Report) -> Share:
+        used = frozenset(slot.disk_id for each in report.vms for slot in each.vm.media)
+        return cls(report.host.uuid, frozenset(sr.facts.uuid for sr in report.srs), used)
 
-    The disks of its VMs belong to the share in any case: the controller must know whether this host reaches them.
-    """
-    ring = next((sr for sr in report.srs if sr.facts.uuid == RING_SR), None)
-    if ring is None:
-        return report, ()
-    host, stores = report.host.uuid, {sr.facts.uuid for sr in report.srs}
-    used = {slot.disk_id for each in report.vms for slot in each.vm.media}
-    share = tuple(disk for disk in ring.disks if disk.disk_id in used or is_in_share(disk, host, stores))
-    srs = (replace(sr, disks=share, is_share=True) if sr is ring else sr for sr in report.srs)
-    return replace(report, srs=tuple(srs)), ring.disks
+    def has(self, disk: Disk) -> bool:
+        """Whether the host uses or holds a disk. A free one is the share of its first copy that answers."""
+        if disk.disk_id in self.used:
+            return True
+        if disk.holder:
+            return disk.holder == self.host
+        answering = disk.replication.answering if disk.replication else ()
+        return bool(answering) and answering[0].sr in self.stores
 
 
 class Reporter:
@@ -79,13 +80,18 @@ class Reporter:
         self._grown: set[tuple[str, str]] = set()
         self._list = ChangeLog[str, Disk]()
         self._listed: Sequence[Disk] = ()
+        self._share: Share | None = None
+        self._shared: dict[str, Disk] = {}
 
     def answer(self, call: DescribeChanges, report: Report) -> ReportChanges:
         """Return what the caller lacks of this whole report. It is quickest if unchanged disks are the same objects."""
-        report, listed = _with_share(report)
+        ring = next((sr for sr in report.srs if sr.facts.uuid == RING_SR), None)
+        self._note_ring(ring.disks if ring else (), Share.of(report))
+        shared = tuple(self._shared.values())
+        srs = tuple(replace(sr, disks=shared, is_share=True) if sr is ring else sr for sr in report.srs)
+        report = replace(report, srs=srs)
         self._note_vms(report)
         self._note_disks(report, with_figures=call.wants_figures)
-        self._note_list(listed)
         known = self._versions(call.since)
         vms_since, disks_since, list_since = known or (None, None, None)
         vms, removed_vms = self._vms.since(vms_since)
@@ -105,6 +111,15 @@ class Reporter:
             unlisted=tuple(list_removals),
             list_version=f"{self._run} {self._list.version}",
         )
+
+    def changes_share(self, listed: Sequence[Disk]) -> bool:
+        """Whether this list of all disks would give another share than the last report had. Growth does not count."""
+        if (share := self._share) is None:
+            return True
+        gone, come = differing(self._listed, listed)
+        old = {disk.disk_id: disk for disk in gone if share.has(disk)}
+        new = {disk.disk_id: disk for disk in come if share.has(disk)}
+        return old.keys() != new.keys() or not all(is_same_state(old[key], new[key]) for key in new)
 
     def _versions(self, since: str) -> list[int] | None:
         """Return the versions of the three logs; None if the changes since then are not known."""
@@ -146,9 +161,16 @@ class Reporter:
                 log.put(key, log.values[key])
             self._grown.clear()
 
-    def _note_list(self, listed: Sequence[Disk]) -> None:
+    def _note_ring(self, listed: Sequence[Disk], share: Share) -> None:
         gone, come = differing(self._listed, listed)
-        self._listed = listed
+        if share != self._share:
+            self._shared.clear()
+        for disk in gone:
+            self._shared.pop(disk.disk_id, None)
+        self._shared.update(
+            (disk.disk_id, disk) for disk in (come if share == self._share else listed) if share.has(disk)
+        )
+        self._listed, self._share = listed, share
         for disk_id in sorted({disk.disk_id for disk in gone} - {disk.disk_id for disk in come}):
             self._list.remove(disk_id)
         for now in come:

@@ -10,7 +10,7 @@ from functools import wraps
 import trio
 
 from scheduler.libvirt.calls import ring
-from scheduler.libvirt.ring_disks import stream
+from scheduler.libvirt.ring_disks import handlers, stream
 from scheduler.libvirt.ring_disks.catalog import Listing, catalog_of
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from scheduler.libvirt.ring_disks.layout import data_file
@@ -296,3 +296,52 @@ async def test_a_second_creation_of_an_id_never_hides_the_first(hosts: Ring, dis
     for group in ("0" * 32, "f" * 32):
         catalog = catalog_of(hosts.config, [with_rival(each, group) for each in listings])
         assert catalog.entries["new"][0].id == first
+
+
+@scripted
+async def test_listings_and_lists_are_sent_as_changes(hosts: Ring, disk: Managed) -> None:
+    """One more disk sends one copy and one disk. A peer of an earlier release gets the unchanged copies named."""
+    controller, node = Controller(hosts, 0.0), hosts.hosts["b"].service.node
+    doomed = replace(disk.disk, disk_id="doomed", uuid="doomed", holder="", attached_to="")
+    await controller.insist(ring.CreateRingDisk(doomed))
+    await trio.sleep(60.0)
+    listing, listed = node.listing, await handlers.list_disks(node, ring.ListRingDisks())
+    await controller.insist(ring.CreateRingDisk(replace(doomed, disk_id="new", uuid="new")))
+    await controller.insist(ring.DeleteRingDisk("doomed"))
+    await trio.sleep(60.0)
+
+    changes = await handlers.list_disks(node, ring.ListRingDisks(since=listed.version))
+    assert ([each.disk_id for each in changes.disks], changes.removed) == (["new"], ("doomed",))
+    whole = await handlers.list_disks(node, ring.ListRingDisks(since="1 1"))
+    assert (len(whole.disks), whole.is_change) == (2, False)
+    for with_removals in (True, False):
+        news = node.listing_since(listing.generation, with_removals=with_removals)
+        assert (len(news.copies), len(news.removed), len(news.unchanged)) == (1, with_removals, not with_removals)
+        assert news.completed(listing).by_key == node.listing.by_key
+
+
+@scripted
+async def test_a_catalog_from_an_earlier_one_equals_a_new_one(hosts: Ring, disk: Managed) -> None:
+    """It does at each moment, while disks come and go, and a host dies and is repaired."""
+    controller, node = Controller(hosts, 0.0), hosts.hosts["b"].service.node
+
+    async def compare() -> None:
+        while True:
+            kept = node.catalog
+            new = catalog_of(node.config, kept.listings.values())
+            assert (kept.groups, kept.entries) == (new.groups, new.entries)
+            listed = await handlers.list_disks(node, ring.ListRingDisks("another generation"))
+            assert [each.replication for each in listed.disks] == [
+                new.disk(*pair).replication for _, pair in sorted(new.entries.items())
+            ]
+            await node.changed.until(lambda: node.catalog is not kept)  # noqa: B023
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(compare)
+        await controller.insist(ring.CreateRingDisk(replace(disk.disk, disk_id="new", uuid="new")))
+        hosts.hosts["c"].kill()
+        await disk.guest.write(SECTORS)
+        await controller.insist(ring.DeleteRingDisk("new"))
+        hosts.hosts["c"].start()
+        await trio.sleep(60.0)
+        nursery.cancel_scope.cancel()

@@ -26,13 +26,13 @@ from scheduler.libvirt.calls.ring import (
     RING_SR,
     Configure,
     ConfigureRing,
-    ListRingDisks,
     ListSilentHosts,
     ReadRingConfig,
     RecoverRingDisk,
     ReplaceCopy,
     RewriteLostSectors,
     RingConfig,
+    RingDisks,
     ScrubRingDisk,
 )
 from scheduler.libvirt.model import Disk, Slot, Vm
@@ -142,7 +142,7 @@ async def follow_ring(host: Host) -> None:
     while (ring := ring_of(host)) is None:
         await host.next_change.wait()
     told: Configure | None = None
-    generation, problem = "", ""
+    listed = RingDisks((), "")
 
     async def until_outdated(scope: trio.CancelScope) -> None:
         while _wanted(host, ring) == told:
@@ -150,29 +150,36 @@ async def follow_ring(host: Host) -> None:
         scope.cancel()
 
     while True:
-        before = generation, problem
+        before = listed
         try:
-            if problem or told != _wanted(host, ring):
+            if listed.problem or told != _wanted(host, ring):
                 told = await _tell(host, ring)
         except HypervisorError as error:
-            told, generation, problem = None, "", str(error)
+            told, listed = None, RingDisks((), "", str(error))
         else:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(until_outdated, nursery.cancel_scope)
-                generation, problem = await _await_news(ring, generation)
+                listed = await _await_news(ring, listed.generation)
                 nursery.cancel_scope.cancel()
-        if (generation, problem) != before:
-            host.changed()
+        _announce(host, before, listed)
         await trio.sleep(RETRY_S)
 
 
-async def _await_news(ring: RingStorage, generation: str) -> tuple[str, str]:
-    """The next generation of the list of disks, and its problem."""
+async def _await_news(ring: RingStorage, generation: str) -> RingDisks:
+    """Return the next generation of the list of disks."""
     try:
-        listed = await ring.call(ListRingDisks(generation, WAIT_S))
+        return await ring.list_disks(generation, WAIT_S)
     except HypervisorError as error:
-        return "", str(error)
-    return listed.generation, listed.problem
+        return RingDisks((), "", str(error))
+
+
+def _announce(host: Host, before: RingDisks, now: RingDisks) -> None:
+    """Wake the callers whom a new list concerns. Most follow only this host's share."""
+    has_new_standing = (before.problem, before.is_usable) != (now.problem, now.is_usable)
+    if has_new_standing or (before.generation != now.generation and host.reporter.changes_share(now.disks)):
+        host.changed()
+    elif before.generation != now.generation:
+        host.list_changed()
 
 
 async def pass_on(host: Host, call: Call[Any], channel: Channel) -> Any:

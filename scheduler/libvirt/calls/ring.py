@@ -104,11 +104,16 @@ class RingDisks:
 
     disks: tuple[Disk, ...]
     generation: str
-    """Differs after each change."""
+    """Differs after each change but growth."""
     problem: str = ""
     """Why disks may be missing from the list."""
     is_usable: bool = False
     """See `SrReport.is_usable`."""
+    version: str = ""
+    is_change: bool = False
+    """`disks` has only those that differ from the caller's version. Earlier releases always send all."""
+    removed: tuple[str, ...] = ()
+    """The ids that only the caller's version has."""
 
 
 @dataclass(frozen=True)
@@ -120,6 +125,8 @@ class ListRingDisks(Call[RingDisks]):
 
     unless_generation: str = ""
     wait_s: float = 0.0
+    since: str = ""
+    """The `RingDisks.version` that the caller has."""
 
 
 @dataclass(frozen=True)

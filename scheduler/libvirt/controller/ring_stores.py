@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from dataclasses import replace
+from functools import cache
 
 from scheduler.drivers.replication import COPIES, CopyState, Replication
 from scheduler.libvirt.calls.ring import Store
@@ -62,17 +63,21 @@ def wanted_stores(
     def may_exist(disk: Replication) -> bool:
         return any(copy.state is not CopyState.AWAY or copy.sr in silent for copy in disk.copies)
 
-    disks = (disk.replication for disk in view.copies if disk.replication)
-    named = {sr for disk in disks for sr in disk.stores if sr not in left or may_exist(disk)}
+    @cache
+    def named() -> set[str]:
+        disks = (disk.replication for disk in view.copies if disk.replication)
+        return {sr for disk in disks for sr in disk.stores if sr not in left or may_exist(disk)}
 
-    def is_needed(store: Store) -> bool:
-        if store.sr in named:
-            return True
+    def is_kept_if_empty(store: Store) -> bool:
         if store.sr in removed:
             return False
         if store.sr in working:  # a former store stays, so that its service deletes the copies that have moved
             return store.sr in view.stores or store.sr in listed
         return store.sr in listed and not can_drop and store.sr not in left
+
+    def is_needed(store: Store) -> bool:
+        """The disks are searched only for a store that might be dropped."""
+        return is_kept_if_empty(store) or store.sr in named()
 
     def accepts(store: Store) -> bool:
         is_open = store.sr in working and view.hosts[store.host].report.host.enabled and store.host not in closed

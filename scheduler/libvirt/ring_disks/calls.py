@@ -18,6 +18,8 @@ class ListCopies(Call[Listing | None]):
     run: int = 0
     generation: int = 0
     wait_s: float = 0.0
+    knows_removals: bool = False
+    """The caller reads `Listing.removed`, so it needs no `Listing.unchanged`."""
 
 
 @dataclass(frozen=True)

@@ -2,6 +2,9 @@
 
 A listing can be out of date, and a record can be on one copy only. So the catalog only proposes: each change is checked
 again under an epoch, and a copy is removed only by `may_remove`.
+
+A catalog is made from the one before. Only the sets whose copies or writers have changed are judged anew, unless other hosts
+or stores answer than before.
 """
 
 from __future__ import annotations
@@ -9,10 +12,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 
+from scheduler.drivers.differences import differing
 from scheduler.drivers.hypervisor import NextSr
 from scheduler.drivers.replication import COPIES, CopyFacts, CopyState, LostRange, Replication
 from scheduler.libvirt.calls.ring import UNLISTED, RingConfig, Store, listing_problem
+from scheduler.libvirt.indexes import regrouped, updated
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.ring_disks.layout import LayoutEntry
 from scheduler.libvirt.ring_disks.quorum import choose_source, newest
@@ -31,7 +37,7 @@ class Work:
     """The stores whose copies it has left out for being slow."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Listing:
     """All that one host has. Its records lack their tracking, which can be large."""
 
@@ -49,11 +55,26 @@ class Listing:
     """On the wire: the `copy_key` of each further copy, which is as in the listing that the caller has."""
     full: tuple[str, ...] = ()
     """The stores that have only their reserve left."""
+    is_change: bool = False
+    """On the wire, in place of `unchanged`: all further copies are as in the caller's listing, except those in `removed`."""
+    removed: tuple[str, ...] = ()
 
     def completed(self, earlier: Listing | None) -> Listing:
         """With the unchanged copies from that listing."""
-        known = {copy_key(status): status for status in earlier.copies} if earlier else {}
-        return replace(self, copies=(*self.copies, *(known[key] for key in self.unchanged)), unchanged=())
+        if not self.is_change and not self.unchanged:
+            return self
+        known = earlier.by_key if earlier else {}
+        if not self.is_change:
+            known = {key: known[key] for key in self.unchanged}
+        by_key = updated(known, {**dict.fromkeys(self.removed), **{copy_key(each): each for each in self.copies}})
+        whole = replace(self, copies=tuple(by_key.values()), unchanged=(), is_change=False, removed=())
+        vars(whole)["by_key"] = by_key
+        return whole
+
+    @cached_property
+    def by_key(self) -> dict[str, Status]:
+        """Its copies by `copy_key`. `completed` fills this in from the earlier listing's."""
+        return {copy_key(status): status for status in self.copies}
 
 
 def copy_key(status: Status) -> str:
@@ -87,7 +108,20 @@ class Group:
         status = self.answers.get(store)
         return status is not None and status.votes and status.joined == self.joined and not status.problem
 
-    @property
+    @cached_property
+    def is_uniform(self) -> bool:
+        """Whether it lives, and exactly its stores answer, each with its record. Then no copy is to be removed."""
+        record = self.record
+        if not record.version or record.is_deleted or self.answers.keys() != set(record.stores):
+            return False
+        return all(each.record == record for each in self.answers.values())
+
+    @cached_property
+    def has_leftovers(self) -> bool:
+        """Whether it has layers to merge or to drop."""
+        return bool(self.record.layout.merges() or self.record.layout.spare)
+
+    @cached_property
     def needs_election(self) -> bool:
         """Whether a writer could bring the copies that answer up to date. It is meant for a set without one."""
         found = [self.answers[store] for store in self.record.stores if store in self.answers]
@@ -105,7 +139,7 @@ class Group:
         current = [self.answers[store] for store in self.record.members if self.is_current(store)]
         return self.record.checksums and all(each.has_checksums for each in current)
 
-    @property
+    @cached_property
     def can_get_checksums(self) -> bool:
         """Whether it lacks some, and all members are there to be compared."""
         is_complete = all(map(self.is_current, self.record.members))
@@ -121,8 +155,8 @@ class Group:
 class Catalog:
     """`problem` says why sets may be missing."""
 
-    groups: Mapping[str, Group] = field(default_factory=dict)
-    entries: Mapping[str, tuple[Group, LayoutEntry]] = field(default_factory=dict)
+    groups: dict[str, Group] = field(default_factory=dict)
+    entries: dict[str, tuple[Group, LayoutEntry]] = field(default_factory=dict)
     """By disk id."""
     problem: str = "this host has not been told about the ring yet"
     store_problems: Mapping[str, str] = field(default_factory=dict)
@@ -130,6 +164,12 @@ class Catalog:
     """Stores."""
     full: frozenset[str] = frozenset()
     """The stores that have only their reserve left."""
+    listings: Mapping[str, Listing] = field(default_factory=dict)
+    """By host: what it was made from."""
+    copies: dict[str, tuple[Status, ...]] = field(default_factory=dict)
+    """By set."""
+    claimants: dict[str, tuple[Group, ...]] = field(default_factory=dict)
+    """By disk id: all sets that have such a disk."""
 
     def find(self, disk_id: str) -> tuple[Group, LayoutEntry] | None:
         """Raises NextSr where a majority does not say."""
@@ -186,38 +226,66 @@ def lost_ranges(record: Record, entry: LayoutEntry) -> tuple[LostRange, ...]:
     return tuple(LostRange(start, end - start) for start, end in lost)
 
 
-def catalog_of(config: RingConfig, listings: Iterable[Listing]) -> Catalog:
-    """From the listings of the hosts that answer."""
+def catalog_of(config: RingConfig, listings: Iterable[Listing], earlier: Catalog | None = None) -> Catalog:
+    """Make the catalog from the listings of the hosts that answer. Unchanged sets stay the objects of `earlier`."""
     by_host = {listing.host: listing for listing in listings}
     answering = frozenset(store for listing in by_host.values() for store in listing.stores)
-    works = {(host, work.group): work for host, listing in by_host.items() for work in listing.writers}
-    copies: defaultdict[str, dict[str, Status]] = defaultdict(dict)
-    for status in (status for listing in by_host.values() for status in listing.copies):
-        copies[status.group][status.store] = status
-    groups = {}
-    for group, found in sorted(copies.items()):
-        source = choose_source(list(found.values()))
-        if (best := source or newest(found.values())) is None or (record := best.record) is None:
-            continue
-        empty = {store: Status(store, group) for store in (*record.stores, *record.former) if store in answering}
-        # A host that answers knows best whether it still runs a writer.
-        running = (
-            each for each in found.values() if (each.writer, group) in works or each.writer not in ("", *by_host)
-        )
-        writer = max(((each.promised, each.writer) for each in running), default=(0, ""))[1]
-        groups[group] = Group(
-            group, record, best.joined, bool(source), empty | found, writer, works.get((writer, group))
-        )
-    entries = [(group, entry) for group in groups.values() for entry in group.record.layout.entries]
-    entries.sort(key=lambda pair: _claim(*pair))
+    if earlier is None or (earlier.answering, earlier.listings.keys()) != (answering, by_host.keys()):
+        earlier = Catalog()
+    gone, come, touched = list[Status](), list[Status](), set[str]()
+    for host, listing in by_host.items():
+        if (old := earlier.listings.get(host) or Listing(host, 0, 0)) is not listing:
+            removed, added = differing(old.copies, listing.copies)
+            gone += removed
+            come += added
+            touched.update(work.group for work in {*old.writers} ^ {*listing.writers})
+    touched.update(status.group for status in (*gone, *come))
+    copies = regrouped(earlier.copies, gone, come, lambda status: (status.group,))
+    works = {host: {work.group: work for work in each.writers} for host, each in by_host.items() if touched}
+    judged = {group: _group_of(copies.get(group, ()), answering, works) for group in sorted(touched)}
+    old_groups = [earlier.groups[group] for group in judged if group in earlier.groups]
+    new_groups = [group for group in judged.values() if group is not None]
+    claimants = regrouped(earlier.claimants, old_groups, new_groups, _disk_ids)
+    disk_ids = (disk_id for group in (*old_groups, *new_groups) for disk_id in _disk_ids(group))
     return Catalog(
-        groups,
-        {entry.disk.disk_id: (group, entry) for group, entry in entries},
+        updated(earlier.groups, judged),
+        updated(earlier.entries, {disk_id: _best_claim(disk_id, claimants.get(disk_id, ())) for disk_id in disk_ids}),
         listing_problem(config.stores, answering),
         {store: problem for listing in by_host.values() for store, problem in listing.problems},
         answering,
         frozenset(store for listing in by_host.values() for store in listing.full),
+        by_host,
+        copies,
+        claimants,
     )
+
+
+def _group_of(
+    copies: Iterable[Status], answering: frozenset[str], works: Mapping[str, Mapping[str, Work]]
+) -> Group | None:
+    """Judge a set by its copies. None if none has a record. `works` is by set, for each host that answers."""
+    found = {status.store: status for status in sorted(copies, key=lambda status: status.store)}
+    source = choose_source(list(found.values()))
+    if (best := source or newest(found.values())) is None or (record := best.record) is None:
+        return None
+    group = best.group
+    empty = {store: Status(store, group) for store in (*record.stores, *record.former) if store in answering}
+    # A host that answers knows best whether it still runs a writer.
+    running = (each for each in found.values() if each.writer and group in works.get(each.writer, (group,)))
+    writer = max(((each.promised, each.writer) for each in running), default=(0, ""))[1]
+    return Group(group, record, best.joined, bool(source), empty | found, writer, works.get(writer, {}).get(group))
+
+
+def _disk_ids(group: Group) -> Iterable[str]:
+    return dict.fromkeys(entry.disk.disk_id for entry in group.record.layout.entries)
+
+
+def _best_claim(disk_id: str, groups: Iterable[Group]) -> tuple[Group, LayoutEntry] | None:
+    pairs = [
+        (group, entry) for group in groups for entry in group.record.layout.entries if entry.disk.disk_id == disk_id
+    ]
+    pairs.sort(key=lambda pair: (_claim(*pair), pair[0].id))
+    return pairs[-1] if pairs else None
 
 
 def _claim(group: Group, entry: LayoutEntry) -> tuple[bool, int, bool, bool]:

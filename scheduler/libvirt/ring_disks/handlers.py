@@ -38,25 +38,22 @@ async def configure(node: Node, call: ring.Configure) -> None:
 
 
 async def list_disks(node: Node, call: ring.ListRingDisks) -> ring.RingDisks:
-    def listed() -> ring.RingDisks:
-        catalog = node.catalog
-        disks = tuple(catalog.disk(*pair) for _, pair in sorted(catalog.entries.items()))
-        shown = tuple((disk, disk.replication, disk.used_bytes) for disk in disks)
-        is_usable = node.witness.hears_most
-        generation = f"{node.run}-{hash((shown, catalog.problem, is_usable))}"
-        return ring.RingDisks(disks, generation, catalog.problem, is_usable)
+    def generation() -> str:
+        node.disk_list.follow(node.catalog, is_usable=node.witness.hears_most)
+        return node.disk_list.generation
 
     if not call.unless_generation:
         if (await node.refresh()).problem:
             with trio.move_on_after(_RETURN_S if node.witness.hears_most else math.inf):
                 await node.refresh(silent_too=True)
-        return listed()
-    with trio.move_on_after(call.wait_s):
-        while listed().generation == call.unless_generation:
-            generation = node.catalog_generation
-            await node.changed.until(lambda: node.catalog_generation != generation)  # noqa: B023
-            await trio.sleep(_SETTLE_S)
-    return listed()
+    else:
+        with trio.move_on_after(call.wait_s):
+            while generation() == call.unless_generation:
+                seen = node.catalog_generation
+                await node.changed.until(lambda: node.catalog_generation != seen)  # noqa: B023
+                await trio.sleep(_SETTLE_S)
+    node.disk_list.follow(node.catalog, is_usable=node.witness.hears_most)
+    return node.disk_list.since(call.since)
 
 
 async def find_disk(node: Node, call: ring.FindRingDisk) -> Disk | None:
@@ -92,7 +89,11 @@ async def list_copies(node: Node, call: calls.ListCopies) -> Listing | None:
     with trio.move_on_after(call.wait_s):
         await node.changed.until(differs)
     await trio.lowlevel.checkpoint()
-    return node.listing_since(call.generation if call.run == node.run else 0) if differs() else None
+    if not differs():
+        return None
+    return (
+        node.listing_since(call.generation, with_removals=call.knows_removals) if call.run == node.run else node.listing
+    )
 
 
 async def read_there(node: Node, call: calls.ReadThere) -> bytes:

@@ -9,16 +9,20 @@ import errno
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
+from itertools import chain
 from random import Random
 from typing import Any, Final
 
 import structlog
 import trio
 
+from scheduler.drivers.differences import differing
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, TryAgain, Unreachable
 from scheduler.libvirt.calls.ring import Configure, RingConfig
+from scheduler.libvirt.change_log import ChangeLog
 from scheduler.libvirt.locks import Locks
 from scheduler.libvirt.ring_disks.catalog import Catalog, Group, Listing, Work, brief, catalog_of, copy_key
+from scheduler.libvirt.ring_disks.disk_list import DiskList
 from scheduler.libvirt.ring_disks.files import Folder
 from scheduler.libvirt.ring_disks.geometry import Geometry
 from scheduler.libvirt.ring_disks.layout import Layout, LayoutEntry
@@ -67,15 +71,6 @@ class Opened:
     """Whether a merge, or the end of its tenure, is under way."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Listed:
-    basis: tuple[Status, bool]
-    """The copy's own status, and whether its writer's host is silent."""
-    status: Status
-    generation: int
-    """Since which it has been listed like this."""
-
-
 class Node:
     """Its tasks run in `nursery`."""
 
@@ -93,9 +88,12 @@ class Node:
         self.guest_requests = 0
         self.run, self.generation, self.catalog_generation = machine.random.getrandbits(63), 1, 1
         self._listing: Listing | None = None
-        self._catalog: Catalog | None = None
+        self._catalog, self._is_catalog_current = Catalog(), False
+        self.disk_list = DiskList(self.run)
         self._paths: dict[str, str] = {}
-        self._listed: dict[str, _Listed] = {}
+        self._statuses: list[Status] = []
+        self._listed = ChangeLog[str, Status]()
+        """What the listing has of `_statuses`, by `copy_key`. Its versions are generations."""
         self._listed_silent: set[str] = set()
 
     def configure(self, call: Configure) -> list[LocalStore]:
@@ -131,7 +129,7 @@ class Node:
 
     def _catalog_changed(self) -> None:
         self.catalog_generation += 1
-        self._catalog = None
+        self._is_catalog_current = False
         self.changed.notify()
 
     def _tell_witness(self) -> None:
@@ -151,14 +149,8 @@ class Node:
     def listing(self) -> Listing:
         """A connection from a silent host does not count as a writer."""
         if self._listing is None:
-            silent = self._listed_silent = self._silent()
             readable = [store for store in self.stores.values() if not store.problem]
-            before, self._listed = self._listed, {}
-            for status in (status for store in readable for status in store.statuses):
-                key, basis = copy_key(status), (status, status.writer in silent)
-                if (listed := before.get(key)) is None or listed.basis != basis:
-                    listed = _Listed(basis, brief(replace(status, writer="") if basis[1] else status), self.generation)
-                self._listed[key] = listed
+            self._note_statuses(list(chain.from_iterable(store.statuses for store in readable)))
             writers = (each.writer for each in self.opened.values())
             self._listing = Listing(
                 self.host,
@@ -166,25 +158,44 @@ class Node:
                 self.generation,
                 tuple(store.sr for store in readable),
                 tuple((store.sr, store.problem) for store in self.stores.values() if store.problem),
-                tuple(each.status for each in self._listed.values()),
+                tuple(self._listed.values.values()),
                 tuple(Work(each.group, tuple(each.progress.items()), each.problem, each.slow) for each in writers),
                 full=tuple(store.sr for store in readable if store.room.is_full),
             )
         return self._listing
 
-    def listing_since(self, generation: int) -> Listing:
-        """The changes since that listing of this run. Sending every copy for each change would cost the most."""
+    def _note_statuses(self, statuses: list[Status]) -> None:
+        """Enter the copies that have changed since the last listing, under a new generation."""
+        log, silent = self._listed, self._silent()
+        gone, come = differing(self._statuses, statuses)
+        if silent != self._listed_silent:
+            come = statuses
+        self._statuses, self._listed_silent, log.version = statuses, silent, self.generation
+        for key in sorted({*map(copy_key, gone)} - {*map(copy_key, come)}):
+            log.remove(key)
+        for status in come:
+            listed = brief(replace(status, writer="") if status.writer in silent else status)
+            if listed != log.values.get(copy_key(status)):
+                log.put(copy_key(status), listed)
+        self.generation = log.version
+
+    def listing_since(self, generation: int, *, with_removals: bool) -> Listing:
+        """Return the changes since that listing of this run. Earlier releases need the unchanged copies named."""
         listing = self.listing
-        changed = tuple(each.status for each in self._listed.values() if each.generation > generation)
-        unchanged = tuple(key for key, each in self._listed.items() if each.generation <= generation)
-        return replace(listing, copies=changed, unchanged=unchanged)
+        if not self._listed.knows(generation):
+            return listing
+        changed, removed = self._listed.since(generation)
+        if with_removals:
+            return replace(listing, copies=tuple(changed), is_change=True, removed=tuple(removed))
+        keys = set(map(copy_key, changed))
+        return replace(listing, copies=tuple(changed), unchanged=tuple(k for k in self._listed.values if k not in keys))
 
     @property
     def catalog(self) -> Catalog:
         """The catalog from the last listings."""
-        if self._catalog is None:
+        if not self._is_catalog_current and self.host:
             listings = [self.listing, *(peer.listing for peer in self.peers.values() if peer.listing)]
-            self._catalog = catalog_of(self.config, listings) if self.host else Catalog()
+            self._catalog, self._is_catalog_current = catalog_of(self.config, listings, self._catalog), True
         return self._catalog
 
     async def refresh(self, *, silent_too: bool = False) -> Catalog:

@@ -374,8 +374,7 @@ async def create(node: Node, call: ring.CreateRingDisk) -> None:
 
     async with node.using(node.open(group, Record(stores, created_s=node.machine.now_s()), founds=True)) as opened:
         await opened.writer.change(begun)
-        others = (each for each in (await node.refresh()).groups.values() if each.id != group)
-        if any(each.record.layout.find(disk.disk_id) for each in others):
+        if any(each.id != group for each in (await node.refresh()).claimants.get(disk.disk_id, ())):
             await opened.writer.change(Record.deleted)
             raise TryAgain(f"disk {disk.name} is being created through another host")
         await opened.writer.change(confirmed)

@@ -99,7 +99,8 @@ class Peer:
         """Raises nothing."""
         before = self.listing
         try:
-            news = await self.call(ListCopies(before.run, before.generation, wait_s) if before else ListCopies())
+            call = ListCopies(before.run, before.generation, wait_s, knows_removals=True) if before else ListCopies()
+            news = await self.call(call)
             found = before if news is None else news.completed(before)
         except (HypervisorError, trio.TooSlowError) as error:
             if self.listing is not None:

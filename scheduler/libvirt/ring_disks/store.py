@@ -44,8 +44,10 @@ class LocalStore:
 
     @property
     def statuses(self) -> list[Status]:
-        """The statuses of all copies. Does not block."""
-        return [*(copy.status for copy in list(self._copies.values())), *list(self._unreadable.values())]
+        """The statuses of all copies, each once. Does not block."""
+        unreadable, copies = self._unreadable.copy(), self._copies.copy()
+        others = (status for group, status in unreadable.items() if group not in copies)
+        return [*(copy.status for copy in copies.values()), *others]
 
     def check(self) -> None:
         """Set `problem`, and read the copies that have not been read or were replaced. Raises nothing."""

@@ -88,15 +88,18 @@ class Upkeep:
 
     def _begin(self, group: Group) -> None:
         """Start a writer for a set that has none and needs one."""
-        node, now_s, layout = self._node, trio.current_time(), group.record.layout
-        if not group.has_quorum or group.writer or self._keeper(group) != node.host:
+        if not group.has_quorum or group.writer:
             return
-        is_empty = not layout.entries and not group.record.is_deleted
-        has_leftovers = bool(layout.merges() or layout.spare) and node.home(group) == node.host
+        node = self._node
+        is_empty = not group.record.layout.entries and not group.record.is_deleted
+        has_leftovers = group.has_leftovers and node.home(group) == node.host
         if not (group.needs_election or is_empty or has_leftovers or self._may_add_checksums(group)):
             self._again.pop(group.id, None)
             if not self._may_scrub(group):
                 return
+        if self._keeper(group) != node.host:
+            return
+        now_s = trio.current_time()
         due_s, waited_s = self._again.get(group.id, (now_s, _AGAIN_S[0] / 2))
         if now_s >= due_s:
             wait_s = min(2 * waited_s, _AGAIN_S[1])
@@ -165,6 +168,8 @@ class Upkeep:
         self._unfounded = {}
         for copy in node.listing.copies:
             key, group = (copy.store, copy.group), catalog.groups.get(copy.group)
+            if group is not None and group.is_uniform:
+                continue
             if _is_unfounded(copy, group):
                 self._unfounded[key] = before.get(key, now_s)
             is_old = group is not None and may_remove(copy, group.answers)

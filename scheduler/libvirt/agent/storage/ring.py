@@ -43,6 +43,7 @@ from scheduler.libvirt.calls.ring import (
     SnapshotRingDisk,
 )
 from scheduler.libvirt.model import Disk, SrReport
+from scheduler.libvirt.report_changes import DiskTable
 from scheduler.libvirt.wire import NO_ANSWER, Agent, Call
 
 A = TypeVar("A")
@@ -61,6 +62,8 @@ class RingStorage:
     uuid = RING_SR
     name = RING
     shared = True
+    _listed = "", DiskTable()
+    """The last list from the service, with its version."""
 
     def __init__(self, service: Agent, libvirt: Libvirt, config: RingConfig) -> None:
         """The constructor does no I/O."""
@@ -78,10 +81,18 @@ class RingStorage:
             kind = Unreachable if call.changes and was_sent else NextSr
             raise kind(f"the disk service of host {self._service.name} does not answer") from error
 
+    async def list_disks(self, unless_generation: str = "", wait_s: float = 0.0) -> RingDisks:
+        """Return all disks: see `ListRingDisks`. Only the changes are fetched, and the others stay the same objects."""
+        version, known = self._listed
+        answer = await self.call(ListRingDisks(unless_generation, wait_s, version))
+        table = (known if answer.is_change else DiskTable()).changed(answer.disks, answer.removed)
+        self._listed = answer.version, table
+        return replace(answer, disks=table.disks, is_change=False, removed=())
+
     async def report(self) -> SrReport:
         """See `Storage.report`. The controller derives the size and the use from those of the stores."""
         try:
-            listed = await self.call(ListRingDisks())
+            listed = await self.list_disks()
         except HypervisorError as error:
             listed = RingDisks((), "", str(error))
         virtual_bytes = sum(disk.size_bytes for disk in listed.disks if not disk.snapshot_of)
