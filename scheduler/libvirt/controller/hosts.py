@@ -45,7 +45,9 @@ from scheduler.libvirt.wire import NO_ANSWER, UNIX, Access, Agent, Call, is_unkn
 A = TypeVar("A")
 
 REREAD_S: Final = 30.0
-"""How often a report is read while nothing changes, and how often it has figures: disks fill up without an event."""
+"""How often a report is read while nothing changes: disks fill up without an event."""
+FIGURES_PER_S: Final = 200
+"""How many disks' growth is read in a second, at most. That takes about 3 % of a core, however large the pool is."""
 RETRY_S: Final = 1.0
 SETTLE_S: Final = 0.2
 """Changes come in bursts, and a verb reads the report by itself."""
@@ -120,16 +122,16 @@ class Link:
     """Neither the controller nor the other hosts hear it: see `scheduler.libvirt.controller.losses`. Only its follower calls
     it."""
     calls: list[trio.CancelScope] = field(default_factory=list)
-    _seen: tuple[tuple[object, ...], Seen] | None = None
+    _seen: tuple[tuple[object, ...], object, Seen] | None = None
 
     def seen(self) -> Seen:
         """Return the host's last report for the view. It is the same object until the link changes."""
         assert self.report is not None
-        basis = self.report, self.missed, self.order, self.problem, self.dead, self.is_lost, self.listed
-        if self._seen is None or not all(map(is_, basis, self._seen[0])):
-            report = caught_up(self.report, self.missed)
-            self._seen = basis, Seen(report, self.order, self.problem, self.dead, self.is_lost, self.listed)
-        return self._seen[1]
+        # Comparing reports would take long, and would skip the fields that equality leaves out.
+        parts, standing = (self.report, self.missed, self.listed), (self.order, self.problem, self.dead, self.is_lost)
+        if self._seen is None or standing != self._seen[1] or not all(map(is_, parts, self._seen[0])):
+            self._seen = parts, standing, Seen(caught_up(self.report, self.missed), *standing, self.listed)
+        return self._seen[2]
 
     async def read_changes(self, *, wants_figures: bool) -> Mirror:
         """Return the mirror with the host's changes. Raises HypervisorError."""
@@ -355,7 +357,7 @@ class Hosts:
         else:
             self._take(link, mirror, order)
             if wants_figures:
-                link.figures_due_s = now_s + REREAD_S
+                link.figures_due_s = now_s + len(self._view.disks) / FIGURES_PER_S
         link.problem, link.answers, link.dead = problem, answers, link.dead and not answers
         link.silent_since_s = math.inf if answers else min(link.silent_since_s, trio.current_time())
         link.is_death_checked &= link.dead

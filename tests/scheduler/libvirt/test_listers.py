@@ -121,15 +121,17 @@ async def test_no_disk_is_forgotten_while_no_list_is_complete(site):
     assert hosts.view.disks.keys() == site.disks.keys()
 
 
-async def test_growth_is_read_twice_a_minute_and_never_stored(site):
-    """A verb's report does not carry it."""
+async def test_growth_is_read_at_a_limited_rate_and_never_stored(site, monkeypatch):
+    """Reports in between do not carry it."""
+    monkeypatch.setattr("scheduler.libvirt.controller.hosts.FIGURES_PER_S", len(site.disks) / REREAD_S)
     hosts = site.controller()
     async with trio.open_nursery() as nursery:
         await nursery.start(hosts.run)
+        await hosts.refresh()
         stored = dict(site.notes.values)
         site.disks = {key: grown(each, 512) for key, each in site.disks.items()}
         assert {each.used_bytes for each in (await hosts.refresh()).disks.values()} == {0}
-        await trio.sleep(REREAD_S + 1)
+        await trio.sleep(2 * REREAD_S + 1)
         assert {each.used_bytes for each in hosts.view.disks.values()} == {512}
         assert site.notes.values == stored
         nursery.cancel_scope.cancel()
