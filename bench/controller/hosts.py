@@ -13,6 +13,8 @@ import gc
 import signal
 import sys
 import time
+import uuid
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from functools import partial
@@ -31,11 +33,12 @@ from scheduler.drivers.stalls import Ending
 from scheduler.libvirt import marks
 from scheduler.libvirt.agent.channel import Channel, answer
 from scheduler.libvirt.calls import disks, networks, ring, servers, takeover
-from scheduler.libvirt.calls.host import AwaitChange, Describe
+from scheduler.libvirt.calls.host import AwaitChange, Describe, DescribeChanges, ReportChanges
 from scheduler.libvirt.calls.marks import ReadMarks, WriteMarks
 from scheduler.libvirt.calls.metrics import Counters, ReadCounters, Reading
 from scheduler.libvirt.calls.nics import SetNics
 from scheduler.libvirt.model import Disk, Nic, Report, Slot, SrReport, VmReport, device_name
+from scheduler.libvirt.report_changes import Reporter, is_in_share
 from scheduler.libvirt.ring_disks.peers import SILENCE_S
 from scheduler.libvirt.wire import Access, Call
 
@@ -50,6 +53,8 @@ STORE_BYTES: Final = 8192 * GIB
 OVERHEAD_BYTES: Final = 64 << 20
 WRITTEN_BYTES_PER_S: Final = 1 << 20
 """To each disk of a running guest."""
+GROWTH_S: Final = 5
+"""How often a disk service measures a disk."""
 START_S: Final = 1.0
 """How long QEMU takes to start."""
 
@@ -59,6 +64,7 @@ class ApplyPlan(Call[networks.NetworkStatus]):
     """The product's call without the plan. Decoding that for every host would take most of this process's time."""
 
     changes = False
+    keeps_connection = True
 
     base: int = 0
     serial: int = 0
@@ -87,44 +93,67 @@ class Ring:
         """By the uuid of each host without power."""
         self.away: set[str] = set()
         """The stores that the other hosts have given up on."""
+        self.listed: dict[str, Disk] = {}
+        """By id: each disk as a disk service lists it. Only its holder sees it grow."""
+        self.near = defaultdict[str, dict[str, None]](dict)
+        """By the uuid of a host: the ids of the disks that it holds, or has a copy of."""
+        self._host_of = {state.sr: state.uuid for state in site.hosts}
         self._began_s = time.monotonic()
+        for disk in list(self.disks.values()):
+            self.put(disk)
 
     def written_bytes(self) -> int:
-        """How much each disk holds by now."""
-        return GIB + int((time.monotonic() - self._began_s) * WRITTEN_BYTES_PER_S)
+        """How much each disk holds by now, if it is that large."""
+        return GIB + int(time.monotonic() - self._began_s) // GROWTH_S * GROWTH_S * WRITTEN_BYTES_PER_S
 
-    def listed(self, disk: Disk, used_bytes: int) -> Disk:
-        """A disk as a disk service lists it."""
-        used_bytes = min(used_bytes, disk.size_bytes)
+    def grow(self, disk_id: str) -> None:
+        """Bring the figures of a listed disk up to date."""
+        disk = self.disks[disk_id]
+        if self.listed[disk_id].used_bytes != min(self.written_bytes(), disk.size_bytes):
+            self._list(disk)
+
+    def _list(self, disk: Disk) -> None:
+        used_bytes = min(self.written_bytes(), disk.size_bytes)
         states = ((sr, CopyState.AWAY if sr in self.away else CopyState.CURRENT) for sr in disk.copies)
         copies = tuple(CopyFacts(sr, state, used_bytes=used_bytes) for sr, state in states)
         replication = Replication(disk.uuid, copies, has_checksums=True)
-        return replace(disk, copies=(), used_bytes=used_bytes, replication=replication)
+        self.listed[disk.disk_id] = replace(disk, copies=(), used_bytes=used_bytes, replication=replication)
 
     def put(self, disk: Disk) -> None:
         """Store a disk's record."""
         self.disks[disk.disk_id] = disk
+        self._list(disk)
+        for host in (disk.holder, *map(self._host_of.__getitem__, disk.copies)):
+            self.near[host][disk.disk_id] = None
         self._announce(disk)
 
     def remove(self, disk_id: str) -> None:
         """Delete a disk, if it exists."""
         if disk := self.disks.pop(disk_id, None):
             self._announce(disk)
+            del self.listed[disk_id]
+            for ids in self.near.values():
+                ids.pop(disk_id, None)
 
     def _announce(self, disk: Disk) -> None:
         for host in self.hosts:
-            host.changed()
+            if is_in_share(self.listed[disk.disk_id], host.uuid, (host.sr,)):
+                host.changed()
+            else:
+                host.list_changed()
 
     async def cut_power(self, host: Host) -> None:
         """The other hosts notice it after their usual patience."""
         host.has_power = False
         host.state.running.clear()
         host.state.boot += 1
-        self.silent_since_s[host.state.uuid] = time.monotonic()
+        self.silent_since_s[host.uuid] = time.monotonic()
         for scope in host.connections:
             scope.cancel()
         await trio.sleep(SILENCE_S)
-        self.away.add(host.state.sr)
+        self.away.add(host.sr)
+        for disk_id in self.near[host.uuid]:
+            self._list(self.disks[disk_id])
         for other in self.hosts:
             other.changed()
 
@@ -134,10 +163,14 @@ class Host:
 
     def __init__(self, state: HostState, ring_: Ring, access: Access) -> None:
         self.state, self.ring, self.access = state, ring_, access
-        self.name = state.name
+        self.name, self.uuid, self.sr = state.name, state.uuid, state.sr
         self.has_power = True
         self.connections: set[trio.CancelScope] = set()
-        self.generation = time.time_ns()
+        self.reporter = Reporter(uuid.uuid4().hex)
+        self.generation = self.share_generation = uuid.uuid4().hex
+        self.lists_all = False
+        """Until a caller wants the list, its reporter gets only the disks near it. That keeps this process cheap."""
+        self.config_digest = state.config.digest if state.config else ""
         self.next_change = trio.Event()
 
     def error_of(self, error: OSError) -> HypervisorError:
@@ -146,7 +179,12 @@ class Host:
 
     def changed(self) -> None:
         """See `Answering`."""
-        self.generation += 1
+        self.share_generation = str(time.time_ns())
+        self.list_changed()
+
+    def list_changed(self) -> None:
+        """Like `changed`, for disks outside its share."""
+        self.generation = f"{time.time_ns()} all"
         self.next_change.set()
         self.next_change = trio.Event()
 
@@ -176,37 +214,50 @@ class Host:
         return Report(
             replace(facts, zone=state.zone, booted_s=float(state.boot), hypervisor="kvm"),
             str(state.boot),
-            str(self.generation),
+            self.generation,
             bridges=(networks.SWITCHED,),
             srs=self._storage(),
             vms=vms,
             ring_address=f"{address}:6400",
-            ring_config=state.config.digest if state.config else "",
+            ring_config=self.config_digest,
             knows_checksums=True,
+            knows_changes=True,
         )
 
     def _storage(self) -> tuple[SrReport, ...]:
-        state, written_bytes = self.state, self.ring.written_bytes()
-        used_bytes = sum(min(written_bytes, d.size_bytes) for d in self.ring.disks.values() if state.sr in d.copies)
-        directory = SrFacts(state.sr, state.name, "dir", False, STORE_BYTES, used_bytes, 0, frozenset(), thin=True)
+        ring_, state = self.ring, self.state
+        for slot in (slot for key in state.running for slot in state.vms[key].slots):
+            ring_.grow(slot.disk_id)
+        near, written_bytes = ring_.near[self.uuid], ring_.written_bytes()
+        used_bytes = sum(min(written_bytes, ring_.disks[key].size_bytes) for key in near)
+        directory = SrFacts(self.sr, state.name, "dir", False, STORE_BYTES, used_bytes, 0, frozenset(), thin=True)
         if state.config is None:
             return (SrReport(directory),)
-        listed = tuple(self.ring.listed(disk, written_bytes) for disk in self.ring.disks.values())
+        listed = tuple(ring_.listed.values() if self.lists_all else map(ring_.listed.__getitem__, near))
         facts = SrFacts(RING_SR, RING, RING, True, 0, 0, sum(d.size_bytes for d in listed), frozenset(), thin=True)
         return SrReport(directory), SrReport(facts, listed, is_usable=True)
 
 
 @_handles(Describe)
 async def _describe(host: Host, call: Describe, channel: Channel) -> Report:
+    host.lists_all = True
     return host.report()
+
+
+@_handles(DescribeChanges)
+async def _describe_changes(host: Host, call: DescribeChanges, channel: Channel) -> ReportChanges:
+    host.lists_all |= call.wants_list
+    generation = host.generation if call.wants_list else host.share_generation
+    return host.reporter.answer(call, replace(host.report(), generation=generation))
 
 
 @_handles(AwaitChange)
 async def _await_change(host: Host, call: AwaitChange, channel: Channel) -> bool:
-    if str(host.generation) == call.generation:
-        with trio.move_on_after(call.wait_s):
+    with trio.move_on_after(call.wait_s):
+        while call.generation in (host.generation, host.share_generation):
             await host.next_change.wait()
-    return str(host.generation) != call.generation
+        return True
+    return False
 
 
 @_handles(ReadMarks, WriteMarks)
@@ -218,7 +269,7 @@ async def _marks(host: Host, call: ReadMarks | WriteMarks, channel: Channel) -> 
 
 @_handles(ring.ConfigureRing)
 async def _configure_ring(host: Host, call: ring.ConfigureRing, channel: Channel) -> None:
-    host.state.config = call.config
+    host.state.config, host.config_digest = call.config, call.config.digest
 
 
 @_handles(ring.ReadRingConfig)
@@ -270,7 +321,7 @@ async def _make_disk(host: Host, call: disks.MakeDisk, channel: Channel) -> Disk
             pass
     disk = replace(call.disk, size_bytes=call.disk.size_bytes or 1 << 20)
     host.ring.put(disk)
-    return host.ring.listed(disk, 0)
+    return host.ring.listed[disk.disk_id]
 
 
 @_handles(servers.FinishVm)
@@ -282,7 +333,7 @@ async def _finish_vm(host: Host, call: servers.FinishVm, channel: Channel) -> No
 async def _attach(host: Host, call: servers.Attach, channel: Channel) -> None:
     vm = host.state.vms[call.server_id]
     if vm.slot_of(call.disk_id) is None:
-        host.ring.put(replace(host.ring.disks[call.disk_id], holder=host.state.uuid, attached_to=vm.server_id))
+        host.ring.put(replace(host.ring.disks[call.disk_id], holder=host.uuid, attached_to=vm.server_id))
         host.state.vms[vm.server_id] = replace(vm, slots=(*vm.slots, Slot(len(vm.slots), call.disk_id, call.sr)))
 
 
@@ -327,7 +378,7 @@ async def _delete_disk(host: Host, call: disks.DeleteDisk, channel: Channel) -> 
 @_handles(takeover.TakeOver)
 async def _take_over(host: Host, call: takeover.TakeOver, channel: Channel) -> None:
     for disk in (host.ring.disks[slot.disk_id] for slot in call.vm.media):
-        host.ring.put(replace(disk, holder=host.state.uuid, epoch=disk.epoch + 1))
+        host.ring.put(replace(disk, holder=host.uuid, epoch=disk.epoch + 1))
     host.state.vms[call.vm.server_id] = call.vm
 
 

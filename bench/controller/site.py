@@ -5,6 +5,7 @@ from __future__ import annotations
 import pickle
 import uuid
 from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
 from typing import Final
 
@@ -33,12 +34,12 @@ class HostState:
         """Sorts by number."""
         return f"host-{self.number:03}"
 
-    @property
+    @cached_property
     def uuid(self) -> str:
         """The same in each run."""
         return str(uuid.uuid5(uuid.NAMESPACE_OID, self.name))
 
-    @property
+    @cached_property
     def sr(self) -> str:
         """Its one directory."""
         return local_sr(self.uuid)
