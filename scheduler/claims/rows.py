@@ -24,6 +24,7 @@ from scheduler.placement.claim import (
     SrUsage,
 )
 from scheduler.placement.request import Membership, Policy
+from scheduler.sql import statements
 from scheduler.sql.statements import IDS_MAX, Lookup
 
 USAGE_FIELDS = ("servers", "vcpus", "memory_mib", "volumes", "disk_bytes")
@@ -109,6 +110,12 @@ class ClaimsSnapshot:
             self.keys[claim.owner, claim.role] = key
             found[claim.owner] = (*found.get(claim.owner, ()), claim)
         self.claims.update(found)
+
+
+def read_all_claims(connection: Connection, owners: Collection[str] | None = None) -> list[Claim]:
+    """The claims of these owners, or of all."""
+    rows = statements.rows(connection, SELECT_CLAIMS, {}) if owners is None else _CLAIMS_OF.rows(connection, owners)
+    return [claim for claim, _ in claims_of(rows)]
 
 
 def read_claims(connection: Connection, owner: str) -> tuple[Claim, ...]:

@@ -47,17 +47,16 @@ from scheduler.claims.check import (
 from scheduler.claims.claim import Guard
 from scheduler.claims.history import record_change
 from scheduler.claims.rows import (
-    SELECT_CLAIMS,
     USAGE_FIELDS,
     ClaimsSnapshot,
     asked_digest,
-    claims_of,
     host_of,
     parts,
+    read_all_claims,
     read_claims,
     sr_of,
 )
-from scheduler.claims.tables import CLAIMS, HOSTS, KEYS, PROJECTS, SRS
+from scheduler.claims.tables import CLAIMS, DISKS, HOSTS, KEYS, PROJECTS, SRS
 from scheduler.claims.write import Raced, write
 from scheduler.errors import ClaimStateError, Conflict, KeyReused, KeySpent, SchedulerError
 from scheduler.placement import reasons
@@ -77,6 +76,7 @@ from scheduler.placement.claim import (
 )
 from scheduler.placement.reserve import Domains
 from scheduler.sql import statements
+from scheduler.sql.changes import ChangeReader
 from scheduler.sql.database import with_snapshots
 
 T = TypeVar("T")
@@ -120,6 +120,9 @@ class SqlClaims:
         self._default_quota = default_quota
         self._queue: deque[_Waiting] = deque()
         self._turn = threading.Lock()
+        self._reading_all = threading.Lock()
+        self._changes = ChangeReader(CLAIMS.c.owner, DISKS.c.owner)
+        self._all: list[Claim] | None = None
         self.engine = engine
         """Where the claims are stored."""
 
@@ -281,10 +284,18 @@ class SqlClaims:
             return read_claims(connection, owner)
 
     def all(self) -> Iterator[Claim]:
-        """Every claim, in the order of owners, the held one of an owner first."""
-        with self._engine.connect() as connection:
-            found = [claim for claim, _ in claims_of(connection.execute(SELECT_CLAIMS))]
-        return iter(sorted(found, key=lambda claim: (claim.owner, claim.role.value)))
+        """Every claim, in the order of owners, the held one of an owner first. SQLite reads only those that have changed."""
+        with self._reading_all, self._engine.begin() as connection:
+            before, self._all = self._all, None  # a read that fails has used the changes up
+            changed = self._changes.take(connection)
+            if before is None or changed is None:
+                found = read_all_claims(connection)
+            else:
+                owners = set[str]().union(*changed.values())
+                found = [claim for claim in before if claim.owner not in owners] + read_all_claims(connection, owners)
+            found.sort(key=lambda claim: (claim.owner, claim.role is Role.TARGET))
+            self._all = found
+        return iter(found)
 
     def members(self, group_id: str) -> tuple[Claim, ...]:
         """The claims of a server group, both roles, in the order of owners."""
