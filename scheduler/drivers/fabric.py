@@ -52,6 +52,7 @@ class BuiltPlan:
     problems: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     projects: Mapping[tuple[str, str], str] = field(default_factory=dict)
     """Whose each part is, by its kind and id. Metadata is missing: it has a limit of its own."""
+    metadata_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from ipaddress import ip_address, ip_interface, ip_network
+from itertools import chain
 from typing import Final, TypeVar
 
 from sqlalchemy import Connection
@@ -99,7 +101,7 @@ class Port:
         return GuestInterface(self.record.mac, tuple(addresses), dns, self.network.mtu, domain)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Layout:
     """`ports` by server id and in their order (those without a server under ""), `rules` by group id, `routers` by id."""
 
@@ -113,9 +115,14 @@ class Layout:
         """Whether these ports' NICs need the whole layout. Only those of routers and in security groups do."""
         return bool(self.routers) or any(port.groups for port in self.all_ports())
 
+    @cached_property
+    def groups(self) -> Mapping[str, SecurityGroupRecord]:
+        """The security groups that ports are in, by id."""
+        return {group.id: group for port in self.all_ports() for group in port.groups}
+
     def all_ports(self) -> list[Port]:
         """All ports, with and without a server."""
-        return [port for ports in self.ports.values() for port in ports]
+        return list(chain.from_iterable(self.ports.values()))
 
     def outside(self, router_id: str) -> Port | None:
         """A router's port on its external network."""
@@ -255,14 +262,8 @@ def read_layout(connection: Connection) -> Layout:
     groups = {each.id: each for each in store.all_of(connection, SecurityGroupRecord)}
     in_use = sorted(store.all_of(connection, AddressRecord), key=lambda each: ":" in each.address)
     addresses = grouped(in_use, lambda each: each.owner_id)
-    floating_by_id = {each.id: each for each in store.all_of(connection, FloatingIpRecord)}
-    floating = grouped(floating_by_id.values(), lambda each: each.port_id)
-    records = {each.id: each for each in store.all_of(connection, PortRecord)}
-    forwardings = [
-        (floating_by_id[each.floating_id], each)
-        for each in store.all_of(connection, PortForwardingRecord)
-        if each.floating_id in floating_by_id and each.port_id in records  # release 0.2 deletes these without knowing
-    ]
+    floating = grouped(store.all_of(connection, FloatingIpRecord), lambda each: each.port_id)
+    records = store.all_of(connection, PortRecord)
     ports = (
         Port(
             record,
@@ -271,14 +272,25 @@ def read_layout(connection: Connection) -> Layout:
             tuple(groups[each] for each in record.group_ids),
             tuple(floating.get(record.id, ())),
         )
-        for record in sorted(records.values(), key=lambda each: each.position)
+        for record in sorted(records, key=lambda each: each.position)
     )
     return Layout(
         grouped(ports, lambda port: port.record.server_id),
         grouped(store.all_of(connection, RuleRecord), lambda rule: rule.group_id),
         {each.id: each for each in store.all_of(connection, RouterRecord)},
-        forwardings,
+        read_forwardings(connection),
     )
+
+
+def read_forwardings(connection: Connection) -> list[tuple[FloatingIpRecord, PortForwardingRecord]]:
+    """See `Layout.forwardings`. Release 0.2 deletes floating addresses and ports without knowing of these."""
+    found = store.all_of(connection, PortForwardingRecord)
+    floating_ids, port_ids = {each.floating_id for each in found}, {each.port_id for each in found}
+    floating = {each.id: each for each in store.find_all(connection, FloatingIpRecord, floating_ids)}
+    ports = store.names_of(connection, PortRecord, port_ids)
+    return [
+        (floating[each.floating_id], each) for each in found if each.floating_id in floating and each.port_id in ports
+    ]
 
 
 def grouped(things: Iterable[T], key: Callable[[T], str]) -> dict[str, list[T]]:

@@ -74,7 +74,7 @@ def read_ports_to_build(connection: Connection, server_id: str) -> list[Port]:
 async def put_nics(tools: Tools, server_id: str, pool_id: str, remove: str = "") -> None:
     """Give a server's VM the NICs of its ports, except the one with the MAC `remove`."""
     layout = await tools.database.look_up(lambda connection: read_own_layout(connection, server_id))
-    if layout.depends_on_others:
+    if layout.depends_on_others and fabric_of(tools.pools.hypervisor(pool_id)) is None:
         layout = await tools.database.transact(lambda connection: read_layout_for(connection, server_id))
     kept = [port for port in layout.ports.get(server_id, ()) if port.record.mac != remove]
     tools.pools.seen(pool_id)

@@ -14,9 +14,10 @@ from scheduler.drivers.fabric import BuiltPlan
 from scheduler.drivers.hypervisor import TryAgain
 from scheduler.drivers.network_plan import Cluster, Group, Peer
 from scheduler.networks.operations.fabric import bridges_of
-from scheduler.networks.plan.build import build_plan
+from scheduler.networks.plan.build import build_plan, rebuild_plan
 from scheduler.networks.plan.groups import group_part
-from scheduler.networks.plan.records import PlanRecords, Site, read_records
+from scheduler.networks.plan.reader import PlanReader
+from scheduler.networks.plan.records import PlanRecords, Site
 from scheduler.networks.plan.refusals import Refusals
 from scheduler.pools.links import PoolLink
 from scheduler.records import store
@@ -51,6 +52,7 @@ class RecordedPlan:
     link: PoolLink
     settings: Cluster
     secrets: PoolSecrets | None = None
+    _reader: PlanReader = field(default_factory=PlanReader, repr=False)
     _last: tuple[PlanRecords, Site, BuiltPlan] | None = None
     _decrypted: dict[CertificateRecord, str] = field(default_factory=dict, repr=False)
     """By record, because a new certificate may have the id of a deleted one."""
@@ -63,10 +65,12 @@ class RecordedPlan:
             disabled = await self.database.read_cached(_disabled_hosts)
             peers = tuple(replace(each, draining=each.id in disabled) for each in hosts)
             site = Site(replace(self.settings, hosts=peers), bridges_of(self.link))
-            records = await self.database.read_cached(read_records)
+            records = await self.database.read_cached(self._reader.read)
             site = replace(site, certificates=await self._certificates(records))
         if self._last is not None and self._last[:2] == (records, site):
             built = self._last[2]
+        elif self._last is not None:
+            built = await self.database.block(partial(rebuild_plan, records, site, *self._last))
         else:
             built = await self.database.block(lambda: build_plan(records, site))
         self._last = records, site, built

@@ -13,8 +13,7 @@ from scheduler.records.networks import RuleRecord
 
 def group_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iterable[Group]:
     """The groups that ports are in."""
-    used = {group.id: group for port in records.layout.all_ports() for group in port.groups}
-    rules = records.layout.rules
+    used, rules = records.layout.groups, records.layout.rules
     return refusals.each("", "security group", used.values(), lambda g: group_part(g.id, rules.get(g.id, ()), refusals))
 
 

@@ -54,7 +54,7 @@ def metadata_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iter
     parts = refusals.each("", "server", records.servers.values() if services.settings.metadata_address else (), part)
     room_bytes = METADATA_BYTES_MAX
     for each in _in_fair_order(parts, records.servers):
-        if (room_bytes := room_bytes - _size_bytes(each)) >= 0:
+        if (room_bytes := room_bytes - size_bytes(each)) >= 0:
             yield each
             continue
         problem = f"server {each.id} gets no metadata: that of all servers exceeds {METADATA_BYTES_MAX >> 20} MiB"
@@ -66,15 +66,16 @@ def _in_fair_order(parts: Iterable[Metadata], servers: Mapping[str, ServedServer
     """By what each one's project has once it gets this one and all its smaller ones."""
     used_bytes: Counter[str] = Counter()
     ranked = []
-    for part in sorted(parts, key=_size_bytes):
+    for part in sorted(parts, key=size_bytes):
         project = servers[part.id].instance.project
-        used_bytes[project] += _size_bytes(part)
+        used_bytes[project] += size_bytes(part)
         ranked.append((used_bytes[project], part))
     return [part for _, part in sorted(ranked, key=lambda pair: pair[0])]
 
 
-def _size_bytes(part: Metadata) -> int:
-    return sum(len(path) + len(data) for path, data in part.documents.items())
+def size_bytes(part: Metadata) -> int:
+    """What counts towards METADATA_BYTES_MAX."""
+    return sum(map(len, part.documents)) + sum(map(len, part.documents.values()))
 
 
 @lru_cache(maxsize=1 << 14)

@@ -29,7 +29,9 @@ def uplink_of(network: NetworkRecord, bridges: Mapping[str, str]) -> tuple[str, 
 
 def network_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iterable[Network]:
     """The networks that libvirt hosts can reach."""
-    ports = layout.grouped(records.layout.all_ports(), lambda port: port.network.id)
+    ids = {each.id for each in records.networks}
+    wanted = [port for port in records.layout.all_ports() if port.record.network_id in ids] if ids else []
+    ports = layout.grouped(wanted, lambda port: port.network.id)
 
     def part(network: NetworkRecord) -> Network:
         device, vlan = uplink_of(network, site.bridges)

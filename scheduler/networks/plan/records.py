@@ -52,11 +52,19 @@ class Site:
 def read_records(connection: Connection) -> PlanRecords:
     """With one query a table, and a few for each load balancer."""
     lock(connection)
+    services = read_services(connection)
+    return records_around(connection, read_layout(connection), services, read_servers(connection, services))
+
+
+def records_around(
+    connection: Connection, layout: Layout, services: GuestServices, servers: Mapping[str, ServedServer]
+) -> PlanRecords:
+    """Read the rest of the records, whose number does not grow with the servers."""
     balancers = {each.record.id: each for each in read_configurations(connection)}
-    services, networks = read_services(connection), store.all_of(connection, NetworkRecord)
+    networks = store.all_of(connection, NetworkRecord)
     database_port_ids = frozenset(connection.scalars(select(store.TABLES[DatabaseRecord].c.port_id)))
     return PlanRecords(
-        layout=read_layout(connection),
+        layout=layout,
         networks=networks,
         subnets=grouped(store.all_of(connection, SubnetRecord), lambda each: each.network_id),
         limits=plan_limits(store.all_of(connection, BandwidthLimitRecord)),
@@ -65,7 +73,7 @@ def read_records(connection: Connection) -> PlanRecords:
             key: reserved_addresses(connection, key) for key in {b.record.network_id for b in balancers.values()}
         },
         services=services,
-        servers=read_servers(connection, services),
+        servers=servers,
         node_filter=read_filter(connection, networks),
         database_port_ids=database_port_ids,
         proxies=read_nodes(connection).proxies if database_port_ids else (),

@@ -19,6 +19,8 @@ _DEFAULT_ROUTES: Final = {4: "0.0.0.0/0", 6: "::/0"}
 def router_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iterable[Router]:
     """A router without a port has nothing to run, and is left out."""
     layout = records.layout
+    if not layout.routers:
+        return ()
     ports = {port.id: port for port in layout.all_ports()}
     attached = grouped(((each, port) for port in ports.values() for each in port.floating), lambda p: p[0].router_id)
     forwarded = grouped(layout.forwardings, lambda pair: pair[0].router_id)

@@ -7,12 +7,12 @@ Idea: a server's user data changes only together with its instance id. So it is 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from sqlalchemy import Connection, Engine, case, func, select
+from sqlalchemy import Connection, Engine, Select, case, exists, func, select
 
 from scheduler.first_boot.devices import guest_devices
 from scheduler.first_boot.guest import GuestDevice, hostname_for
@@ -22,6 +22,7 @@ from scheduler.networks.guest_services import GuestServices
 from scheduler.records import store
 from scheduler.records.networks import AddressRecord, PortRecord, SubnetRecord
 from scheduler.records.tables import FIRST_BOOTS, REPORTED_ZONES, SERVERS
+from scheduler.sql.statements import Lookup
 
 _USER_DATA: Final[WeakKeyDictionary[Engine, dict[tuple[str, str, int], bytes]]] = WeakKeyDictionary()
 """The user data of the last read of each database, by the first boot's id, its instance id and the size."""
@@ -48,11 +49,24 @@ def read_servers(connection: Connection, services: GuestServices) -> Mapping[str
     if not services.addresses:
         _USER_DATA.pop(connection.engine, None)
         return {}
+    found, _USER_DATA[connection.engine] = _servers(connection, services, connection.execute(_ALL).all())
+    return found
+
+
+def read_some_servers(
+    connection: Connection, services: GuestServices, ids: Collection[str]
+) -> Mapping[str, ServedServer]:
+    """Those of `read_servers` that have one of these ids."""
+    return _servers(connection, services, list(_SOME.rows(connection, ids)))[0] if services.addresses else {}
+
+
+def _query() -> Select[Any]:
     ports, subnets, addresses = (store.TABLES[kind].c for kind in (PortRecord, SubnetRecord, AddressRecord))
     servers, boots = SERVERS.c, FIRST_BOOTS.c
     networks = select(subnets.network_id).where(addresses.owner_id == subnets.id)
     boot_id = case((servers.rescue_image != "", servers.id + PENDING_SUFFIX), else_=servers.id)
-    query = (
+    # `concat` keeps SQLite from searching a server's ports by the index of their networks.
+    return (
         select(
             *(servers[name] for name in ("id", "name", "display_name", "project", "flavor", "image_id", "created_s")),
             servers["metadata"],
@@ -68,11 +82,21 @@ def read_servers(connection: Connection, services: GuestServices) -> Mapping[str
         )
         .outerjoin_from(SERVERS, FIRST_BOOTS, boots.id == boot_id)
         .outerjoin(REPORTED_ZONES, REPORTED_ZONES.c.id == servers.host_id)
-        .where(servers.id.in_(select(ports.server_id).where(ports.network_id.in_(networks))))
+        .where(exists().where(ports.server_id == servers.id, ports.network_id.concat("").in_(networks)))
         .order_by(servers.created_s, servers.id)
     )
-    known, kept, found = _USER_DATA.get(connection.engine, {}), {}, {}
-    for row in connection.execute(query).all():
+
+
+_ALL: Final = _query()
+_SOME: Final = Lookup(_ALL, SERVERS.c.id)
+
+
+def _servers(
+    connection: Connection, services: GuestServices, rows: Iterable[Any]
+) -> tuple[dict[str, ServedServer], dict[tuple[str, str, int], bytes]]:
+    """The servers of these rows, and their user data."""
+    known, kept, found, boots = _USER_DATA.get(connection.engine, {}), {}, {}, FIRST_BOOTS.c
+    for row in rows:
         key = (row.boot_id, row.instance_id, row.user_data_bytes)
         if row.user_data_bytes and services.settings.metadata_address:
             kept[key] = (
@@ -90,5 +114,4 @@ def read_servers(connection: Connection, services: GuestServices) -> Mapping[str
             guest_devices(row.device_tags, row.device_places),
             row.launch_index,
         )
-    _USER_DATA[connection.engine] = kept
-    return found
+    return found, kept
