@@ -217,6 +217,11 @@ def disown_verbs(hypervisor: Hypervisor) -> DisownVerbs:
     return cast("DisownVerbs", _offered(hypervisor, "disowning"))
 
 
+def may_have_unnamed(hypervisor: Hypervisor) -> bool:
+    """Whether a pool can have VMs and disks that are `unnamed`. Looking for one costs a fresh inventory."""
+    return bool(getattr(hypervisor, "may_have_unnamed", True))
+
+
 def _offered(hypervisor: Hypervisor, what: str) -> object:
     verbs = getattr(hypervisor, what, None)
     if verbs is None:

@@ -3,10 +3,10 @@
 Problem: a pool must witness each stage of a destructive task (docs/decisions/pools-witness-tasks.md), and libvirt hosts
 share no record. A host that was silent comes back with marks that were replaced long ago, and those would hold good tasks.
 
-Idea: every host that answers gets every mark, and the pool has the marks of any of them. A replaced mark stays as a
+Idea: several hosts get every mark, and the pool has the marks of any host that answers. A replaced mark stays as a
 tombstone until all hosts that it was sent to have the tombstone too. So a dead host costs a few tombstones, not one a task.
 
-Invariant: a mark is hidden only by a write that has added its successor on the same host.
+Invariant: a mark is hidden only by a write that has added its successor on the same host, or after the successor is stored.
 """
 
 from __future__ import annotations
@@ -39,10 +39,17 @@ def current(seen: Mapping[str, Sequence[MarkEntry]]) -> list[str]:
 
 
 def plan(
-    seen: Mapping[str, Sequence[MarkEntry]], silent: Collection[str], mark: str, replaced: Collection[str]
+    seen: Mapping[str, Sequence[MarkEntry]],
+    silent: Collection[str],
+    mark: str,
+    replaced: Collection[str],
+    targets: Iterable[str] | None = None,
 ) -> Change:
-    """Add `mark`, replace others, pass tombstones on, and forget those that have done their work."""
-    by_text: dict[str, list[MarkEntry]] = {mark: [MarkEntry(mark, tuple(seen))]}
+    """Add `mark`, replace others, pass tombstones on, and forget those that have done their work.
+
+    `targets` are the hosts that are to get the mark, if not all of `seen`.
+    """
+    by_text: dict[str, list[MarkEntry]] = {mark: [MarkEntry(mark, tuple(seen if targets is None else targets))]}
     for entry in (entry for each in seen.values() for entry in each):
         by_text.setdefault(entry.text, []).append(entry)
     put, forget = [], []
@@ -59,6 +66,12 @@ def plan(
             else:
                 forget.append(text)
     return Change(tuple(put), tuple(forget))
+
+
+def limited_to(change: Change, entries: Iterable[MarkEntry]) -> Change:
+    """The change for a host that keeps its entries up to date, but gets no new ones."""
+    texts = {entry.text for entry in entries}
+    return Change(tuple(entry for entry in change.put if entry.text in texts), change.forget)
 
 
 def applied(entries: Iterable[MarkEntry], change: Change) -> tuple[MarkEntry, ...]:

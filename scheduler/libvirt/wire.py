@@ -5,8 +5,8 @@ Problem: calls last from a millisecond to hours, some carry whole disks, and a h
 Idea: a call is a frozen dataclass that names its answer's type. While it runs, the agent sends a heartbeat each second, so
 one short timeout fits every call. A frame is a kind, a length and a body.
 
-Rejected: many calls on one connection. A TLS handshake costs little beside a call to libvirt, and a slow upload then
-delays nothing else.
+Rejected: many calls at once on one connection. A TLS handshake costs little beside a call to libvirt, and a slow upload
+then delays nothing else. Only the short calls that go to all hosts again and again follow each other on a kept connection.
 
 Invariant: nothing is sent or parsed before both ends have proved the cluster key.
 """
@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import math
 import os
 import ssl
 import struct
@@ -22,7 +23,7 @@ from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaita
 from contextlib import aclosing, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from enum import IntEnum
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, ClassVar, Final, Generic, TypeVar, cast, get_args
 
 import msgpack
@@ -32,6 +33,7 @@ from cattrs.preconf.msgpack import make_converter
 from scheduler.drivers import hypervisor
 from scheduler.drivers.hypervisor import HypervisorError, Progress, Refused, Unreachable
 from scheduler.libvirt.omitted_fields import omitting_defaults
+from scheduler.libvirt.shared_texts import sharing_texts
 from storage_node.wire.sockets import unix_name
 
 A = TypeVar("A")
@@ -41,12 +43,18 @@ HEARTBEAT_S: Final = 1.0
 SILENCE_S: Final = 30.0
 """How long a caller waits for the next heartbeat."""
 CONNECT_S: Final = 10.0
+KEEP_S: Final = 40.0
+"""How long a caller uses an idle connection again. The agent waits twice as long."""
+KEPT_MAX: Final = 2
+"""Idle connections to one agent."""
+KEPT_BYTES_MAX: Final = 128 << 10
+"""After a larger call or answer, a connection is closed: the buffers of TLS never shrink."""
 FRAME_BYTES_MAX: Final = 64 << 20
 PIECE_BYTES: Final = 1 << 20
 BROKEN: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError)
 NO_ANSWER: Final = "NO_ANSWER"
 """The code of an Unreachable that means: the agent itself is silent."""
-CONVERTER: Final = omitting_defaults(make_converter())
+CONVERTER: Final = sharing_texts(omitting_defaults(make_converter()))
 _MAGIC: Final = b"RSC1"
 _NONCE_BYTES: Final = 32
 _HEAD: Final = struct.Struct(">BI")
@@ -61,6 +69,13 @@ class Call(Generic[A]):
     """Whether the agent stops when the caller goes away. Otherwise it finishes the work."""
     silence_s: ClassVar[float | None] = None
     """In place of SILENCE_S."""
+    keeps_connection: ClassVar[bool] = False
+    """Whether another such call may follow on its connection. It must be harmless to get it twice, and have no upload."""
+
+    @cached_property
+    def packed(self) -> bytes:
+        """The body of its frame. A call that goes to many hosts is packed once."""
+        return pack([type(self).__name__, pack(self)])
 
 
 def answer_type(kind: type[Call[Any]]) -> Any:
@@ -98,7 +113,9 @@ class Frames:
     async def send(self, kind: Kind, body: bytes = b"") -> None:
         """Several tasks may send."""
         async with self._sending:
-            await self.stream.send_all(_HEAD.pack(kind, len(body)) + body)
+            await self.stream.send_all(_HEAD.pack(kind, len(body)) + body[:PIECE_BYTES])
+            for start in range(PIECE_BYTES, len(body), PIECE_BYTES):  # TLS would copy all of it, for each host
+                await self.stream.send_all(body[start : start + PIECE_BYTES])
 
     async def send_data(self, data: bytes) -> None:
         """The data may have any length."""
@@ -181,6 +198,43 @@ def first_error() -> Iterator[None]:
         raise error.exceptions[0] from error.exceptions[0].__cause__
 
 
+class KeptConnections:
+    """The idle connections of one caller, by address. It keeps none except while `run` runs."""
+
+    def __init__(self) -> None:
+        self.is_keeping = False
+        self._idle: dict[str, list[tuple[trio.abc.Stream, float]]] = {}
+
+    async def run(self) -> None:
+        """Close the connections that have been idle for too long, and all of them when cancelled."""
+        self.is_keeping = True
+        try:
+            while True:
+                await trio.sleep(KEEP_S / 2)
+                await self._close(trio.current_time() - KEEP_S)
+        finally:
+            self.is_keeping = False
+            await self._close(math.inf)
+
+    def take(self, address: str) -> trio.abc.Stream | None:
+        """The connection that was used last, if there is one."""
+        idle = self._idle.get(address)
+        return idle.pop()[0] if idle else None
+
+    async def give_back(self, address: str, stream: trio.abc.Stream) -> None:
+        """Keep a connection whose call was answered, or close it."""
+        if self.is_keeping and len(idle := self._idle.setdefault(address, [])) < KEPT_MAX:
+            idle.append((stream, trio.current_time()))
+        else:
+            await trio.aclose_forcefully(stream)
+
+    async def _close(self, before_s: float) -> None:
+        old = [stream for idle in self._idle.values() for stream, since_s in idle if since_s < before_s]
+        self._idle = {key: [each for each in idle if each[1] >= before_s] for key, idle in self._idle.items() if idle}
+        for stream in old:
+            await trio.aclose_forcefully(stream)
+
+
 @dataclass(frozen=True)
 class Agent:
     """The caller's end. `address` is `HOST:PORT` or `unix:PATH`. Every method raises only HypervisorError."""
@@ -188,12 +242,45 @@ class Agent:
     name: str
     address: str
     access: Access
+    kept: KeptConnections | None = field(default=None, compare=False, repr=False)
 
     async def call(
         self, call: Call[A], progress: Progress = lambda done: None, upload: AsyncIterable[bytes] | None = None
     ) -> A:
         """The answer. The agent reads `upload` from `Channel.pieces`; errors of `upload` itself pass through."""
+        if call.keeps_connection and self.kept is not None and self.kept.is_keeping:
+            return await self._call_keeping(call, self.kept, progress)
         return await self.call_with(call, None if upload is None else partial(_upload, upload), progress)
+
+    async def _call_keeping(self, call: Call[A], kept: KeptConnections, progress: Progress) -> A:
+        stream, first = kept.take(self.address), None
+        try:
+            if stream is None or (first := await self._ask_again(stream, call)) is None:
+                stream = await self._open(call)
+            _, body = await self._next(Frames(stream), progress, call.silence_s, first)
+        except BaseException:
+            if stream is not None:
+                await trio.aclose_forcefully(stream)
+            raise
+        if max(len(call.packed), len(body)) > KEPT_BYTES_MAX:
+            await trio.aclose_forcefully(stream)
+        else:
+            await kept.give_back(self.address, stream)
+        return cast("A", unpack(body, answer_type(type(call))))
+
+    async def _ask_again(self, stream: trio.abc.Stream, call: Call[Any]) -> tuple[int, bytes] | None:
+        """Send a call on a kept connection, and return the first frame. A silent host is noticed as soon as on a new one.
+
+        None if the agent has closed the connection, as after its restart, or as earlier releases always do.
+        """
+        frames = Frames(stream)
+        with self._silence(), trio.fail_after(call.silence_s or CONNECT_S):
+            try:
+                await frames.send(Kind.CALL, call.packed)
+                return await frames.receive()
+            except (OSError, trio.BrokenResourceError):
+                await trio.aclose_forcefully(stream)
+                return None
 
     async def call_with(
         self,
@@ -250,18 +337,24 @@ class Agent:
             try:
                 frames = Frames(stream)
                 await frames.prove_key(self.access.key, as_agent=False)
-                await frames.send(Kind.CALL, pack([type(call).__name__, pack(call)]))
+                await frames.send(Kind.CALL, call.packed)
             except BaseException:
                 await trio.aclose_forcefully(stream)
                 raise
             return stream
 
     async def _next(
-        self, frames: Frames, progress: Progress = lambda done: None, silence_s: float | None = None
+        self,
+        frames: Frames,
+        progress: Progress = lambda done: None,
+        silence_s: float | None = None,
+        received: tuple[int, bytes] | None = None,
     ) -> tuple[int, bytes]:
         while True:
-            with self._silence(), trio.fail_after(silence_s or SILENCE_S):
-                kind, body = await frames.receive()
+            if received is None:
+                with self._silence(), trio.fail_after(silence_s or SILENCE_S):
+                    received = await frames.receive()
+            (kind, body), received = received, None
             if kind == Kind.ERROR:
                 raise _unpack_error(body)
             if kind != Kind.HEARTBEAT:

@@ -1,4 +1,4 @@
-"""The agent's end of a connection: it reads one call, runs its handler, and sends the answer."""
+"""The agent's end of a connection: it reads a call, runs its handler, and sends the answer."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from scheduler.libvirt.wire import (
     BROKEN,
     CONNECT_S,
     HEARTBEAT_S,
+    KEEP_S,
     Access,
     Call,
     Frames,
@@ -125,23 +126,31 @@ Handlers: TypeAlias = Mapping[type[Call[Any]], "Handler[Host]"]
 
 
 async def answer(host: S, handlers: Mapping[type[Call[Any]], Handler[S]], stream: trio.abc.Stream) -> None:
+    """Answer a connection's call, and those that may follow it: see `Call.keeps_connection`."""
     frames = Frames(stream)
-    try:
+    with suppress(*BROKEN, Refused):
         with trio.fail_after(CONNECT_S):
             await frames.prove_key(host.access.key, as_agent=True)
-            name, fields = msgpack.unpackb((await frames.receive())[1])
-    except (*BROKEN, Refused):
-        return
+            _, body = await frames.receive()
+        while await _answer_call(host, handlers, frames, body):
+            with trio.fail_after(2 * KEEP_S):
+                _, body = await frames.receive()
+
+
+async def _answer_call(host: S, handlers: Mapping[type[Call[Any]], Handler[S]], frames: Frames, body: bytes) -> bool:
+    """Returns whether the connection can take another call."""
+    name, fields = msgpack.unpackb(body)
     channel = Channel(frames)
     kind = next((kind for kind in handlers if kind.__name__ == name), None)
     if kind is None:
         error = Refused(f"host {host.name} runs an earlier version of Ringstead, which lacks {name}; upgrade it")
         await channel.finish(Kind.ERROR, pack_error(error))
-        return
+        return False
     async with trio.open_nursery() as nursery:
         nursery.start_soon(channel.beat, nursery.cancel_scope.cancel if kind.cancellable else lambda: None)
         await channel.finish(*await _outcome(host, handlers[kind], kind, fields, channel))
         nursery.cancel_scope.cancel()
+    return kind.keeps_connection
 
 
 async def _outcome(

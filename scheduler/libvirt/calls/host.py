@@ -41,6 +41,7 @@ class DescribeChanges(Call[ReportChanges]):
     """Like `Describe`, but only what has changed since a `ReportChanges.version`. Earlier releases refuse it."""
 
     changes = False
+    keeps_connection = True
 
     since: str = ""
     wants_list: bool = False
@@ -54,6 +55,7 @@ class AwaitChange(Call[bool]):
     """Whether the report is no longer of that generation, as soon as that is so or after `wait_s`. Growth is no change."""
 
     changes = False
+    keeps_connection = True
     cancellable = True
     silence_s = 5.0  # this is how a dead host is noticed, and a false alarm only costs a report
 

@@ -11,6 +11,7 @@ from scheduler.libvirt.wire import Call
 @dataclass(frozen=True)
 class ReadMarks(Call[tuple[MarkEntry, ...]]):
     changes = False
+    keeps_connection = True
 
     owner: str
 
@@ -20,6 +21,7 @@ class WriteMarks(Call[tuple[MarkEntry, ...]]):
     """Change them durably. Answers with the new entries."""
 
     changes = False
+    keeps_connection = True
 
     owner: str
     change: Change

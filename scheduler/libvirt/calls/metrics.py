@@ -32,4 +32,5 @@ class Reading:
 @dataclass(frozen=True)
 class ReadCounters(Call[Reading]):
     changes = False
+    keeps_connection = True
     cancellable = True

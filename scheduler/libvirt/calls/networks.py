@@ -67,6 +67,7 @@ class ApplyPlan(Call[NetworkStatus]):
     """
 
     changes = False
+    keeps_connection = True
 
     change: Change | None = None
     base: int = 0

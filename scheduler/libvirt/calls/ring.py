@@ -333,3 +333,4 @@ class ListSilentHosts(Call[SilentHosts]):
     """From the controller to an agent, which passes it on."""
 
     changes = False
+    keeps_connection = True

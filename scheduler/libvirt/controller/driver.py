@@ -57,6 +57,8 @@ from scheduler.libvirt.wire import Access
 class LibvirtPool:
     """A `Hypervisor` over the agents that `members` lists."""
 
+    may_have_unnamed = False
+
     def __init__(
         self, name: str, cluster: str, access: Access, members: Callable[[], Sequence[Member]], notes: Notes
     ) -> None:
@@ -95,6 +97,7 @@ class LibvirtPool:
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.hosts.kept.run)
             nursery.start_soon(self.failover.loss_detector.run)  # first, so that the start waits for no lost host
             await nursery.start(self.hosts.run)
             nursery.start_soon(self.storages.run)
@@ -103,7 +106,7 @@ class LibvirtPool:
             task_status.started()
 
     async def close(self) -> None:
-        """See `Hypervisor.close`. No connection outlasts its call."""
+        """See `Hypervisor.close`. No connection outlasts `run`."""
 
     async def inventory(self, *, fresh: bool = False) -> PoolInventory:
         if fresh or not self.hosts.is_followed:

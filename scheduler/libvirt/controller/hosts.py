@@ -40,7 +40,7 @@ from scheduler.libvirt.probe import machine_answers
 from scheduler.libvirt.report_changes import DiskTable, Mirror, Reporter
 from scheduler.libvirt.ring_report import with_last_disks, with_last_listed, without_disk
 from scheduler.libvirt.view import Placed, Seen, View
-from scheduler.libvirt.wire import NO_ANSWER, UNIX, Access, Agent, Call, is_unknown_call, pack, unpack
+from scheduler.libvirt.wire import NO_ANSWER, UNIX, Access, Agent, Call, KeptConnections, is_unknown_call, pack, unpack
 
 A = TypeVar("A")
 
@@ -75,6 +75,20 @@ class Member:
 @dataclass(frozen=True)
 class Note:
     report: Report
+    dead: bool = False
+    fenced_boot: str = ""
+
+
+@dataclass(frozen=True)
+class _NotedBoot:
+    boot: str = ""
+
+
+@dataclass(frozen=True)
+class _NotedState:
+    """A `Note` without its VMs and disks, which take long to decode."""
+
+    report: _NotedBoot = _NotedBoot()
     dead: bool = False
     fenced_boot: str = ""
 
@@ -182,6 +196,7 @@ class Hosts:
         self.access = access
         self.members = members
         self.notes = notes
+        self.kept = KeptConnections()
         self.links: dict[str, Link] = {}
         """By name."""
         self._orders = itertools.count(1)
@@ -239,7 +254,7 @@ class Hosts:
 
     async def _update_members(self) -> None:
         async with self._updating:
-            wanted = {member.name: Agent(member.name, member.address, self.access) for member in self.members()}
+            wanted = {each.name: Agent(each.name, each.address, self.access, self.kept) for each in self.members()}
             gone = any(link.has_left and not self._is_needed(link) for link in self.links.values())
             if wanted == self._members and not gone:
                 return
@@ -457,8 +472,7 @@ class Hosts:
         async with link.noting:
             if link.was_away and not link.problem:
                 # Controllers that differ in this would undo each other's network plans for good.
-                key = _NOTE + link.agent.name
-                stored = _restored(Link(link.agent), {key: await self.notes.read_one(key) or b""})
+                stored = _noted_state(await self.notes.read_one(_NOTE + link.agent.name))
                 link.was_away, link.fenced_boot = False, stored.fenced_boot or link.fenced_boot
                 self.changed()
             if (report := link.report) is not None:
@@ -508,10 +522,10 @@ class Hosts:
             notes = await self.notes.read()
             for link in self.links.values():
                 if not link.answers and link.report is not None:
-                    stored = _restored(Link(link.agent), notes)
-                    is_dead = stored.dead and stored.report is not None and stored.report.boot == link.report.boot
-                    if (is_dead, stored.missed) != (link.dead, link.missed):
-                        link.dead, link.missed, link.fenced_boot = is_dead, stored.missed, stored.fenced_boot
+                    stored, missed = _noted_state(notes.get(_NOTE + link.agent.name)), _missed_by(link, notes)
+                    is_dead = stored.dead and stored.report.boot == link.report.boot
+                    if (is_dead, missed) != (link.dead, link.missed):
+                        link.dead, link.missed, link.fenced_boot = is_dead, missed, stored.fenced_boot
                         self.changed()
 
     @asynccontextmanager
@@ -698,9 +712,18 @@ def _restored(link: Link, notes: Mapping[str, bytes]) -> Link:
     if stored := notes.get(_NOTE + link.agent.name):
         note = unpack(zlib.decompress(stored), Note)
         link.report, link.dead, link.fenced_boot = note.report, note.dead, note.fenced_boot
-    prefix = f"{_MISSED}{link.agent.name}/"
-    link.missed = {key[len(prefix) :]: unpack(each, Missed) for key, each in notes.items() if key.startswith(prefix)}
+    link.missed = _missed_by(link, notes)
     return link
+
+
+def _missed_by(link: Link, notes: Mapping[str, bytes]) -> dict[str, Missed]:
+    prefix = f"{_MISSED}{link.agent.name}/"
+    return {key[len(prefix) :]: unpack(each, Missed) for key, each in notes.items() if key.startswith(prefix)}
+
+
+def _noted_state(stored: bytes | None) -> _NotedState:
+    state: _NotedState = unpack(zlib.decompress(stored), _NotedState) if stored else _NotedState()
+    return state
 
 
 def _with_expected(report: Report, link: Link) -> Report:

@@ -53,9 +53,11 @@ from scheduler.libvirt.controller.verbs.hardware import require_fit
 from scheduler.libvirt.controller.verbs.servers import RELEASE_S
 from scheduler.libvirt.model import Disk, Vm
 from scheduler.libvirt.probe import PROBE_S, machine_answers
-from scheduler.libvirt.view import Placed, View, is_on_ring
+from scheduler.libvirt.view import Changed, Placed, View, is_on_ring
 
 TIDY_S: Final = 1.0
+ALL_EVERY_S: Final = 30.0
+"""While no host's state changes, only what has changed is checked more often."""
 NOTES_EVERY_S: Final = 10.0
 """While a host is silent: how often the notes of other controllers are read."""
 WITNESSES_MAX: Final = 3
@@ -156,6 +158,12 @@ def _require_no_guests(view: View, host: str) -> None:
                     f"server {names[vm.uuid]} still runs on host {seen.report.host.name}; "
                     f"stop it there with `virsh destroy {vm.name}`"
                 )
+
+
+def _parts_of(view: View, changed: Changed) -> tuple[list[Placed], list[Disk]]:
+    records = [each for server_id in changed.server_ids for each in view.records_of(server_id)]
+    disks = [disk for server_id in changed.server_ids for disk in view.disks_of(server_id)]
+    return records, disks + [disk for disk_id in changed.disk_ids for disk in view.copies_of(disk_id)]
 
 
 class Takeover:
@@ -409,23 +417,34 @@ class Takeover:
 
     async def run(self) -> None:
         """Tidy up until cancelled."""
-        tidied, notes_due = None, 0.0
+        tidied, tidied_states, notes_due, all_due = None, None, 0.0, 0.0
         while True:
             await trio.sleep(TIDY_S)
             if trio.current_time() >= notes_due:
                 notes_due = trio.current_time() + NOTES_EVERY_S
                 with suppress(HypervisorError):
                     await self._hosts.read_failures()
-            if self._hosts.view is not tidied:
-                view = self._hosts.view
-                if await self.tidy():
-                    tidied = view
+            if (view := self._hosts.view) is not tidied:
+                states = self._host_states()
+                is_all_due = states != tidied_states or trio.current_time() >= all_due
+                if await self.tidy(None if is_all_due else view.changed_since(tidied)):
+                    tidied, tidied_states = view, states
+                    all_due = trio.current_time() + ALL_EVERY_S if is_all_due else all_due
 
-    async def tidy(self) -> bool:
-        """Finish what dead hosts have left open, and bring those that have returned up to date. False if that failed."""
+    def _host_states(self) -> object:
+        """All that a repair depends on, beside the records and disks of its own server."""
+        view, links = self._hosts.view, self._hosts.links.values()
+        hosts = [(k.agent, bool(k.problem), k.answers, k.dead, k.is_lost, k.missed) for k in links]
+        return hosts, view.lists_ring, {sr: set(reach) for sr, reach in view.reach.items()}
+
+    async def tidy(self, changed: Changed | None = None) -> bool:
+        """Finish what dead hosts have left open, and bring those that have returned up to date. False if that failed.
+
+        With `changed`, all else is known to be tidy.
+        """
         async with self._lock.alone():
             try:
-                return not any(self._repairs()) or await self._catch_up()
+                return not any(self._repairs(changed)) or await self._catch_up()
             except HypervisorError:
                 return False
 
@@ -446,18 +465,19 @@ class Takeover:
             await hosts.refresh_all()
         return is_done
 
-    def _repairs(self) -> Iterator[tuple[object, Repair]]:
+    def _repairs(self, changed: Changed | None = None) -> Iterator[tuple[object, Repair]]:
         """Each with a key that names it."""
         hosts, view = self._hosts, self._hosts.view
         for link in hosts.links.values():
             for vm_uuid, missed in link.missed.items() if not link.problem else ():
                 yield ("missed", link.agent.name, vm_uuid), partial(self._make_up, link, vm_uuid, missed)
-        for placed in view.records:
+        records, disks = (view.records, view.copies) if changed is None else _parts_of(view, changed)
+        for placed in records:
             if placed.vm.owner == view.owner and (call := self._readdress(placed)):
                 yield ("address", placed.host, placed.vm.uuid), partial(hosts.call, placed.host, call)
             if placed.vm.owner == view.owner and (repair := self._repair_of(placed)):
                 yield ("record", placed.host, placed.vm.uuid), repair
-        for disk in view.copies:
+        for disk in disks:
             if disk.owner == view.owner and disk.holder and (repair := self._repair_of_disk(disk)):
                 yield ("disk", disk.uuid), repair
 

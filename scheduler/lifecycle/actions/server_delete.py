@@ -6,6 +6,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from scheduler.drivers.capabilities import may_have_unnamed
 from scheduler.drivers.hypervisor import (
     Hypervisor,
 )
@@ -37,7 +38,7 @@ async def destroy_server(job: Job) -> Outcome:
         for hypervisor in hypervisors:
             assert_identified(await hypervisor.inventory(fresh=True), server.id, server.disk_id)
     elif server is not None and job.task.kind == "delete" and not job.data(DeleteData).vm:
-        for hypervisor in hypervisors:
+        for hypervisor in filter(may_have_unnamed, hypervisors):
             await _take_named(job, hypervisor, server)
     is_first_pass = server is not None and job.task.kind == "delete" and not job.data(DeleteData).spared
     if is_first_pass and (spared := await _spare_detached_volumes(job, hypervisors)):

@@ -8,6 +8,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from scheduler.drivers.capabilities import may_have_unnamed
 from scheduler.drivers.hypervisor import DiskSpec, Gone, HypervisorError, Refused
 from scheduler.errors import Conflict, NoValidSr, RequestError
 from scheduler.lifecycle.actions.held_builds import keep_if_in_doubt, require_no_unlisted_disk
@@ -149,7 +150,7 @@ async def delete_disk(job: Job) -> Outcome:
                 assert_identified(await hypervisor.inventory(fresh=True), volume.id)
             elif volume is not None and job.task.kind == "volume-delete" and not job.data(VolumeDeleteData).disk:
                 # An operator has named the disk while the deletion waited.
-                for disk in (await hypervisor.inventory(fresh=True)).disks:
+                for disk in (await hypervisor.inventory(fresh=True)).disks if may_have_unnamed(hypervisor) else ():
                     if disk.uuid == volume.disk_uuid and disk.unnamed and disk.copy_of == volume.id:
                         await hypervisor.adopt_disk(disk.uuid, volume.id)
             for snapshot in snapshots:

@@ -2,7 +2,7 @@
 
 import ssl
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 import pytest
@@ -37,6 +37,19 @@ class Work(Call[None]):
 @dataclass(frozen=True)
 class Wait(Call[None]):
     cancellable = True
+
+
+@dataclass(frozen=True)
+class Poll(Call[int]):
+    keeps_connection = True
+
+
+@dataclass(frozen=True)
+class OldPoll(Call[int]):
+    """An agent's class for `Poll` in an earlier release."""
+
+
+OldPoll.__name__ = "Poll"
 
 
 async def echo(host, call, channel):
@@ -223,3 +236,42 @@ async def test_an_agent_without_heartbeats_is_unreachable(tmp_path, monkeypatch)
         with pytest.raises(Unreachable, match="timed out") as raised:
             await agent.call(Wait())
     assert raised.value.code == wire.NO_ANSWER
+
+
+@pytest.mark.parametrize("tls", [False, True])
+@pytest.mark.parametrize(("kind", "connection_count"), [(Poll, 1), (OldPoll, 3)])
+async def test_short_calls_follow_each_other_on_a_connection(tmp_path, tls, kind, connection_count):
+    """An agent that closes each connection gets every call all the same, and once."""
+    streams = []
+
+    async def poll(host, call, channel):
+        streams.append(channel._frames.stream)
+        return len(streams)
+
+    async with agent_with(tmp_path, {kind: poll}, tls=tls) as agent, trio.open_nursery() as nursery:
+        agent = replace(agent, kept=wire.KeptConnections())
+        nursery.start_soon(agent.kept.run)
+        await trio.testing.wait_all_tasks_blocked()
+        assert [await agent.call(Poll()) for _ in range(3)] == [1, 2, 3]
+        nursery.cancel_scope.cancel()
+    assert len(set(map(id, streams))) == connection_count
+
+
+async def test_a_kept_connection_that_stays_silent_is_given_up(tmp_path, monkeypatch):
+    """As soon as a new one would be. A late answer never goes to the next call."""
+    answers = iter([1, None, 3])
+
+    async def poll(host, call, channel):
+        return next(answers) or await trio.sleep_forever()
+
+    async with agent_with(tmp_path, {Poll: poll}) as agent, trio.open_nursery() as nursery:
+        agent = replace(agent, kept=wire.KeptConnections())
+        nursery.start_soon(agent.kept.run)
+        await trio.testing.wait_all_tasks_blocked()
+        assert await agent.call(Poll()) == 1
+        with monkeypatch.context() as patch:
+            patch.setattr(wire, "CONNECT_S", 0.05)
+            with pytest.raises(Unreachable, match="timed out"):
+                await agent.call(Poll())
+        assert await agent.call(Poll()) == 3
+        nursery.cancel_scope.cancel()

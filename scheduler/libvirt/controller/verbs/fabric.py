@@ -11,13 +11,16 @@ Invariants:
 - What is sent on top of a serial was read after that serial was learnt, or after all changes since were this process's own.
   So old records never overwrite newer ones.
 - A request sends to each host even if nothing differs. The new serial voids what a stalled caller still holds.
-- No host's task waits for another host, or for a router or load balancer. Only the requests that name those do.
+- No host's task waits for another host, or for a router or load balancer. Only the requests that name those do. The
+  exception is a short wait for its turn to get the whole plan.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Mapping
+from collections import deque
+from collections.abc import AsyncIterator, Collection, Mapping
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -48,6 +51,10 @@ PENDING_POLL_S_MAX: Final = 0.5
 BUSY_SHARE_MAX: Final = 0.05
 """The periodic comparison's share of time. A large cloud is compared less often, and leaves the database to requests."""
 MISMATCHES_MAX: Final = 5
+CALLS_KEPT: Final = 3
+WHOLE_PLANS_MAX: Final = 6
+WHOLE_PLAN_TURN_S: Final = 5.0
+"""A call that takes longer goes on, but no longer keeps another host waiting."""
 
 log = structlog.get_logger("scheduler.networks")
 
@@ -89,6 +96,9 @@ class HostFabric(Fabric):
         self._recipients: dict[str, _Recipient] = {}
         self._running: tuple[PlanSource, trio.Nursery, float] | None = None
         self._peers: tuple[View | None, tuple[Peer, ...]] = None, ()
+        self._calls: deque[tuple[NetworkPlan | None, NetworkPlan, ApplyPlan]] = deque(maxlen=CALLS_KEPT)
+        self._whole_plan_turns: dict[str, float] = {}
+        """By host: when its turn began."""
         self._demanded_at = 0
         self._attempt_ended = trio.Event()
 
@@ -101,7 +111,10 @@ class HostFabric(Fabric):
         if self._peers[0] is not view:
             peers = {
                 peer.id: replace(
-                    peer, fenced=link.dead, fenced_boot=link.fenced_boot, stale_macs=stale_macs(link.report, view)
+                    peer,
+                    fenced=link.dead,
+                    fenced_boot=link.fenced_boot,
+                    stale_macs=stale_macs(link.report, view) if link.problem or link.missed else (),
                 )
                 for link in self._hosts.links.values()
                 if link.report and not link.has_left and (peer := peer_of(link.report))
@@ -216,6 +229,8 @@ class HostFabric(Fabric):
 
     async def _compare(self, every_s: float) -> float:
         began_s = trio.current_time()
+        if not self._whole_plan_turns:
+            self._calls.clear()  # one with the whole plan is large
         if self._follow_members():
             await self._read(self._wanted.moment())
         return max(every_s, min(trio.current_time() - began_s, 1.0) / BUSY_SHARE_MAX)
@@ -293,15 +308,41 @@ class HostFabric(Fabric):
                 return
             if wanted.serial <= recipient.status.serial:
                 self._renumber()
-            plan, is_whole = wanted.plan, recipient.plan is None
-            change = difference(recipient.plan or NetworkPlan(), plan)
-            call = ApplyPlan(change, recipient.status.serial, wanted.serial, is_whole, digest=wanted.digest)
-            if (status := await self._call(recipient, call)).accepted:
+            async with self._whole_plan_turn(recipient) if recipient.plan is None else nullcontext():
+                plan, call = wanted.plan, self._call_after(recipient.plan, recipient.status.serial)
+                status = await self._call(recipient, call)
+            if status.accepted:
                 recipient.status, recipient.plan, recipient.boot = status, plan, boot
                 return
             recipient.status = None
             self._learn(recipient, status)
         raise TryAgain(f"other controllers keep changing the network plan of host {link.agent.name}")
+
+    @asynccontextmanager
+    async def _whole_plan_turn(self, recipient: _Recipient) -> AsyncIterator[None]:
+        """Few hosts get the whole plan at once. A hundred would share the network, and all run out of time."""
+        while len(turns := self._whole_plan_turns) >= WHOLE_PLANS_MAX:
+            if trio.current_time() >= (deadline_s := min(turns.values()) + WHOLE_PLAN_TURN_S):
+                del turns[min(turns, key=turns.__getitem__)]
+                break
+            with trio.move_on_at(deadline_s):
+                await self._attempt_ended.wait()
+        self._whole_plan_turns[recipient.uuid] = trio.current_time()
+        try:
+            yield
+        finally:
+            self._whole_plan_turns.pop(recipient.uuid, None)
+
+    def _call_after(self, plan: NetworkPlan | None, serial: int) -> ApplyPlan:
+        """The call for a host that has this plan, or an unknown one. Most hosts get the same, which is packed once."""
+        wanted = self._wanted
+        for old, new, call in self._calls:
+            if old is plan and new is wanted.plan and (call.base, call.serial) == (serial, wanted.serial):
+                return call
+        change = difference(plan or NetworkPlan(), wanted.plan)
+        call = ApplyPlan(change, serial, wanted.serial, plan is None, digest=wanted.digest)
+        self._calls.append((plan, wanted.plan, call))
+        return call
 
     def _is_poll_due(self, recipient: _Recipient) -> bool:
         plan, status = self._wanted.plan, recipient.status

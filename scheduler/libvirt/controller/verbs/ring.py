@@ -78,12 +78,13 @@ class Ring:
             except HypervisorError as error:
                 problems.append(f"host {hosts.agent(host).name} lacks the ring's configuration: {error}")
 
+        # An earlier release drops the switch, so its digest would never be the wanted one.
+        for_earlier = replace(wanted, checksums=False)
+        wanted_digest, earlier_digest = wanted.digest, for_earlier.digest
         async with trio.open_nursery() as nursery:
             for host, digest in digests.items():
-                # An earlier release drops the switch, so its digest would never be the wanted one.
-                config = replace(wanted, checksums=False) if host in earlier else wanted
-                if digest != config.digest:
-                    nursery.start_soon(tell, host, config)
+                if digest != (earlier_digest if host in earlier else wanted_digest):
+                    nursery.start_soon(tell, host, for_earlier if host in earlier else wanted)
         return sorted(problems)
 
     def _digests(self) -> dict[str, str]:
