@@ -9,12 +9,14 @@ about 30 ns for each item. A tuple of all new objects is still handled correctly
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from itertools import compress, count
+from collections import Counter
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from itertools import chain, compress, count
 from operator import is_not
-from typing import TypeVar
+from typing import Generic, TypeVar
 
 T = TypeVar("T")
+K = TypeVar("K", bound=Hashable)
 
 
 def differing(old: Sequence[T], new: Sequence[T]) -> tuple[list[T], list[T]]:
@@ -28,3 +30,41 @@ def differing(old: Sequence[T], new: Sequence[T]) -> tuple[list[T], list[T]]:
     come = [*map(new.__getitem__, places), *new[len(old) :]]
     moved = set(map(id, gone)).intersection(map(id, come))
     return [each for each in gone if id(each) not in moved], [each for each in come if id(each) not in moved]
+
+
+class Selection(Generic[T]):
+    """The items of a changing sequence that pass a test. Each is tested once, when it appears."""
+
+    def __init__(self, is_wanted: Callable[[T], object]) -> None:
+        self._is_wanted = is_wanted
+        self._items: Sequence[T] = ()
+        self._wanted: dict[int, T] = {}
+
+    def of(self, items: Sequence[T]) -> list[T]:
+        """Return the wanted ones among these items, in any order."""
+        gone, come = differing(self._items, items)
+        wanted = {id(each): each for each in come if self._is_wanted(each)}
+        for each in gone:
+            self._wanted.pop(id(each), None)
+        self._items = items
+        self._wanted |= wanted
+        return list(self._wanted.values())
+
+
+class Tally(Generic[T, K]):
+    """Sums over the items of a changing sequence. `shares` gives what one item adds, each amount with its key."""
+
+    def __init__(self, shares: Callable[[T], Iterable[tuple[K, int]]]) -> None:
+        self._shares = shares
+        self._items: Sequence[T] = ()
+        self._sums = Counter[K]()
+
+    def of(self, items: Sequence[T]) -> Counter[K]:
+        """Return the sums for these items, without those that are 0."""
+        gone, come = differing(self._items, items)
+        sums = dict(self._sums)
+        for sign, changed in ((-1, gone), (1, come)):
+            for key, amount in chain.from_iterable(map(self._shares, changed)):
+                sums[key] = sums.get(key, 0) + sign * amount
+        self._items, self._sums = items, Counter({key: amount for key, amount in sums.items() if amount})
+        return self._sums.copy()

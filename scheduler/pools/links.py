@@ -16,8 +16,9 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from functools import partial
 from types import MappingProxyType
 from typing import Final
 
@@ -25,6 +26,7 @@ from ring.topology import Device
 from scheduler.disk_ids import cached_image, is_companion
 from scheduler.drivers.access import KnownHosts
 from scheduler.drivers.capabilities import is_temporary
+from scheduler.drivers.differences import Selection, Tally
 from scheduler.drivers.hypervisor import SYSTEM_SR_TYPES as SYSTEM_SR_TYPES
 from scheduler.drivers.hypervisor import (
     DiskFacts,
@@ -41,7 +43,7 @@ from scheduler.drivers.limits import VHD_BYTES_MAX
 from scheduler.drivers.replication import RING, RING_SR, reserve_bytes
 from scheduler.drivers.stalls import Stall
 from scheduler.drivers.table import driver_of
-from scheduler.drivers.traits import Traits
+from scheduler.drivers.traits import NO_LIMITS, Traits
 from scheduler.errors import RequestError
 from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO, Host, Sr, Zone
 from scheduler.pools.placement_requests import SERVER_OVERHEAD_MIB, memory_claim_mib
@@ -92,6 +94,19 @@ class PoolLink:
     is_upgraded: Callable[[], bool] = field(default=lambda: True, repr=False, compare=False)
     """Whether nodes can no longer go back to release 0.3."""
     judged_ring: JudgedRing | None = field(default=None, init=False, repr=False, compare=False)
+    vm_sums: dict[int, Tally[VmFacts, tuple[str, str]]] = field(
+        default_factory=dict, init=False, repr=False, compare=False
+    )
+    """For `hosts_of`, by the extra overhead of a server."""
+    disk_sums: Tally[DiskFacts, tuple[str, str]] = field(
+        default_factory=lambda: Tally(_disk_shares), init=False, repr=False, compare=False
+    )
+    images_and_snapshots: Selection[DiskFacts] = field(
+        default_factory=lambda: Selection(_is_image_or_snapshot), init=False, repr=False, compare=False
+    )
+    limited_disks: Selection[DiskFacts] = field(
+        default_factory=lambda: Selection(_has_limits), init=False, repr=False, compare=False
+    )
     _disks: PoolDisks | None = field(default=None, init=False, repr=False, compare=False)
 
     def disks(self) -> PoolDisks | None:
@@ -333,6 +348,35 @@ def _unclaimed_mib(vm: VmFacts, extra_mib: int) -> int:
     return memory_mib + max(VM_OVERHEAD_MIB + extra_mib, overhead_mib)
 
 
+def _vm_shares(extra_mib: int, vm: VmFacts) -> Iterator[tuple[tuple[str, str], int]]:
+    """What a VM takes of its host beyond its claim."""
+    if vm.host:
+        yield ("memory", vm.host), _unclaimed_mib(vm, extra_mib)
+        yield ("vcpus", vm.host), 0 if vm.server_id else vm.vcpu_count
+
+
+def _disk_shares(disk: DiskFacts) -> Iterator[tuple[tuple[str, str], int]]:
+    """What a disk has written to each SR, and what it takes there without a claim."""
+    image_id = cached_image(disk.disk_id)
+    is_claimed = disk.disk_id and not (disk.snapshot_of or image_id or is_companion(disk.disk_id))
+    is_claimed = is_claimed and not is_temporary(disk.disk_id)
+    for sr_id in disk.stores or (disk.sr,):
+        yield ("written", sr_id), disk.used_bytes
+        if not is_claimed:
+            yield (
+                ("foreign", sr_id),
+                min(disk.used_bytes, disk.size_bytes) if disk.frozen or image_id else disk.size_bytes,
+            )
+
+
+def _is_image_or_snapshot(disk: DiskFacts) -> bool:
+    return bool(cached_image(disk.disk_id) or (disk.snapshot_of and disk.replication))
+
+
+def _has_limits(disk: DiskFacts) -> bool:
+    return bool(disk.disk_id) and disk.limits != NO_LIMITS
+
+
 def hosts_of(
     link: PoolLink,
     records: Mapping[str, HostRecord],
@@ -347,22 +391,16 @@ def hosts_of(
     """
     if link.inventory is None:
         return []
-    foreign: dict[str, int] = {}
-    foreign_vcpus: dict[str, int] = {}
     traits = link.traits
     extra_mib = max(0, traits.overhead_mib - SERVER_OVERHEAD_MIB)
-    for vm in link.inventory.vms:
-        if vm.host:
-            foreign[vm.host] = foreign.get(vm.host, 0) + _unclaimed_mib(vm, extra_mib)
-        if vm.host and not vm.server_id:
-            foreign_vcpus[vm.host] = foreign_vcpus.get(vm.host, 0) + vm.vcpu_count
+    taken = link.vm_sums.setdefault(extra_mib, Tally(partial(_vm_shares, extra_mib))).of(link.inventory.vms)
     found = []
     for facts in link.inventory.hosts:
         record = records.get(facts.uuid)
         if record is None:
             continue
         servers = server_counts.get(facts.uuid, 0) if extra_mib else 0
-        reserved_mib = -(-facts.memory_overhead_bytes // MIB) + foreign.get(facts.uuid, 0) + servers * extra_mib
+        reserved_mib = -(-facts.memory_overhead_bytes // MIB) + taken["memory", facts.uuid] + servers * extra_mib
         if claimed_mib is not None:
             taken_mib = facts.memory_total_bytes // MIB - facts.memory_free_bytes // MIB
             reserved_mib = max(reserved_mib, taken_mib - claimed_mib.get(facts.uuid, 0))
@@ -376,7 +414,7 @@ def hosts_of(
                 name=facts.name,
                 reserved_memory_mib=reserved_mib,
                 vcpu_ratio=record.vcpu_ratio or vcpu_ratio,
-                reserved_vcpus=foreign_vcpus.get(facts.uuid, 0),
+                reserved_vcpus=taken["vcpus", facts.uuid],
                 traits=facts.tags,
                 tags=facts.tags,
                 enabled=record.enabled and facts.enabled,
@@ -402,24 +440,16 @@ def srs_of(link: PoolLink, records: Mapping[str, SrRecord], thin_ratio: float = 
     keeps its reserve."""
     if link.inventory is None:
         return []
-    foreign: dict[str, int] = {}
+    disks = link.inventory.disks
+    taken, rare = link.disk_sums.of(disks), link.images_and_snapshots.of(disks)
     images: dict[str, set[str]] = {}
-    written: dict[str, int] = {}
-    for disk in link.inventory.disks:
-        for sr_id in disk.stores or (disk.sr,):
-            written[sr_id] = written.get(sr_id, 0) + disk.used_bytes
-        image_id = cached_image(disk.disk_id)
-        if image_id and not disk.unfinished:
+    for disk in rare:
+        if (image_id := cached_image(disk.disk_id)) and not disk.unfinished:
             images.setdefault(disk.sr, set()).add(image_id)
-        unclaimed = image_id or is_companion(disk.disk_id) or is_temporary(disk.disk_id)
-        if not disk.disk_id or disk.snapshot_of or unclaimed:
-            taken = min(disk.used_bytes, disk.size_bytes) if disk.frozen or image_id else disk.size_bytes
-            for sr_id in disk.stores or (disk.sr,):
-                foreign[sr_id] = foreign.get(sr_id, 0) + taken
-    for each in replica_sets(link.inventory.disks):
-        if not each.disk.snapshot_of:
-            for sr_id in each.disk.stores:
-                foreign[sr_id] = foreign.get(sr_id, 0) + each.snapshot_bytes
+    if groups := {disk.replication.group for disk in rare if disk.replication and disk.snapshot_of}:
+        for each in replica_sets(disk for disk in disks if disk.replication and disk.replication.group in groups):
+            for sr_id in () if each.disk.snapshot_of else each.disk.stores:
+                taken["foreign", sr_id] += each.snapshot_bytes
     found = []
     has_ring = any(facts.uuid == RING_SR for facts in link.inventory.srs)
     for facts in link.inventory.srs:
@@ -439,7 +469,7 @@ def srs_of(link: PoolLink, records: Mapping[str, SrRecord], thin_ratio: float = 
                 host_ids=reached,
                 name=facts.name,
                 used_bytes=min(facts.used_bytes, facts.size_bytes),
-                foreign_bytes=foreign.get(facts.uuid, 0),
+                foreign_bytes=taken["foreign", facts.uuid],
                 reserved_bytes=reserve_bytes(facts.size_bytes) if has_ring and facts.is_store else 0,
                 thin=facts.type in THIN_SR_TYPES if facts.thin is None else facts.thin,
                 disk_bytes_max=VHD_BYTES_MAX if facts.type == "iscsi" else link.traits.disk_bytes_max,
@@ -450,7 +480,7 @@ def srs_of(link: PoolLink, records: Mapping[str, SrRecord], thin_ratio: float = 
                 enabled=record.enabled and bool(facts.hosts) and not link.problem,
                 other_zones=link.zones.get(facts.uuid, ())[1:],
                 is_store=facts.is_store and record.enabled,
-                other_bytes=max(0, facts.used_bytes - written.get(facts.uuid, 0)) if is_directory else 0,
+                other_bytes=max(0, facts.used_bytes - taken["written", facts.uuid]) if is_directory else 0,
             )
         )
     return found

@@ -16,13 +16,15 @@ from functools import partial
 from typing import Any, Final, TypeAlias
 
 import structlog
+import trio
 from sqlalchemy import Connection
 
 from scheduler.drivers.device_places import places_in
 from scheduler.drivers.hypervisor import Adoption, HypervisorError, PoolInventory
 from scheduler.drivers.imports import ImportState
 from scheduler.errors import ClaimStateError, Conflict, SchedulerError
-from scheduler.lifecycle.observed.adoption import Ambiguous, DiskAdoption, adoptions
+from scheduler.lifecycle.observed.adoption import Ambiguous, DiskAdoption, Identities, adoptions
+from scheduler.lifecycle.observed.attention import ALL_EVERY_S, Comparison, narrowed
 from scheduler.lifecycle.observed.changes import (
     ServerChange,
     booted,
@@ -33,7 +35,7 @@ from scheduler.lifecycle.observed.changes import (
     volume_changes,
 )
 from scheduler.lifecycle.observed.missing import Missing, find_missing, show_missing
-from scheduler.lifecycle.observed.recorded import Records, identities, read_records
+from scheduler.lifecycle.observed.recorded import RecordReader, Records, identities
 from scheduler.lifecycle.observed.repair import claim_where_it_is
 from scheduler.lifecycle.observed.waiting import stalls_in
 from scheduler.lifecycle.servers import import_operations
@@ -57,7 +59,7 @@ REBOOT_S: Final = 60.0
 
 class Watcher:
     def __init__(self, tools: Tools, servers: ServerCache | None = None) -> None:
-        self._servers = servers or ServerCache()
+        self._reader = RecordReader(servers or ServerCache())
         self._tools = tools
         self._unclear: set[str] = set()
         self._seen: dict[str, tuple[ServerRecord, ServerChange]] = {}
@@ -67,12 +69,21 @@ class Watcher:
         self._unclaimed: set[str] = set()
         self._booted: dict[str, float] = {}
         """When the boot of a host was noticed whose servers have not all been dealt with."""
+        self._compared: Comparison | None = None
+        """All records and inventories at the last poll, if that ended well and left nothing to adopt."""
+        self._all_due_s = 0.0
+        self._uncopied: set[str] = set()
+        """The owners whose claims differed from their copies."""
 
     async def poll(self) -> None:
         """Take in what the last poll of the pools has shown."""
         tools = self._tools
-        records = await tools.database.read_cached(read_records, self._servers)
+        records = await tools.database.read_cached(self._reader.read)
         known = identities(tools, records)
+        whole = Comparison(records, known.pools)
+        part = self._narrow(whole)
+        records = part.records
+        known = Identities(part.pools, known.silent, records.servers, records.volumes, records.snapshots)
         found, unclear = adoptions(known)
         for pool_id, adoption in found:
             await self._adopt(pool_id, adoption)
@@ -91,6 +102,19 @@ class Watcher:
         await self._follow_offloaded(records)
         await self.follow_copies(known.pools)
         await self._follow_imports(records, known.pools)
+        self._compared = None if found else whole
+
+    def _narrow(self, whole: Comparison) -> Comparison:
+        """Return what this poll has to look at."""
+        before, self._compared = self._compared, None
+        if before is None or trio.current_time() >= self._all_due_s:
+            self._all_due_s = trio.current_time() + ALL_EVERY_S
+            return whole
+        open_ids = {key for key, _ in self._missing.vms | self._missing.disks}
+        for link in self._tools.pools.links.values():
+            open_ids.update(link.stalls, link.missing, link.missing_disks)
+        open_ids.update(self._seen, self._seen_volumes, self._unclear, self._unclaimed, self._uncopied)
+        return narrowed(whole, before, open_ids)
 
     async def _follow_imports(self, records: Records, pools: Mapping[str, PoolInventory]) -> None:
         """Finish those whose sender has gone after its last byte, or which a restored database shows as unfinished."""
@@ -103,10 +127,11 @@ class Watcher:
 
     async def follow_copies(self, pools: Mapping[str, PoolInventory]) -> None:
         """Claim the stores in which the copies of disks on the ring are, and an incoming one's."""
-        claimed = self._tools.chooser.claimed_copies()
+        claimed, self._uncopied = self._tools.chooser.claimed_copies(), set()
         for disk in (disk for inventory in pools.values() for disk in inventory.disks) if claimed else ():
             if disk.stores and not disk.unfinished and claimed.get(disk.disk_id, disk.stores) != disk.stores:
                 owner, copies = disk.server_id or disk.disk_id, {disk.disk_id: disk.stores}
+                self._uncopied.add(owner)
                 with suppress(ClaimStateError, Conflict):  # it is being moved or deleted; the next poll tries again
                     await self._tools.database.block(partial(self._tools.claims.set_copies, owner, copies))
 

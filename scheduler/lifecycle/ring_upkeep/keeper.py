@@ -11,6 +11,7 @@ from typing import Final
 import structlog
 import trio
 
+from scheduler.drivers.differences import Selection
 from scheduler.drivers.hypervisor import HypervisorError, PoolInventory
 from scheduler.drivers.replication import RING_SR, CopyState, RingVerbs, ring_verbs
 from scheduler.lifecycle.ring_upkeep.replacements import (
@@ -19,7 +20,8 @@ from scheduler.lifecycle.ring_upkeep.replacements import (
     Stalls,
     Step,
     after_poll,
-    groups_of,
+    groups_to_judge,
+    is_unsettled,
     leaving_stores,
     plan_replacements,
     stalls_after_poll,
@@ -74,6 +76,7 @@ def choose_store(
 class _Keeper:
     def __init__(self, tools: Tools, link: PoolLink, verbs: RingVerbs) -> None:
         self._tools, self._link, self._verbs = tools, link, verbs
+        self._unsettled = Selection(is_unsettled)
         self._absences: Absences = {}
         self._stalls: Stalls = {}
         self._polled_s = trio.current_time()
@@ -97,11 +100,12 @@ class _Keeper:
         return [*problems, *(reason for _, reason in self._refused.values())]
 
     async def _replace(self, inventory: PoolInventory, hosts: Collection[HostRecord], after_s: float) -> None:
-        now_s, groups = trio.current_time(), groups_of(inventory)
-        self._stalls = stalls_after_poll(self._stalls, groups, now_s - self._polled_s)
-        self._absences, self._polled_s = after_poll(self._absences, groups, now_s - self._polled_s), now_s
         expected = {host.id for host in hosts if host.in_node_maintenance}
         kept = {sr.uuid for sr in inventory.srs if not sr.shared and sr.hosts & expected}
+        leaving = leaving_stores(inventory, {host.id for host in hosts if host.maintenance}) - kept
+        now_s, groups = trio.current_time(), groups_to_judge(inventory, self._unsettled.of(inventory.disks), leaving)
+        self._stalls = stalls_after_poll(self._stalls, groups, now_s - self._polled_s)
+        self._absences, self._polled_s = after_poll(self._absences, groups, now_s - self._polled_s), now_s
         excused = {
             (group.id, sr) for group in groups for sr in kept.intersection(c.sr for c in group.replication.copies)
         }
@@ -109,10 +113,10 @@ class _Keeper:
         self._refused = {key: each for key, each in self._refused.items() if each[0] > now_s}
         self._given_up = {key: until_s for key, until_s in self._given_up.items() if until_s > now_s}
         if not groups:
-            self._link.ring_obstacles = {}
+            self._link.ring_obstacles = {key: reason for key, (_, reason) in self._refused.items()}
+            self._link.ring_unplaced = frozenset()
             return
         ready = [group for group in groups if group.id not in self._refused]
-        leaving = leaving_stores(inventory, {host.id for host in hosts if host.maintenance}) - kept
         plan = await self._tools.database.block(
             lambda: plan_replacements(ready, self._absences, self._stalls, leaving, after_s, self._choose)
         )

@@ -19,8 +19,8 @@ Invariants:
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Iterable, Mapping, Set
+from dataclasses import dataclass, field, replace
 from typing import Final, TypeAlias
 
 from scheduler.drivers.hypervisor import DiskFacts, PoolInventory
@@ -94,6 +94,26 @@ def groups_of(inventory: PoolInventory) -> list[Group]:
         size_bytes = sum(disk.used_bytes if disk.frozen else disk.size_bytes for disk, _ in found)
         groups.append(Group(first.disk_id, first.name, size_bytes, replication, homes.get(first.uuid, "")))
     return groups
+
+
+def is_unsettled(disk: DiskFacts) -> bool:
+    """Whether a disk on the ring may need a replacement although none of its stores is leaving."""
+    if (found := disk.replication) is None:
+        return False
+    is_whole = len(found.current) == len(found.copies) >= 2 and not any(copy.is_slow for copy in found.copies)
+    return not is_whole or found.incoming is not None or bool(found.outgoing)
+
+
+def groups_to_judge(inventory: PoolInventory, unsettled: Iterable[DiskFacts], leaving: Set[str]) -> list[Group]:
+    """Return the groups of these disks, and those with a copy in a leaving store. No other needs any step."""
+    ids = {disk.replication.group for disk in unsettled if disk.replication}
+    for disk in inventory.disks if leaving else ():
+        if disk.replication and any(copy.sr in leaving for copy in disk.replication.copies):
+            ids.add(disk.replication.group)
+    if not ids:
+        return []
+    disks = tuple(disk for disk in inventory.disks if disk.replication and disk.replication.group in ids)
+    return groups_of(replace(inventory, disks=disks))
 
 
 def leaving_stores(inventory: PoolInventory, emptied_hosts: Collection[str]) -> set[str]:

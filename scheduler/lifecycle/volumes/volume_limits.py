@@ -17,13 +17,14 @@ from typing import Final
 
 import structlog
 import trio
-from sqlalchemy import Connection
+from sqlalchemy import Connection, select
 
 from scheduler.drivers.capabilities import limit_verbs
 from scheduler.drivers.hypervisor import HypervisorError, Refused
 from scheduler.drivers.traits import NO_LIMITS, DiskLimits
 from scheduler.pools.links import PoolLink
 from scheduler.records import store
+from scheduler.records.tables import VOLUMES
 from scheduler.records.types import VolumeRecord
 from scheduler.records.volume_limits import TypeLimitsRecord
 from scheduler.tasks import tasks
@@ -80,19 +81,23 @@ async def correct_limits(tools: Tools, link: PoolLink) -> dict[str, str]:
     verbs = limit_verbs(link.hypervisor)
     if verbs is None or link.inventory is None or link.problem:
         return {}
-    present = {disk.disk_id: disk.limits for disk in link.inventory.disks if disk.disk_id}
+    disks = link.inventory.disks
+    present = {disk.disk_id: disk.limits for disk in link.limited_disks.of(disks)}
 
     def read(connection: Connection) -> dict[str, DiskLimits]:
         limits = limits_by_type(connection)
-        if not limits and all(each == NO_LIMITS for each in present.values()):
+        if not limits and not present:
             return {}
-        busy = tasks.open_subjects(connection)
-        volumes = store.all_of(connection, VolumeRecord, pool_id=link.record.id)
-        return {each.id: limits.get(each.type_id, NO_LIMITS) for each in volumes if each.id not in busy}
+        columns, busy = VOLUMES.c, tasks.open_subjects(connection)
+        rows = connection.execute(select(columns.id, columns.type_id).where(columns.pool_id == link.record.id))
+        wanted = ((key, limits.get(type_id, NO_LIMITS)) for key, type_id in rows if key not in busy)
+        return {key: each for key, each in wanted if present.get(key, NO_LIMITS) != each}
 
+    differing = await tools.database.transact(read)
+    existing = {disk.disk_id for disk in disks} if differing else set()
     problems = {}
-    for volume_id, wanted in (await tools.database.transact(read)).items():
-        if present.get(volume_id, wanted) != wanted:
+    for volume_id, wanted in differing.items():
+        if volume_id in existing:
             try:
                 with trio.fail_after(SET_TIMEOUT_S):
                     await verbs.set(volume_id, wanted)
