@@ -6,6 +6,7 @@ Hosts add the other versions and the listings of folders, and serve OpenStack's 
 from __future__ import annotations
 
 import json
+import sys
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -35,7 +36,8 @@ def metadata_documents(guest: Guest, instance: Instance) -> dict[str, bytes]:
     guest = replace(guest, name=instance.name, project=instance.project, zone=zone_label(instance.zone))
     documents = {path: data for path, data in openstack_files(guest).items() if path.startswith(_OPENSTACK)}
     documents[f"{_OPENSTACK}vendor_data.json"] = documents[f"{_OPENSTACK}vendor_data2.json"] = b"{}"
-    return documents | {f"latest/{path}": text.encode() for path, text in _ec2_texts(guest, instance).items() if text}
+    documents |= {f"latest/{path}": text.encode() for path, text in _ec2_texts(guest, instance).items() if text}
+    return {sys.intern(path): data for path, data in documents.items()}  # all servers have the same paths
 
 
 def _ec2_texts(guest: Guest, instance: Instance) -> dict[str, str]:

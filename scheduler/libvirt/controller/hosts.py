@@ -481,7 +481,8 @@ class Hosts:
                 if (lasting, settings) != link.noted:
                     note = Note(report, link.dead, report.boot if link.dead else link.fenced_boot)
                     await self.notes.write(_NOTE + link.agent.name, zlib.compress(pack(note), 1))
-                    link.noted, link.fenced_boot = (lasting, settings), note.fenced_boot
+                    link.fenced_boot = note.fenced_boot
+                link.noted = lasting, settings  # also if it is equal, or disks that have grown would be kept twice
 
     async def note_dead(self, link: Link) -> None:
         """Take a silent host for dead, durably. Raises TryAgain."""
