@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.backups.losses import Losses
     from scheduler.lifecycle.backups.schedules import ScheduleSettings
     from scheduler.lifecycle.volumes.volume_operations import Notes
     from scheduler.records.backup_notes import BackupNotesRecord
@@ -69,6 +70,19 @@ class RecoverBackup(Request["BackupWork"], action="backup-replica.recover"):
 
     backup: BackupRecord
     bucket: str
+
+
+class FindLosses(Request["Losses"], action="backup-replica.find-losses"):
+    """Ask the pools and the object store what is gone, and mark backups and images without data. For administrators."""
+
+
+class RestoreLost(Request[int], action="backup-replica.restore-lost"):
+    """Restore the lost server or volume with the id `subject` in its place, from its newest backups. For administrators.
+
+    The answer is the number of the task that ends the restore.
+    """
+
+    subject: str
 
 
 class ShowProtection(Request["tuple[Protection, ...]"], action="backup.status", reads=True):

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import dataclasses
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from sqlalchemy import Connection, and_, bindparam, exists, select, text, update
@@ -80,6 +80,18 @@ def open_subjects(connection: Connection) -> frozenset[str]:
     query = select(TASKS.c.subject, TASKS.c.data).where(TASKS.c.state == TaskState.OPEN.value)
     found = {name for subject, data in connection.execute(query) for name in (subject, Uses.of(data).server)}
     return frozenset(found) - {""}
+
+
+def last_id(connection: Connection) -> int:
+    """Return the number of the newest task; 0 if there is none."""
+    return connection.scalar(select(TASKS.c.id).order_by(TASKS.c.id.desc()).limit(1)) or 0
+
+
+def has_worked_on(connection: Connection, subjects: Collection[str], *, since_id: int) -> bool:
+    """Tell whether a task about one of these is open, or is newer than that number."""
+    is_recent = (TASKS.c.state == TaskState.OPEN.value) | (TASKS.c.id > since_id)
+    query = select(TASKS.c.id).where(TASKS.c.subject.in_(subjects), is_recent).limit(1)
+    return connection.scalar(query) is not None
 
 
 def earlier_restarts(connection: Connection, task: TaskRecord) -> list[str]:

@@ -208,6 +208,8 @@ async def assemble_server(job: Job) -> Outcome:
 
 async def undo_restore(job: Job) -> Outcome:
     """Have the new server and its volumes deleted. One whose build failed stays in error, like any other."""
+    if job.data(RestoreNewData).in_place:
+        return Outcome()
 
     def submit(connection: Connection) -> None:
         transaction = TransactionContext(connection, job.tools.now_s(), job.tools.new_id)

@@ -31,6 +31,7 @@ from scheduler.lifecycle.actions.held_builds import (
 from scheduler.lifecycle.actions.networks import put_nics, read_ports_to_build, unfit_for
 from scheduler.lifecycle.actions.server_delete import free_volumes, release_server
 from scheduler.lifecycle.actions.servers import read_server, state_change
+from scheduler.lifecycle.backups import in_place
 from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.clones import steps as clones
 from scheduler.lifecycle.observed.changes import STATES
@@ -90,6 +91,8 @@ async def claim_server(job: Job) -> Outcome:
         copied = {}
         if copies := [volume for volume in volumes if volume.source_snapshot_id or volume.source_volume_id]:
             copied = await job.tools.database.look_up(lambda c: {each.id: storage_of_copy(c, each) for each in copies})
+        if (build := job.data(BuildData)).contents:
+            copied = await job.tools.database.look_up(lambda c: in_place.storage_of_volumes(c, build, server.zone))
         request = request_of(server, volumes, group, excluded=excluded, hosts=offering, copied=copied)
         await _book_new(job, server, replace(request, replaces=job.data(BuildData).replaces))
         held, _ = await job.holds(server.id)
@@ -137,7 +140,8 @@ async def create_server(job: Job) -> Outcome:
         return Outcome(Event.NEXT, f"server {server.id} has no claim")
     await require_no_hidden_volume(job)
     await require_no_orphaned_disk(job)
-    image = await from_image.read_image(job, server.image_id) if server.image_id else None
+    is_restored, contents = job.data(BuildData).in_place, await in_place.disk_images(job)
+    image = await from_image.read_image(job, server.image_id) if server.image_id and not is_restored else None
     pool_id = job.task.data.pool
     managed = await job.tools.database.look_up(lambda connection: read_ports_to_build(connection, server.id))
     nics = _unmanaged_nics(job, server, pool_id, held.host.host_id, has_ports=bool(managed))
@@ -146,7 +150,7 @@ async def create_server(job: Job) -> Outcome:
     root = from_image.root_disk(images, server, image, srs[server.disk_id])
     cloned = clones.sources(job.task)
     further = clones.data_disks(server, srs) if image is None else from_image.data_disks(images, server, image, srs)
-    if image is None and not cloned:
+    if image is None and not cloned and not is_restored:
         root = replace(root, image=await restored_image(job))
     services = await job.tools.database.look_up(read_services) if managed else None
     interfaces = [GuestInterface(nic.mac) for nic in nics] + [port.guest_interface(services) for port in managed]
@@ -158,7 +162,9 @@ async def create_server(job: Job) -> Outcome:
 
     def with_copies(disk: DiskSpec) -> DiskSpec:
         """A disk without a claim lies beside the root disk."""
-        disk = replace(disk, copy_of=cloned.get(disk.disk_id, disk.copy_of))
+        disk = replace(
+            disk, copy_of=cloned.get(disk.disk_id, disk.copy_of), image=contents.get(disk.disk_id, disk.image)
+        )
         return replace(disk, copies=copies.get(disk.disk_id, copies.get(server.disk_id, ())))
 
     cd = from_image.cd(images, server, image, root.sr)
@@ -204,6 +210,8 @@ async def create_server(job: Job) -> Outcome:
 
 
 async def _new_disk(job: Job, volume: VolumeRecord) -> DiskSpec:
+    if job.data(BuildData).in_place:
+        return DiskSpec(volume.id, volume.name, volume.size_bytes, volume.sr_id)
     if not volume.image_id:
         return DiskSpec(volume.id, volume.name, volume.size_bytes, volume.sr_id, copy_of=volume.source_snapshot_id)
     image = await from_image.read_image(job, volume.image_id)
@@ -280,6 +288,9 @@ def _note_failure(connection: Connection, task: TaskRecord) -> None:
         clones.note_end(connection, task)
     if store.count_of(connection, ServerRecord, id=task.subject, state=ServerState.DELETING):
         return  # the deletion removes what the build has made
+    if BuildData.of(task.data).in_place:
+        in_place.note_failure(connection, task)
+        return
     store.change(connection, ServerRecord, task.subject, state=ServerState.ERROR, fault=task.error)
     free_volumes(connection, task.subject)
 

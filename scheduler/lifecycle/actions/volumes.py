@@ -13,6 +13,7 @@ from scheduler.drivers.hypervisor import DiskSpec, Gone, HypervisorError, Refuse
 from scheduler.errors import Conflict, NoValidSr, RequestError
 from scheduler.lifecycle.actions.held_builds import keep_if_in_doubt, require_no_unlisted_disk
 from scheduler.lifecycle.actions.servers import assert_identified
+from scheduler.lifecycle.backups import in_place
 from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.volumes.volume_limits import apply_limits
@@ -104,12 +105,12 @@ async def create_volume(job: Job) -> Outcome:
     if held is None:
         return Outcome(Event.NEXT, f"volume {volume.id} has no claim")
     await require_no_unlisted_disk(job, [held])
+    data, hypervisor = job.data(VolumeCreateData), job.tools.pools.hypervisor(job.task.data.pool)
     image = None
-    if volume.image_id:
+    if volume.image_id and not data.in_place:
         image = await job.tools.database.transact(lambda c: store.find(c, ImageRecord, volume.image_id))
         if image is None or image.state is not ImageState.READY:
             raise Refused(f"image {volume.image_id} no longer exists")
-    data, hypervisor = job.data(VolumeCreateData), job.tools.pools.hypervisor(job.task.data.pool)
     frozen = data.scratch and scratch_id(job.task, 0)
     if frozen:
         await hypervisor.snapshot_disk(data.copy_of, frozen, f"source of {volume.name}")
@@ -120,7 +121,7 @@ async def create_volume(job: Job) -> Outcome:
         held.disks[0].sr_id,
         await restored_image(job) if image is None else job.tools.images.source(image),
         copy_of=frozen or data.copy_of,
-        image_id=volume.image_id,
+        image_id=image.id if image else "",
         copies=held.disks[0].copies,
     )
     disk = await hypervisor.create_disk(spec, job.progress)
@@ -269,7 +270,8 @@ async def snapshot_volume(job: Job) -> Outcome:
 
 
 def _mark_error(connection: Connection, task: TaskRecord) -> None:
-    store.change(connection, VolumeRecord, task.subject, state=VolumeState.ERROR, fault=task.error)
+    fault = in_place.fault_of(task) if VolumeCreateData.of(task.data).in_place else task.error
+    store.change(connection, VolumeRecord, task.subject, state=VolumeState.ERROR, fault=fault)
 
 
 def _keep_volume(connection: Connection, task: TaskRecord) -> None:

@@ -88,3 +88,5 @@ class RestoreNewData(BackupData, StartData):
 
     volumes: tuple[tuple[int, str, str], ...]
     """(index of the backup's disk, id, name) of each new volume."""
+    in_place: bool = field(default=False, metadata=OMIT_DEFAULT)
+    """The server is not new, so a failure does not delete it."""

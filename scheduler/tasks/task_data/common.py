@@ -52,6 +52,8 @@ class NewDiskData(TaskData):
     backup: str = ""
     disk_index: int = 0
     """Which of the backup's disks."""
+    in_place: bool = field(default=False, metadata=OMIT_DEFAULT)
+    """Its subject was lost, and keeps its record. See `scheduler.lifecycle.backups.in_place`."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

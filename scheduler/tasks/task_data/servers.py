@@ -33,6 +33,8 @@ class BuildData(NewDiskData):
     """See `NewServer.replaces`."""
     clone_of: str = field(default="", metadata=OMIT_DEFAULT)
     """The id of the server that is copied. The task then has `CloneData`."""
+    contents: tuple[tuple[str, str, int], ...] = field(default=(), metadata=OMIT_DEFAULT)
+    """With `in_place`: the id of each lost disk, its backup's id, and its index there."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
