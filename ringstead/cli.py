@@ -32,6 +32,7 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     **{command.words: (command.module, command.summary) for command in _DECLARED},
     "az": ("ringstead.commands.cloud.infrastructure.hosts", "Availability zones."),
     "restore": ("ringstead.commands.control_backup", "Restore settings, keys, users and the scheduler's records."),
+    "finish-restore": ("ringstead.commands.restore.finish", "Finish the restore of a whole cluster."),
     "controller": ("ringstead.commands.cloud.infrastructure.failover", "The active controller and its standbys."),
     "quota": ("ringstead.commands.cloud.quotas", "Show and set a project's quotas."),
     "reconcile": ("ringstead.commands.cloud.infrastructure.pools", "Compare the database with the pools."),
@@ -62,7 +63,7 @@ _SECTIONS: Mapping[str, str] = {
     "Object storage": "bucket storage-policy key remote import",
     "Servers and volumes": "server volume image flavor keypair template task",
     "Networks": "network subnet port security-group router floating-ip",
-    "Backups": "backup restore promote-copy",
+    "Backups": "backup restore finish-restore promote-copy",
     "Hosts and zones": "host pool az zone controller reconcile",
     "Disks and data placement": "device rebalance ring daemon fsck",
     "Tools": "config serve completion bench xensim version",
@@ -71,6 +72,7 @@ _SECTIONS: Mapping[str, str] = {
 _LOGGING = frozenset(
     {
         "bucket",
+        "finish-restore",
         "node",
         "notify",
         "remote",

@@ -91,6 +91,9 @@ INSIDE: dict[str, frozenset[str]] = {
             "commands/cluster",
         }
     ),
+    "commands/restore": frozenset(
+        {"settings", "node", "control_data", "services/controller", "commands", "commands/cloud"}
+    ),
     "commands/ring": frozenset({"one_machine", "commands"}),
 }
 """What each package of `ringstead` may import of the others. `errors` all may; `cli`, above them, none."""

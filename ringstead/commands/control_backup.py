@@ -41,6 +41,7 @@ def backup_cluster(file: Path, encrypt: bool, data: Path, config: Path | None) -
     Objects are not in it. `ringstead restore` reads it.
     """
     from ringstead.control_data import archive, sealed_archive
+    from ringstead.control_data.saved_nodes import silent_members
 
     piped = str(file) == "-"
     if piped and sys.stdout.isatty():
@@ -68,6 +69,8 @@ def backup_cluster(file: Path, encrypt: bool, data: Path, config: Path | None) -
     scheduler = "the scheduler's records" if backup.scheduler else "no scheduler records (none found from this machine)"
     files = count_text(len(backup.files), "file")
     click.echo(f"Backed up {files}, the settings of {buckets}, {users} and {scheduler}.", err=piped)
+    if silent := silent_members(backup):
+        click.echo(f"Warning: it lacks the own settings of {', '.join(map(str, silent))}: no answer came.", err=True)
     if site_key:
         click.echo(f"The recovery key {site_key.recovery_id} opens it. Keep it outside this cluster.", err=piped)
     else:
@@ -111,6 +114,8 @@ def restore(
     SOURCE is a file, - for a pipe, or the folder or https://HOST/BUCKET whose newest backup is meant.
 
     Exit code 3: users and buckets are not restored yet. Start the cluster and run this again.
+
+    After the loss of all joined nodes, use `ringstead node restore` and `ringstead finish-restore`.
     """
     from ringstead.control_data.restore import KEEP, moved
 
@@ -119,7 +124,7 @@ def restore(
     named = config or context.get_parameter_source("data") is not click.core.ParameterSource.DEFAULT
     if named or (data / "cluster.toml").exists():
         backup = moved(backup, _folder(data, config))
-    click.echo(f"Backup of {backup.node}, made {datetime.fromtimestamp(backup.time_s, UTC):%Y-%m-%d %H:%M} UTC")
+    click.echo(backup_title(backup))
     proxy_file = config or backup.places.proxy_file
     steps, waiting = _plan(backup, proxy_file, only or PARTS, overwrite)
     for step in steps:
@@ -141,6 +146,10 @@ def restore(
         context.exit(0 if dry_run else EXIT_UNFINISHED)
 
 
+def backup_title(backup: Backup) -> str:
+    return f"Backup of {backup.node}, made {datetime.fromtimestamp(backup.time_s, UTC):%Y-%m-%d %H:%M} UTC"
+
+
 def _folder(data: Path, config: Path | None) -> Path:
     if config is None:
         return data.absolute()
@@ -154,6 +163,7 @@ def _plan(backup: Backup, proxy_file: Path, parts: Collection[str], overwrite: b
     from ringstead.control_data import restore as plans
     from ringstead.control_data.backup import normal
     from ringstead.control_data.bucket_records import BUCKET_KINDS
+    from ringstead.control_data.node_restore import makers_host_steps
     from ringstead.control_data.store_records import read_records
     from ringstead.one_machine.copies import holds_copy
     from ringstead.one_machine.layout import DataDirectory
@@ -176,9 +186,11 @@ def _plan(backup: Backup, proxy_file: Path, parts: Collection[str], overwrite: b
     if "files" in parts:
         if proxy.node != backup.node:
             raise UsageError(
-                f"the files are those of {backup.node}, and this is {proxy.node}; leave them out with --only"
+                f"the files are those of {backup.node}, and this is {proxy.node}; leave them out with --only, "
+                "or use `ringstead node restore`"
             )
         steps += plans.file_steps(backup, overwrite=overwrite)
+        steps += makers_host_steps(backup)
     saved = [one for one in backup.records if ("buckets" if one.kind in BUCKET_KINDS else "users") in parts]
     if not saved:
         return steps, ""

@@ -4,6 +4,7 @@
     files/PATH      settings, keys and topology, under their absolute paths
     records.json    users and other records of the store, in base64
     controller.db   the scheduler's records as a SQLite database, wherever they came from
+    nodes.json      what each joined node has of its own; earlier releases neither write nor read it
 
 It is written and read front to back, and the database passes from file to file, so its size costs no memory.
 
@@ -79,6 +80,8 @@ class Backup:
     records: tuple[SavedRecord, ...]
     scheduler: bytes | Path = field(repr=False)
     """A SQLite database, or a temporary file that holds it. Empty bytes in a cluster without a controller."""
+    nodes: bytes = field(default=b"", repr=False)
+    """See `ringstead.node.own_files`. Empty without joined nodes, and in a backup of an earlier release."""
 
     def scheduler_image(self) -> bytes:
         """The whole database in memory. Raises OSError."""
@@ -129,6 +132,7 @@ def write(backup: Backup, file: IO[bytes] | io.RawIOBase) -> None:
         "manifest.json": json.dumps(manifest, default=str).encode(),
         **{f"files{one.path}": one.data for one in backup.files if not one.link},
         "records.json": json.dumps(records).encode(),
+        "nodes.json": backup.nodes,
     }
     if sum(map(len, members.values())) > BYTES_MAX:
         raise UsageError(f"files and records take more than {BYTES_MAX >> 30} GiB, and could not be restored")
@@ -165,7 +169,8 @@ def read(file: IO[bytes], scratch: Path) -> Backup:
             for kind, name, content_type, data in json.loads(members["records.json"])
         )
         scheduler = database if database.stat().st_size else b""
-        return Backup(int(manifest["time_s"]), manifest["node"], places, files, records, scheduler)
+        nodes = members.get("nodes.json", b"")
+        return Backup(int(manifest["time_s"]), manifest["node"], places, files, records, scheduler, nodes)
     except (zlib.error, gzip.BadGzipFile, EOFError, tarfile.TarError, ValueError, KeyError, TypeError, RecursionError):
         raise UsageError(
             "this is not a whole file of `ringstead backup cluster`: it is damaged, cut off or still encrypted "

@@ -1,7 +1,7 @@
 """Collects a backup on one machine of a running cluster: its files, the store's records and the scheduler's.
 
 Files are found by name in the cluster's folder, and through the settings that name them, so that certificates and master
-keys in other places are not forgotten.
+keys in other places are not forgotten. Joined nodes are asked for what they have of their own.
 """
 
 from __future__ import annotations
@@ -19,12 +19,14 @@ import trio
 from proxy.store.model import StoreError
 from proxy.store.store import ObjectStore
 from ring.moves import moving_dir
-from ringstead.control_data.archive import Backup, Places, SavedFile
+from ringstead.control_data.archive import Backup, Places, SavedFile, SavedRecord
 from ringstead.control_data.replication import read_marker
 from ringstead.control_data.sqlite_file import SqliteFile, sqlite_path
-from ringstead.control_data.store_records import read_records
+from ringstead.control_data.store_records import NODES, read_records
 from ringstead.control_data.stored_database import StoredDatabase
 from ringstead.errors import ConfigError
+from ringstead.node import own_files
+from ringstead.node.record import Record
 from ringstead.settings.cluster_key import is_copy, load_cluster_key
 from ringstead.settings.config import ControllerConfig, ProxyConfig, ServiceConfig
 from ringstead.settings.config_file import load, load_any, read_document
@@ -60,7 +62,15 @@ async def collect(
     scheduler = image if await _copy_database(controller, stored, image) else b""
     files = _files(folder, [*services, *more_files], list(services.values()), proxy.devices_dir)
     places = Places(folder, proxy_file, normal(proxy.cluster_key_file), controller_file)
-    return Backup(store.now_us() // 1_000_000, proxy.node, places, files, tuple(records), scheduler)
+    nodes = await _nodes(records, proxy.cluster_key_file)
+    return Backup(store.now_us() // 1_000_000, proxy.node, places, files, tuple(records), scheduler, nodes)
+
+
+async def _nodes(records: Sequence[SavedRecord], key_file: Path) -> bytes:
+    for one in records:
+        if (one.kind, one.name) == (NODES, "record"):
+            return own_files.dumps(await own_files.ask_own_files(Record.loads(one.data).members, key_file))
+    return b""
 
 
 def _services(folder: Path) -> Iterator[tuple[Path, ServiceConfig]]:

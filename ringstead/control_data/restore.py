@@ -28,7 +28,7 @@ from ring.text import plain_utf8, text_of
 from ringstead.control_data.archive import Backup, Places, SavedFile, SavedRecord
 from ringstead.control_data.backup import normal
 from ringstead.control_data.bucket_records import BUCKET_KINDS, would_change
-from ringstead.control_data.held_tasks import RESTORED, with_tasks_held
+from ringstead.control_data.held_tasks import RESTORED, hold_tasks, with_tasks_held
 from ringstead.control_data.replication import marker_path, read_marker, write_marker
 from ringstead.control_data.site_records import BACKUP_LINKS, SITE_KINDS
 from ringstead.control_data.sqlite_file import SqliteFile, sqlite_path, write_whole
@@ -41,7 +41,7 @@ from ringstead.control_data.store_records import (
     TABLES,
     with_saved_policies,
 )
-from ringstead.errors import ClusterDown, UsageError
+from ringstead.errors import ClusterDown, RingsteadError, UsageError
 from ringstead.one_machine.home import HOME_NAME
 from ringstead.processes.control import ask, control_path
 from ringstead.settings.cluster_key import load_cluster_key
@@ -106,9 +106,9 @@ def file_steps(backup: Backup, *, overwrite: bool) -> list[Step]:
         if path.name == HOME_NAME:
             one = _without_machine(one)
         if not os.path.lexists(path):
-            steps.append(Step(ADD, str(path), partial(_write, one)))
+            steps.append(Step(ADD, str(path), partial(write_file, one)))
         elif path.suffix == ".toml" and not path.with_suffix(".memory").exists() and path.read_bytes() != one.data:
-            steps.append(Step(REPLACE if overwrite else KEEP, str(path), partial(_write, one)))
+            steps.append(Step(REPLACE if overwrite else KEEP, str(path), partial(write_file, one)))
     return steps
 
 
@@ -169,6 +169,18 @@ def scheduler_step(backup: Backup, config: ControllerConfig, *, overwrite: bool)
     return Step(REPLACE if used else ADD, _SCHEDULER, action)
 
 
+def install_beside_standby(backup: Backup, database: Path, key_file: Path) -> None:
+    """Give the backup's records to a controller that stands by, and so has no database open. Raises RingsteadError."""
+    owner = key_file.stat()
+    try:
+        _install_database(backup, database)
+        for path in filter(Path.exists, (database.parent, database, marker_path(database))):
+            if os.geteuid() == 0:
+                os.chown(path, owner.st_uid, owner.st_gid)
+    except OSError as error:
+        raise RingsteadError(f"{database}: {error.strerror}") from error
+
+
 def _without_machine(home: SavedFile) -> SavedFile:
     """A restore to the original path replaces the original, also on a new machine."""
     with suppress(ValueError, KeyError, TypeError):
@@ -198,14 +210,26 @@ def _install(backup: Backup, path: Path) -> None:
     like = _find(backup, backup.places.key_file)
     assert like is not None
     _make_folder(path.parent, like)
-    SqliteFile(path).install(with_tasks_held(backup.scheduler_image(), RESTORED))
+    _install_database(backup, path)
+    for each in filter(Path.exists, (path, marker_path(path))):
+        _give(each, like)
+
+
+def _install_database(backup: Backup, path: Path) -> None:
+    file = SqliteFile(path)
+    with file.draft("restored") as draft:
+        if isinstance(backup.scheduler, Path):
+            shutil.copyfile(backup.scheduler, draft)
+        else:
+            draft.write_bytes(backup.scheduler)
+        hold_tasks(draft, RESTORED)
+        file.install_file(draft)
     if marker_path(path).exists():
         write_marker(path, replace(read_marker(path), restored=True))
-        _give(marker_path(path), like)
-    _give(path, like)
 
 
-def _write(saved: SavedFile) -> None:
+def write_file(saved: SavedFile) -> None:
+    """Write a file or link with its folders. One that exists is kept as NAME.replaced. Raises OSError."""
     path = saved.path
     _make_folder(path.parent, saved)
     if path.name == "cluster.toml":

@@ -22,7 +22,7 @@ import msgpack
 
 from proxy.sites.registry import RECORD, Contents, LinkEntry, Remote
 from proxy.store.backup_container import CONTAINER, create_backup_container
-from proxy.store.bucket_settings.site_rules import REPLICATION, Replication, pack, unpack
+from proxy.store.bucket_settings.site_rules import REPLICATION, Link, Replication, pack, unpack
 from proxy.store.model import NoSuchContainer
 from proxy.store.names import RESERVED_ACCOUNT
 from proxy.store.store import ObjectStore
@@ -37,12 +37,18 @@ async def read_sites(store: ObjectStore) -> list[SavedRecord]:
     """The remotes with their keys still encrypted, and where server backups go. Raises StoreError."""
     remotes = Contents.unpack((await store.records.read(RECORD)).data).remotes
     records = [SavedRecord(REMOTES, name, "", msgpack.packb(remote)) for name, remote in remotes.items()]
-    with suppress(NoSuchContainer):
-        for link in (await store.settings(RESERVED_ACCOUNT, CONTAINER)).links:
-            rules = tuple(replace(rule, enabled=False, delete_markers=False, deletions=False) for rule in link.rules)
-            saved = without_ids(pack(Replication((replace(link, rules=rules),))))
-            records.append(SavedRecord(BACKUP_LINKS, link.target, "", saved.encode()))
+    for link in await backup_links(store):
+        rules = tuple(replace(rule, enabled=False, delete_markers=False, deletions=False) for rule in link.rules)
+        saved = without_ids(pack(Replication((replace(link, rules=rules),))))
+        records.append(SavedRecord(BACKUP_LINKS, link.target, "", saved.encode()))
     return records
+
+
+async def backup_links(store: ObjectStore) -> tuple[Link, ...]:
+    """Return the links by which server backups are replicated. Raises StoreError."""
+    with suppress(NoSuchContainer):
+        return (await store.settings(RESERVED_ACCOUNT, CONTAINER)).links
+    return ()
 
 
 async def write_site(store: ObjectStore, record: SavedRecord) -> None:

@@ -34,7 +34,7 @@ from proxy.store.store import ObjectStore
 from proxy.version import installed_version
 from ring.generations import TooManyMoves
 from ringstead.errors import ClusterDown, RingsteadError
-from ringstead.node import drill, peers, protocol
+from ringstead.node import drill, own_files, peers, protocol
 from ringstead.node.cluster_address.keeper import AddressKeeper
 from ringstead.node.compute import host_report
 from ringstead.node.controllers.choice import WITH_HOSTS
@@ -291,6 +291,9 @@ class Agent:
                 return await self.netboot.state(request)
             if request["do"] == "probe-address" and self._is_member(request):
                 return await self.address.probe(request["address"])
+            if request["do"] == own_files.REQUEST and self._is_member(request):
+                described = await trio.to_thread.run_sync(own_files.describe, self._node, abandon_on_cancel=True)
+                return {"nodes": own_files.dumps([described])}
             if request["do"] == "report" and self._is_member(request):
                 silent = {one.name: one.pid for one in await silent_services(self._node.directory.run_dir)}
                 report = await trio.to_thread.run_sync(self._report, silent, request.get("cloud_without"))

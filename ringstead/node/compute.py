@@ -76,8 +76,11 @@ class HostCheck:
             self.folder.chmod(FOLDER_MODE)
 
 
-def check_host(settings: NodeSettings) -> HostCheck:
-    """Whether this machine can run servers with these settings. It changes nothing. Raises RingsteadError."""
+def check_host(settings: NodeSettings, *, is_restored: bool = False) -> HostCheck:
+    """Whether this machine can run servers with these settings. It changes nothing. Raises RingsteadError.
+
+    With `is_restored`, the host's folder may have what is left of that host.
+    """
     config = settings.compute()
     is_xen = Path("/proc/xen/capabilities").exists()
     has_networks = config.network_socket is not None and not is_xen
@@ -100,7 +103,7 @@ def check_host(settings: NodeSettings) -> HostCheck:
         raise RingsteadError(
             f"the user {user.pw_name} must share disks with QEMU: run `usermod -aG {_group(group)} {user.pw_name}`"
         )
-    _check_folder(config.data_dir, qemu_user, group)
+    _check_folder(config.data_dir, qemu_user, group, is_restored)
     if not is_xen:
         config.check_nbd_socket()
     return HostCheck(found["hypervisor"], found["version"], config.data_dir, config.bridges, user.pw_uid, group)
@@ -153,11 +156,12 @@ def _probe(config: ComputeConfig, user: pwd.struct_passwd, groups: list[int]) ->
     raise RingsteadError(why + "; install libvirt-daemon-system, and start libvirtd" * ("does not answer" in why))
 
 
-def _check_folder(folder: Path, qemu_user: int, group: int) -> None:
+def _check_folder(folder: Path, qemu_user: int, group: int, is_restored: bool = False) -> None:
     instead = "choose another with --set compute.data_dir=PATH"
     if not folder.parent.is_dir() or not os.access(folder if folder.exists() else folder.parent, os.W_OK):
         raise UsageError(f"the host's folder {folder} cannot be made; {instead}")
-    if folder.exists() and not (folder / "host.json").exists() and set(os.listdir(folder)) - {"lost+found"}:
+    is_new = not (is_restored or (folder / "host.json").exists())
+    if is_new and folder.exists() and set(os.listdir(folder)) - {"lost+found"}:
         raise UsageError(f"the host's folder {folder} is not empty; {instead}")
     for parent in folder.resolve().parents if qemu_user else ():
         about = parent.stat()

@@ -52,7 +52,7 @@ def read_mounts() -> list[Mount]:
 
 def check_mount(path: Path, others: Sequence[Path], mounts: Sequence[Mount], *, allow_folders: bool) -> None:
     """Raises UsageError unless `path` is a local disk that none of `others` is on. Pure; paths are resolved."""
-    mount = _mount_of(path, mounts)
+    mount = mount_of(path, mounts)
     if mount.kind.partition(".")[0] in _NETWORK:
         raise UsageError(
             f"{path} is on {mount.kind}: network and FUSE file systems can't hold a device; use a local disk"
@@ -67,7 +67,7 @@ def check_mount(path: Path, others: Sequence[Path], mounts: Sequence[Mount], *, 
     if mount.kind in _MEMORY:
         raise UsageError(f"{path} is in memory ({mount.kind}) and is lost at a reboot; {_FOR_A_TRIAL}")
     for other in others:
-        if _mount_of(other, mounts).device == mount.device:
+        if mount_of(other, mounts).device == mount.device:
             raise UsageError(f"{path} and {other} are one file system and would fail together; {_FOR_A_TRIAL}")
 
 
@@ -128,7 +128,7 @@ def describe(paths: Sequence[Path], classes: Classes = DETECTED) -> list[NewDisk
     return disks
 
 
-def _mount_of(path: Path, mounts: Sequence[Mount]) -> Mount:
+def mount_of(path: Path, mounts: Sequence[Mount]) -> Mount:
     """The deepest mount above a path; of two at one point the later. In a chroot the table may have none."""
     above = (mount for mount in reversed(mounts) if path.is_relative_to(mount.point))
     return max(above, key=lambda mount: len(mount.point.parts), default=Mount(Path("/"), "", ""))

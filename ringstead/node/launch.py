@@ -11,6 +11,7 @@ import select
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
@@ -20,15 +21,18 @@ from ringstead.errors import ClusterDown, ServiceFailed
 from ringstead.node import network
 from ringstead.node.location import NODE_VARIABLE, SYSTEM_FILE, service_user
 from ringstead.node.ownership import give_tree
-from ringstead.node.state import AGENT, Node
+from ringstead.node.state import AGENT, COMPUTE, Node
 from ringstead.one_machine.up import SUPERVISOR
 from ringstead.processes.control import Answer, ask, control_path
 from ringstead.processes.pidfd import pidfd_open, pidfd_send_signal
-from ringstead.settings.config import NETWORK_SOCKET
+from ringstead.settings.config import NETWORK_SOCKET, RING_DISKS
 
 UNIT: Final = "ringstead.service"
 NETWORK_UNIT: Final = "ringstead-network.service"
 _RESTART_S_MAX: Final = 120.0
+_HOST_START_S_MAX: Final = 300.0
+"""At its first connection, libvirt starts each emulator to ask what it can do."""
+_HOST_DEATHS_MAX: Final = 2
 _POLL_S: Final = 0.2
 
 
@@ -119,6 +123,22 @@ def start(node: Node) -> None:
             process.wait(_POLL_S)
             why = output.read_text(errors="replace").strip().rpartition("\n")[2].removeprefix("ringstead: ")
             raise ServiceFailed(f"the node does not start: {why}")
+
+
+def await_host(node: Node) -> None:
+    """Wait for the host's agent and disk service, without which the node counts as ready. Raises ServiceFailed."""
+    path, deadline_s = control_path(node.directory.run_dir, SUPERVISOR), time.monotonic() + _HOST_START_S_MAX
+    while True:
+        services = [one for one in ask(path, "status")["services"] if one["name"] in (COMPUTE, RING_DISKS)]
+        waiting = [one for one in services if one["state"] not in ("ready", "held")]
+        if not waiting:
+            return
+        dying = [one for one in waiting if one["state"] == "down" and one["deaths"] >= _HOST_DEATHS_MAX]
+        if dying or time.monotonic() > deadline_s:
+            service = (dying or waiting)[0]
+            why = service["last_words"] or f"see {node.directory.logs_dir / service['name']}.log"
+            raise ServiceFailed(f"{node.member} runs no servers, because {service['name']} does not start: {why}")
+        ask(path, "wait", within_s=_POLL_S)
 
 
 def stop(node: Node) -> None:

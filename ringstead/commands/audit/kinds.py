@@ -42,7 +42,7 @@ CHANGING: Final = frozenset({
     "volume ring recover", "volume ring repair", "volume ring scrub", "zone drain", "zone rehearse", "server clone",
     "node maintenance off", "node maintenance on", "volume storage replace",
     "server hardware", "server insert", "stack apply", "stack cancel", "stack check", "stack resume", "stack suspend",
-    "database image", "database purge", "database recover",
+    "node restore", "finish-restore", "database image", "database purge", "database recover",
     "database resize", "database restart", "database restore", "database test", "database upgrade",
     "database user grant", "database user password", "database user rename", "database user revoke",
     "machine abort", "machine approve", "machine deploy", "machine inspect", "machine join", "machine undeploy",

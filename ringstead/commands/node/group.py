@@ -13,6 +13,7 @@ from ringstead.commands.node import (
     inspection,
     joining,
     maintenance,
+    restoring,
     running,
 )
 
@@ -20,6 +21,7 @@ from ringstead.commands.node import (
 @click.group(
     commands=[
         *joining.COMMANDS,
+        *restoring.COMMANDS,
         *running.COMMANDS,
         *inspection.COMMANDS,
         *maintenance.COMMANDS,
@@ -33,7 +35,7 @@ from ringstead.commands.node import (
         "Build a cluster": "init token join plan apply list cluster-address",
         "Run this node": "start stop restart maintenance may-stop run",
         "Disks": "add-disk replace-disk set-class",
-        "Move, replace and remove nodes": "set-address replace drain leave",
+        "Move, replace and remove nodes": "set-address replace restore drain leave",
         "Run servers": "add-compute remove-compute run-network",
     },
 )

@@ -305,6 +305,7 @@ def _start(node: Node, hosts: Sequence[HostCheck], no_start: bool, as_json: bool
     if as_json:
         if not no_start:
             launch.start(node)
+            launch.await_host(node)
         shown = {
             "node": node.member.name,
             "endpoint": node.url(node.settings.config.port),

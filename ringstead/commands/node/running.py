@@ -105,6 +105,8 @@ def start_and_say(node: Node) -> None:
         click.echo("For project networks, also keep `ringstead node run-network` running as root.")
         if os.access(network.LOG_FILE, os.R_OK):
             click.echo(f"{network.LOG_FILE} says why it did not start.")
+    if config.run_compute:
+        launch.await_host(node)
 
 
 COMMANDS: Final = (run, run_network, agent, start, stop, restart)

@@ -12,7 +12,7 @@ import uuid
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, Final
 
 import trio
@@ -22,6 +22,7 @@ from scheduler.drivers.stalls import Stall
 from scheduler.libvirt.agent.access import shared_group
 from scheduler.libvirt.agent.connection import Domain, Libvirt
 from scheduler.libvirt.agent.files import read_record, write_record
+from scheduler.libvirt.agent.identity import Identity
 from scheduler.libvirt.agent.machine import MIB, Machine, boot_id, default_uri, read_machine
 from scheduler.libvirt.agent.runs import Runs
 from scheduler.libvirt.agent.settings import AgentSettings
@@ -36,17 +37,6 @@ from scheduler.libvirt.report_changes import Reporter
 from scheduler.libvirt.wire import Access
 
 GIVE_WAY_S: Final = 3.0
-
-
-@dataclass(frozen=True)
-class Identity:
-    uuid: str
-    boot: str = ""
-    booted_s: float = 0.0
-    """When the agent first ran after this boot."""
-    enabled: bool = True
-    has_network_agent: bool = False
-    """Whether one has ever answered."""
 
 
 class Host:

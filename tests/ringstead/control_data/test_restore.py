@@ -153,6 +153,26 @@ def test_bucket_settings_are_reset_but_locks_stay(source: TestCluster, file: Pat
     assert "Nothing is missing" in run(data, "restore", file, "--only", "buckets", "--replace")
 
 
+def test_one_command_finishes_the_restore_of_one_machine(make_cluster: ClusterFactory) -> None:
+    """It brings users and buckets back, and names the bucket that has lost its object."""
+    source = make_cluster("--zones", "1", "--devices-per-zone", "1", "--workers", "1", xen=True)
+    s3_of(source).create_bucket(Bucket="notes")
+    s3_of(source).put_object(Bucket="notes", Key="a", Body=b"lost")
+    data, file = source.data, fill_and_back_up(source)
+    source.stop()
+    pool = (data / "xensim").rename(data.parent / "pool")
+    shutil.rmtree(data)
+    run(data, "restore", file, "--yes", code=3)
+    pool.rename(data / "xensim")
+    source.start()
+    assert "The next step is: Restore them?" in run(data, "finish-restore", file, "--dry-run")
+    said = run(data, "finish-restore", file, "--yes")
+    assert [line.split()[:2] for line in said.splitlines() if line.startswith(("bucket", "server"))] == [
+        ["bucket", "notes"]
+    ]
+    assert "Nothing is missing" in run(data, "restore", file)
+
+
 def test_a_lost_machine_is_rebuilt(make_cluster: ClusterFactory) -> None:
     """From the backup alone: the old password works, all records are back, and they agree with the pool."""
     source = make_cluster("--zones", "1", "--devices-per-zone", "1", "--workers", "1", xen=True)

@@ -66,7 +66,7 @@ def _is_new_drive(host: Host, path: Path, call: PrepareDrive) -> bool:
         return False
     if not call.allows_folder and not _is_drive(path):
         raise Refused(f"no drive is mounted at {path}; mount one, or give --allow-folder to use the drive below it")
-    if names := sorted(each.name for each in path.iterdir() if not _is_harmless(each)):
+    if names := sorted(each.name for each in path.iterdir() if not is_harmless(each)):
         raise Refused(f"{path} is not empty (it has {names[0]}); mount an empty drive there")
     # The host's own directory needs no mode of its own, since the host's folder keeps others out.
     is_own = call.sr == local_sr(host.uuid) and shared_group(path) == host.group
@@ -84,7 +84,7 @@ def _is_drive(path: Path) -> bool:
     return path.resolve().is_mount() and path.stat().st_dev != Path("/").stat().st_dev
 
 
-def _is_harmless(path: Path) -> bool:
+def is_harmless(path: Path) -> bool:
     """Tell whether `mkfs` or an interrupted labelling has left this."""
     if path.name in FOLDERS:
         return path.is_dir() and not any(path.iterdir())

@@ -1,0 +1,1 @@
+"""`ringstead finish-restore`: the end of a whole cluster's restore, and what was lost."""

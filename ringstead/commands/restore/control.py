@@ -1,0 +1,158 @@
+"""The first half of `ringstead finish-restore`: it makes the store, its records and a controller work again.
+
+Each stage looks at the cluster before it acts, and keeps no notes. So the command can be repeated at any point.
+
+Invariants:
+- A loss is accepted only while every device answers, and only with the operator's consent.
+- A controller that is active, or a copy of its database that has survived in the store, outranks the backup's records.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import click
+import trio
+
+from proxy.monitoring.health.asking import ask_statistics
+from proxy.store.replicas import loss
+from proxy.store.store import ObjectStore
+from ringstead.commands.output import count_text
+from ringstead.commands.restore.run import Run
+from ringstead.control_data.archive import SavedRecord
+from ringstead.control_data.bucket_records import BUCKETS
+from ringstead.control_data.replication import read_marker
+from ringstead.control_data.restore import ADD, install_beside_standby, record_steps
+from ringstead.control_data.saved_nodes import members_of
+from ringstead.control_data.sqlite_file import sqlite_path
+from ringstead.control_data.store_records import read_records, write_record
+from ringstead.control_data.stored_database import StoredDatabase
+from ringstead.errors import UsageError
+from ringstead.node.controllers.roles import ask_local, list_controllers, local_role
+from ringstead.settings.cluster_key import load_cluster_key
+from ringstead.settings.config import ControllerConfig, ProxyConfig
+from ringstead.settings.config_file import load
+from ringstead.settings.master_keys import MasterKeyFile
+
+PROMOTE_S_MAX: Final = 600.0
+"""One attempt may fetch the whole database."""
+CHOICE_S_MAX: Final = 30.0
+"""How long this node may take to get a controller, once the list of nodes is back."""
+_SEE_STATUS: Final = "see `ringstead status`"
+
+
+async def await_devices(run: Run, store: ObjectStore) -> None:
+    """Wait until every device answers. Raises ClusterDown."""
+    names = {member.place.address: str(member) for member in members_of(run.backup)}
+
+    async def silent() -> str:
+        statistics = await ask_statistics(store.cluster)
+        devices = (one.device for number, one in store.cluster.replicas.items() if not statistics.get(number))
+        nodes = sorted({names.get(device.node, device.name) for device in devices})
+        return f"no answer from {', '.join(nodes)}" if nodes else ""
+
+    await run.wait(silent, "run `ringstead node restore` on each machine" if names else "start the cluster")
+
+
+async def accept_loss(run: Run, store: ObjectStore) -> None:
+    """Give up what only the lost disks held. Raises ClusterDown."""
+    cluster = store.cluster
+    if not (fillings := loss.lost_fillings(cluster, await ask_statistics(cluster))):
+        return
+    names = ", ".join(cluster.replicas[number].device.name for number in fillings)
+    click.echo(f"These disks are blank: {names}. If the former ones still exist, mount those instead.")
+    click.echo("Otherwise what only they held is gone for good, and its fragments on other disks are deleted.")
+    run.require("Accept the loss?")
+
+    async def accept() -> str:
+        await loss.accept_loss(cluster, fillings)
+        return ""
+
+    await run.wait(accept, _SEE_STATUS)  # connections may have ended during the question
+    click.echo(f"The loss of {count_text(len(fillings), 'disk')} is accepted.")
+
+
+async def present_records(run: Run, store: ObjectStore) -> list[SavedRecord]:
+    """Read the store's records, once blank disks have been compared with the others. Raises ClusterDown."""
+    found: list[SavedRecord] = []
+
+    async def read() -> str:
+        found[:] = await read_records(store)
+        return ""
+
+    await run.wait(read, _SEE_STATUS)
+    return found
+
+
+async def missing_records(run: Run, store: ObjectStore, proxy: ProxyConfig) -> list[SavedRecord]:
+    """Return the backup's records that the store lacks, if the operator wants them back. Raises RingsteadError."""
+    steps = record_steps(
+        run.backup.records, await present_records(run, store), MasterKeyFile(proxy).load, overwrite=False
+    )
+    records = [step.action for step in steps if step.verb == ADD and isinstance(step.action, SavedRecord)]
+    if records:
+        users, buckets = (sum(one.kind == kind for one in records) for kind in ("users", BUCKETS))
+        others = count_text(len(records) - users - buckets, "other record")
+        click.echo(f"The store lacks {count_text(users, 'user')}, {count_text(buckets, 'bucket')} and {others}.")
+        run.require("Restore them?")
+    return records
+
+
+async def write_records(run: Run, store: ObjectStore, records: Sequence[SavedRecord]) -> None:
+    """Store them in their order. Raises ClusterDown."""
+    left = list(reversed(records))
+
+    async def write() -> str:
+        while left:
+            await write_record(store, left[-1])
+            left.pop()
+        return ""
+
+    await run.wait(write, _SEE_STATUS)
+
+
+async def activate_controller(run: Run, store: ObjectStore, proxy: ProxyConfig) -> None:
+    """See that a controller is active, with the best records that there are. Raises RingsteadError."""
+    members, key_file = members_of(run.backup), proxy.cluster_key_file
+    stored, began_s, has_asked = StoredDatabase(store, load_cluster_key(key_file)), trio.current_time(), False
+
+    async def attempt() -> str:
+        nonlocal has_asked
+        role = await local_role(proxy.socket_dir)
+        states = await list_controllers(store, members, key_file)
+        if role.get("active") or any(one.state == "active" for one in states):
+            return ""
+        if not role:
+            others = [one.node for one in states if one.state == "standby"]
+            if others and trio.current_time() - began_s > CHOICE_S_MAX:
+                raise UsageError(f"no controller runs on this node; run this command on {' or '.join(others)}")
+            return "no controller answers"
+        head = await stored.head()
+        has_copy = bool(head and head.blocks)
+        if not has_asked:
+            has_asked = True
+            _announce(run, has_copy=has_copy)
+            if not has_copy:
+                await trio.to_thread.run_sync(_install, run, proxy)
+        answer = await ask_local(
+            proxy.socket_dir, "controller", "controller.promote", PROMOTE_S_MAX, keep_local=not has_copy
+        )
+        return "" if answer.get("active") else str(answer.get("error") or "the former controller's lease has not ended")
+
+    await run.wait(attempt, "see `ringstead controller status`")
+
+
+def _announce(run: Run, *, has_copy: bool) -> None:
+    if run.dry_run:
+        run.require("Make a controller active?")
+    source = "the copy that has survived in the store" if has_copy else "the backup"
+    click.echo(f"This machine's controller takes over, with the records of {source}.")
+
+
+def _install(run: Run, proxy: ProxyConfig) -> None:
+    """Put the backup's database beside the standby, unless that has the one of the last active controller."""
+    folder = (run.config or run.data / "config" / "proxy-1.toml").parent
+    path = sqlite_path(load(ControllerConfig, folder / "controller.toml"))
+    if path is not None and (read_marker(path).standby or not path.exists()):
+        install_beside_standby(run.backup, path, proxy.cluster_key_file)

@@ -1,0 +1,70 @@
+"""What the stages of `ringstead finish-restore` share: the cluster, the operator's answers, and the work that is left."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+import click
+import trio
+
+from proxy.store.model import StoreError
+from ringstead.commands.cloud.following import Progress
+from ringstead.control_data.archive import Backup
+from ringstead.errors import ClusterDown, UsageError
+
+POLL_S: Final = 1.0
+
+
+class DryRunEnds(Exception):
+    """A dry run has reached a change that all later stages depend on."""
+
+
+@dataclass
+class Run:
+    """One run of the command. `wait_s` is how long each stage waits for the cluster."""
+
+    backup: Backup
+    data: Path
+    config: Path | None = None
+    yes: bool = False
+    dry_run: bool = False
+    wait_s: float = 0.0
+    left: list[str] = field(default_factory=list)
+    """What the operator still has to do."""
+    unlisted: list[str] = field(default_factory=list)
+    """The buckets with replicated backups that do not answer."""
+
+    def agrees(self, question: str) -> bool:
+        """Ask the operator. A dry run agrees to nothing. Raises UsageError where nobody can be asked."""
+        if self.dry_run or self.yes:
+            return not self.dry_run
+        if not sys.stdin.isatty():
+            raise UsageError(f"add --yes to answer this: {question}")
+        return click.confirm(question)
+
+    def require(self, question: str) -> None:
+        """Go on only with the operator's consent. Raises DryRunEnds, UsageError and click.Abort."""
+        if not self.agrees(question):
+            raise DryRunEnds(question) if self.dry_run else click.Abort()
+
+    async def wait(self, obstacle: Callable[[], Awaitable[str]], remedy: str) -> None:
+        """Wait until `obstacle` returns no text, and show that meanwhile. Raises ClusterDown after `wait_s`."""
+        progress, deadline_s = Progress(), trio.current_time() + self.wait_s
+        try:
+            while True:
+                try:
+                    text = await obstacle()
+                except (StoreError, ClusterDown) as error:
+                    text = str(error).partition(";")[0] or "the store does not answer"
+                if not text:
+                    return
+                if trio.current_time() >= deadline_s:
+                    raise ClusterDown(f"{text}; {remedy}, and run this again")
+                progress.show(f"Waiting: {text}")
+                await trio.sleep(POLL_S)
+        finally:
+            progress.clear()
