@@ -611,7 +611,7 @@ AREA = Area(
         ),
         Canary(
             "a takeover skips the journal",
-            (6,),
+            (3,),
             replaced=lambda: patch.object(Journal, "replay", _no_replay),
             kinds=MILD,
             focus=JOURNAL_FOCUS,
@@ -625,7 +625,7 @@ AREA = Area(
         ),
         Canary(
             "reconcile deletes what is forgotten",
-            (2,),
+            (7,),
             replaced=lambda: patch.object(reconcile, "_is_leftover", lambda state, disk: True),
             kinds=MILD,
             focus={"habit": "repairs"},

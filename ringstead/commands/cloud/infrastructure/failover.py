@@ -10,7 +10,7 @@ import click
 
 from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.groups import Group
-from ringstead.errors import RingsteadError, UsageError
+from ringstead.errors import ClusterDown, RingsteadError, UsageError
 
 RETRY_S: Final = 0.5
 
@@ -59,15 +59,25 @@ def failover(session: Session, mode: str) -> None:
 @pass_session
 def promote(session: Session, keep_local: bool) -> None:
     """Make this machine's standby the active controller. Stop the old one first, or switch its machine off."""
-    first = role = session.ask("controller.promote", keep_local=keep_local)
+    first = role = _ask_to_promote(session, keep_local)
     if not role["active"] and not session.as_json:
         click.echo(f"Waiting for the lease of {role['holder']} to expire.", err=True)
     while not role["active"]:
         if role["token"] != first["token"]:
             raise RingsteadError(f"{role['holder']} is still running; stop it first")
         threading.Event().wait(RETRY_S)
-        role = session.ask("controller.promote", keep_local=keep_local)
+        role = _ask_to_promote(session, keep_local)
     _show(role, session.as_json)
+
+
+def _ask_to_promote(session: Session, keep_local: bool) -> dict[str, Any]:
+    """One attempt. Fetching a large database takes longer than an answer may, and goes on meanwhile."""
+    while True:
+        try:
+            return session.ask("controller.promote", keep_local=keep_local)
+        except ClusterDown:
+            session.ask("controller.role")  # raises if the controller is gone
+            click.echo("The controller is still fetching the database.", err=True)
 
 
 def _show(role: dict[str, Any], as_json: bool) -> None:

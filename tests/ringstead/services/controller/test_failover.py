@@ -12,6 +12,7 @@ import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -21,8 +22,9 @@ import trio
 from proxy.store.replicas.locking import Hold
 from proxy.store.store import ObjectStore
 from ringstead.cli import cli
+from ringstead.commands.cloud.infrastructure.failover import _ask_to_promote
 from ringstead.control_data.stored_database import Head, StoredDatabase
-from ringstead.errors import RingsteadError
+from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.processes.control import Refused
 from ringstead.processes.life import Stop
 from ringstead.services.controller.failover import Failover
@@ -92,6 +94,24 @@ def test_a_standby_continues_after_kill_9(make_cluster: Callable[..., TestCluste
             "after": "active",
         }
         assert run("b", "reconcile")["differences"] == []
+
+
+def test_promote_waits_for_a_long_fetch_but_not_for_a_controller_that_is_gone() -> None:
+    """The answer to the first request comes too late."""
+
+    def promote(*answers: Any) -> object:
+        left = list(answers)
+
+        def ask(operation: str, **_: object) -> object:
+            if isinstance(answer := left.pop(0), Exception):
+                raise answer
+            return answer
+
+        return _ask_to_promote(SimpleNamespace(ask=ask), False)
+
+    assert promote(ClusterDown("timed out"), {"active": False}, {"active": True}) == {"active": True}
+    with pytest.raises(ClusterDown, match="gone"):
+        promote(ClusterDown("timed out"), ClusterDown("gone"))
 
 
 async def test_automatic_failover_stops_a_controller_without_the_store(memory_path: Path) -> None:
