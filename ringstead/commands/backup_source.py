@@ -13,7 +13,7 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import aclosing, contextmanager
+from contextlib import aclosing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import wraps
 from pathlib import Path
@@ -135,10 +135,14 @@ def _read(source: BackupSource, scratch: Path) -> Backup:
 
 def _fetch(source: BackupSource, scratch: Path) -> Path:
     """The backup as a regular file. One that was chosen from a folder or bucket keeps its name."""
+    from proxy.store.encryption.recovery_key import BadRecoveryKey, RecoveryKey
     from ringstead.commands.access import run_command
     from ringstead.control_data.destinations import Folder
 
     place, path = source.place, Path(source.place)
+    with suppress(BadRecoveryKey):
+        RecoveryKey.parse(place)
+        raise UsageError("that is a recovery key; name the backup here, and the command asks for the key")
     if "://" in place:
         return _fetch_from_bucket(source, scratch)
     if place != "-" and os.path.isdir(place):

@@ -67,6 +67,8 @@ class Entry:
     state: str = WRITING
     size_bytes: int = 0
     has_scheduler: bool = False
+    needs_controller: bool = False
+    """The scheduler's records were not replicated, so a copy of them in the store is out of date."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,11 +27,13 @@ from ringstead.control_data.destinations import Bucket, Destination, Destination
 from ringstead.control_data.scheduled.ledger import Entry, Schedule
 from ringstead.control_data.scheduled.records import BackupRecords
 from ringstead.control_data.scheduled.run import Run, Sealed
+from ringstead.control_data.sqlite_file import sqlite_path
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.node.location import node_file
 from ringstead.one_machine.layout import DataDirectory
 from ringstead.settings.cluster_key import load_cluster_key
-from ringstead.settings.config import ProxyConfig
+from ringstead.settings.config import ControllerConfig, ProxyConfig
+from ringstead.settings.config_file import load
 
 _SCRATCH: Final = ".backup-work"
 _LOCK_WAIT_S: Final = 60.0
@@ -95,23 +97,39 @@ class Machine:
     async def _seal(self, run: Run, scratch: Path, force: bool) -> Sealed:
         site_key, backup = await self.site_key(), await self.collect(scratch)
         last = (await run.records.ledger()).last_good(run.schedule.target)
-        if last and last.has_scheduler and not (backup.scheduler or force):
+        if last and not force and not is_as_complete(backup, last):
             raise RingsteadError(
                 "this machine can't read the scheduler's records, which the last backup has; "
                 "if they are gone for good, run `ringstead backup control run --force`"
             )
-        return await trio.to_thread.run_sync(_write_checked, backup, scratch / "sealed", site_key)
+        path = scratch / "sealed"
+        size_bytes = await trio.to_thread.run_sync(_write_checked, backup, path, site_key)
+        return Sealed(path, size_bytes, bool(backup.scheduler), _needs_controller(backup))
 
 
-def _write_checked(backup: Backup, path: Path, site_key: SiteKey) -> Sealed:
-    """Write the encrypted archive, and decrypt it once."""
+def is_as_complete(backup: Backup, last: Entry) -> bool:
+    """Whether a backup has the scheduler's present records, if the last one had them."""
+    if not last.has_scheduler:
+        return True
+    return bool(backup.scheduler) and (backup.places.controller_file is not None or not last.needs_controller)
+
+
+def _needs_controller(backup: Backup) -> bool:
+    if backup.places.controller_file is None:
+        return False
+    config = load(ControllerConfig, backup.places.controller_file)
+    return config.failover == "off" or sqlite_path(config) is None
+
+
+def _write_checked(backup: Backup, path: Path, site_key: SiteKey) -> int:
+    """Write the encrypted archive, decrypt it once, and return its size."""
     with path.open("w+b") as file:
         sealed_archive.write(backup, file, site_key)
         header = sealed_archive.read_header(file)
         assert header is not None
         for _ in sealed_archive.unseal(file, header, site_key):
             pass
-    return Sealed(path, path.stat().st_size, bool(backup.scheduler))
+    return path.stat().st_size
 
 
 @asynccontextmanager

@@ -32,6 +32,7 @@ class Sealed:
     path: Path
     size_bytes: int
     has_scheduler: bool
+    needs_controller: bool = False
 
 
 @dataclass
@@ -82,7 +83,12 @@ class Run:
             if not await destination.holds(entry.name, sealed.path):
                 raise DestinationFailed(f"{self.schedule.target} returns other bytes than were written")
             nursery.cancel_scope.cancel()
-        entry = replace(entry, size_bytes=sealed.size_bytes, has_scheduler=sealed.has_scheduler)
+        entry = replace(
+            entry,
+            size_bytes=sealed.size_bytes,
+            has_scheduler=sealed.has_scheduler,
+            needs_controller=sealed.needs_controller,
+        )
         try:
             await self.records.change_ledger(lambda ledger: ledger.finished(entry))
         except Superseded:  # its successor may have looked for the file before it was there

@@ -58,6 +58,8 @@ def test_the_key_comes_from_a_file_or_the_environment(tmp_path: Path, monkeypatc
     with pytest.raises(UsageError, match="takes a file") as refusal:
         opened(file, KEY.text)
     assert KEY.text not in str(refusal.value)
+    with pytest.raises(UsageError, match="that is a recovery key"):
+        opened(Path(KEY.text))
     monkeypatch.setenv(KEY_VARIABLE, RecoveryKey(b"x" * 20).text)
     with pytest.raises(UsageError, match=f"with the id {KEY.id}"):
         opened(file)

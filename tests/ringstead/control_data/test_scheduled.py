@@ -16,12 +16,14 @@ from proxy.store.encryption.recovery_key import SECRET_NAME, RecoveryKey
 from proxy.store.model import EncryptionRefused
 from ringstead.control_data.destinations import Folder, StoredBackup
 from ringstead.control_data.scheduled.ledger import GOOD, Entry, Failure, Ledger, Schedule, Superseded
+from ringstead.control_data.scheduled.machine import is_as_complete
 from ringstead.control_data.scheduled.records import BackupRecords
 from ringstead.control_data.scheduled.report import GRACE_S, BackupReport
 from ringstead.control_data.scheduled.run import Run, Sealed
 from ringstead.control_data.scheduled.service import RETRY_S, SILENT_S, TURN_S, Turns
 from ringstead.errors import RingsteadError
 from tests.proxy.store.records.site import site_of
+from tests.ringstead.control_data.test_archive import BACKUP
 
 CLUSTER = "0123abcd"
 HOUR_S = 3600
@@ -159,6 +161,16 @@ async def test_the_site_key_is_no_key_of_objects_and_outlives_rotations() -> Non
         keyring: Keyring = (await keys.stored()).keyring
         with pytest.raises(EncryptionRefused):
             keyring.current_secret(SECRET_NAME, "any")
+
+
+def test_a_machine_without_the_schedulers_present_records_makes_no_backup() -> None:
+    """A copy in the store counts only while the controller keeps it up to date."""
+    of_controller = replace(BACKUP, places=replace(BACKUP.places, controller_file=Path("/data/controller.toml")))
+    assert is_as_complete(BACKUP, LAST)
+    assert not is_as_complete(replace(BACKUP, scheduler=b""), LAST)
+    assert is_as_complete(replace(BACKUP, scheduler=b""), replace(LAST, has_scheduler=False))
+    assert not is_as_complete(BACKUP, replace(LAST, needs_controller=True))
+    assert is_as_complete(of_controller, replace(LAST, needs_controller=True))
 
 
 def begins_after_s(node: str, ledger: Ledger, rank: int = 1, clock_s: int = NOW_S, ended: bool = False) -> float | None:
