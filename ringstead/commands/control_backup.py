@@ -190,7 +190,10 @@ def _plan(backup: Backup, proxy_file: Path, parts: Collection[str], overwrite: b
                 "or use `ringstead node restore`"
             )
         steps += plans.file_steps(backup, overwrite=overwrite)
-        steps += makers_host_steps(backup)
+        try:
+            steps += list(makers_host_steps(backup))
+        except RingsteadError as error:
+            click.echo(f"The host is left out, and `ringstead node restore` adds it later: {error}")
     saved = [one for one in backup.records if ("buckets" if one.kind in BUCKET_KINDS else "users") in parts]
     if not saved:
         return steps, ""

@@ -53,20 +53,22 @@ _STORAGE_MODE: Final = 0o2770
 
 def node_of(saved: SavedNode, file: Path) -> Node:
     """Return the node as it will be. A node.toml that exists is kept. Raises RingsteadError."""
-    if not file.exists():
-        return Node(settings_of(file, toml_document(saved.own.settings)), saved.member)
-    node = Node(load_settings(file), saved.member)
+    settings = load_settings(file) if file.exists() else settings_of(file, toml_document(saved.own.settings))
+    node = Node(settings, saved.member)
     if node.directory.member_file.exists():
         node = node.refreshed()
     if node.member.number != saved.member.number:
-        raise UsageError(f"this machine is the node {node.member} already ({file}), and not {saved.member}")
+        raise UsageError(f"{node.directory.path} is the folder of {node.member}, not of {saved.member}; move it away")
     return node
 
 
 def node_steps(
     backup: Backup, saved: SavedNode, node: Node, paths: Mapping[str, Path], *, allow_folders: bool
 ) -> list[Step]:
-    """Check the machine, and plan. `paths` has the disks that the operator has named. Raises RingsteadError, OSError."""
+    """Check the machine, and plan. `paths` has the disks that the operator has named. Raises RingsteadError, OSError.
+
+    All steps are to be run. Those that keep something only link it, or give it to this system's user.
+    """
     check_cluster(backup, node.directory.key_file)
     for name in paths:
         node.member.disks_named(name)
@@ -132,7 +134,8 @@ def _controller_steps(backup: Backup, node: Node) -> Iterator[Step]:
     path = sqlite_path(config)
     if path is None or config.failover == "off":
         if node.runs_controller and backup.scheduler:
-            yield scheduler_step(backup, config, overwrite=False)
+            step = scheduler_step(backup, config, overwrite=False)
+            yield replace(step, action=lambda: None) if step.verb == KEEP else step
     elif backup.scheduler and not (SqliteFile(path).exists or marker_path(path).exists()):
         yield Step(ADD, "a controller that stands by", partial(_stand_by, path))
 
@@ -225,7 +228,7 @@ def host_steps(saved: SavedNode, node: Node, *, allow_folders: bool) -> Iterator
 def makers_host_steps(backup: Backup) -> Iterator[Step]:
     """Plan the host's folder for `ringstead restore`, which brings back the files of the backup's maker."""
     file, makers = node_file(), [one for one in members_of(backup) if one.place.address == backup.node]
-    if not makers or not (file.exists() or any(one.path == file for one in backup.files)):
+    if not makers or all(one.path != file for one in backup.files):
         return
     saved = saved_node(backup, makers[0], file)
     node = node_of(saved, file)

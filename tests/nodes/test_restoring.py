@@ -112,6 +112,6 @@ def test_a_backup_of_an_earlier_release_serves_all_machines(tmp_path: Path) -> N
         said = one.run("finish-restore", file, "--yes")
         assert ("with the records of the backup" in said, "\nbucket " in said) == (True, True)
         assert ("saved" in three.run("flavor", "list"), "admin" in two.run("user", "list")) == (True, True)
-        assert "takes over" not in two.run("finish-restore", file)
+        assert "take over" not in two.run("finish-restore", file)
         one.until_well()
         Checker(site.client, one.credentials(), [one.endpoint]).store_first()

@@ -13,6 +13,7 @@ from ringstead.commands.backup_source import BackupSource, open_backup, source_o
 from ringstead.commands.control_backup import backup_title
 from ringstead.commands.node.running import start_and_say
 from ringstead.errors import RingsteadError, UsageError
+from ringstead.node import launch
 from ringstead.node.location import node_file
 from ringstead.node.record import Member, canonical
 from ringstead.node.run import has_address
@@ -47,6 +48,7 @@ def restore(
     node. Blank disks are formatted, and disks that have survived keep their data. It can be repeated.
     """
     from ringstead.control_data import node_restore
+    from ringstead.control_data.restore import KEEP
     from ringstead.control_data.saved_nodes import members_of, saved_node
 
     paths = dict(map(_named_path, disks))
@@ -63,8 +65,12 @@ def restore(
             click.echo(f"  {step.verb:8}{step.subject}")
         if dry_run:
             return
-        _carry_out(steps, yes=yes)
-        node_restore.hand_over(node)
+        has_changes = any(step.verb != KEEP for step in steps)
+        if has_changes and not yes:
+            _confirm()
+        if has_changes or not launch.is_running(node):
+            _carry_out(steps)
+            node_restore.hand_over(node)
     except OSError as error:
         raise RingsteadError(f"{error.filename or file}: {error.strerror}") from error
     if no_start:
@@ -99,14 +105,13 @@ def _this_member(members: Sequence[Member], name: str | None) -> Member:
     return found[0]
 
 
-def _carry_out(steps: Sequence[Step], *, yes: bool) -> None:
-    """Run all steps. Those that keep something link it, or give it to this system's user."""
-    from ringstead.control_data.restore import KEEP
+def _confirm() -> None:
+    if not sys.stdin.isatty():
+        raise UsageError("nothing was changed; add --yes to carry out this plan")
+    click.confirm("Restore?", abort=True)
 
-    if not yes and any(step.verb != KEEP for step in steps):
-        if not sys.stdin.isatty():
-            raise UsageError("nothing was changed; add --yes to carry out this plan")
-        click.confirm("Restore?", abort=True)
+
+def _carry_out(steps: Sequence[Step]) -> None:
     for step in steps:
         assert callable(step.action)
         step.action()

@@ -132,7 +132,9 @@ async def activate_controller(run: Run, store: ObjectStore, proxy: ProxyConfig) 
         has_copy = bool(head and head.blocks)
         if not has_asked:
             has_asked = True
-            _announce(run, has_copy=has_copy)
+            source = "the copy that has survived in the store" if has_copy else "the backup"
+            click.echo(f"No controller is active. This machine's can take over, with the records of {source}.")
+            run.require("Make it active?")
             if not has_copy:
                 await trio.to_thread.run_sync(_install, run, proxy)
         answer = await ask_local(
@@ -141,13 +143,6 @@ async def activate_controller(run: Run, store: ObjectStore, proxy: ProxyConfig) 
         return "" if answer.get("active") else str(answer.get("error") or "the former controller's lease has not ended")
 
     await run.wait(attempt, "see `ringstead controller status`")
-
-
-def _announce(run: Run, *, has_copy: bool) -> None:
-    if run.dry_run:
-        run.require("Make a controller active?")
-    source = "the copy that has survived in the store" if has_copy else "the backup"
-    click.echo(f"This machine's controller takes over, with the records of {source}.")
 
 
 def _install(run: Run, proxy: ProxyConfig) -> None:
