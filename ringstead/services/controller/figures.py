@@ -30,6 +30,7 @@ from scheduler.service.service import CloudService
 from scheduler.sql import space
 
 WRITE_S: Final = 10.0
+HEALTH_S_MAX: Final = 50.0
 SERVERS_PER_FILE: Final = 500
 """Keeps a file below the size that proxies read, also with the longest names."""
 _TOTALS: Final = {
@@ -51,17 +52,29 @@ _COUNTERS: Final = (
 )
 
 
+def health_interval_s(server_count: int) -> float:
+    """How long the metrics keep one verdict on all servers and disks. In a small cloud, each round has a new one."""
+    return 0.0 if server_count <= 1000 else min(server_count / 100, HEALTH_S_MAX)
+
+
 async def leave_cloud_figures(cloud: CloudService, folder: Path, controller: str) -> None:
     """Renew the files until cancelled; then take them away."""
     files = _Files(folder, controller)
 
+    ring: RingHealth | None = None
+    health: CloudHealth | None = None
+    health_due_s = 0.0
+
     async def run_once() -> None:
+        nonlocal ring, health, health_due_s
         try:
             hosts = await cloud.ask(OPERATOR, ListHostStats())
             storage = await cloud.ask(OPERATOR, ListStorageUsage())
             servers = await cloud.ask(OPERATOR, ListServerStats())
-            ring = await cloud.ask(OPERATOR, ShowRingHealth())
-            health = await cloud.ask(OPERATOR, ShowCloudHealth())
+            if trio.current_time() >= health_due_s:
+                ring = await cloud.ask(OPERATOR, ShowRingHealth())
+                health = await cloud.ask(OPERATOR, ShowCloudHealth())
+                health_due_s = trio.current_time() + health_interval_s(len(servers))
         except ServiceError as error:
             raise SchedulerError(str(error)) from error  # the runner would take it for a defect
         database = await cloud.tools.database.transact(space.measure)
