@@ -38,7 +38,7 @@ from scheduler.libvirt.calls.marks import ReadMarks, WriteMarks
 from scheduler.libvirt.calls.metrics import Counters, ReadCounters, Reading
 from scheduler.libvirt.calls.nics import SetNics
 from scheduler.libvirt.model import Disk, Nic, Report, Slot, SrReport, VmReport, device_name
-from scheduler.libvirt.report_changes import Reporter, is_in_share
+from scheduler.libvirt.report_changes import Reporter, Share
 from scheduler.libvirt.ring_disks.peers import SILENCE_S
 from scheduler.libvirt.wire import Access, Call
 
@@ -137,7 +137,7 @@ class Ring:
 
     def _announce(self, disk: Disk) -> None:
         for host in self.hosts:
-            if is_in_share(self.listed[disk.disk_id], host.uuid, (host.sr,)):
+            if Share(host.uuid, frozenset({host.sr}), frozenset()).has(self.listed[disk.disk_id]):
                 host.changed()
             else:
                 host.list_changed()
