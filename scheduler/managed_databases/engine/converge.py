@@ -146,6 +146,8 @@ async def _export(step: Step) -> None:
     old = await step.read(lambda connection: find_instance(connection, source.repository_id))
     if old is None or old.repository is None or old.record.state is DatabaseState.DELETING:
         raise ServiceError(ErrorKind.CONFLICT, f"{source.name} was deleted before its data was exported")
+    if old.server is None:
+        raise ServiceError(ErrorKind.CONFLICT, f"the server of {source.name} has no record; see `ringstead reconcile`")
     if not (report := old.record.report).phase and report.at_s - report.since_s > SILENT_S_MAX:
         raise ServiceError(ErrorKind.CONFLICT, f"the guest of {source.name} does not answer, so it exports nothing")
     status = await call_guest(step.tenure.tools.pools, old.server, ReadStatus())

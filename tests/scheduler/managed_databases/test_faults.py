@@ -232,6 +232,16 @@ async def test_a_slow_initdb_has_no_fault(autojump_clock, monkeypatch):
         assert {each.kwargs["fault"] for each in conclude.call_args_list} == {""}
 
 
+async def test_a_copy_of_an_instance_without_a_server_fails(autojump_clock):
+    """The controller's database was restored, and has forgotten that server."""
+    async with database_cloud() as cloud:
+        shop = await cloud.create("shop", version="15")
+        await cloud.add_image("16.1")
+        cloud.world.ask(lambda each: store.change(each.connection, DatabaseRecord, shop.record.id, server_id="gone"))
+        await cloud.ask(requests.UpgradeDatabase("shop", "demo", "16", "copy"))
+        assert "the server of shop has no record" in (await cloud.settled("copy")).record.fault
+
+
 @pytest.mark.parametrize("way_out", ["restart", "delete"])
 async def test_a_deadly_instance_is_held_and_its_neighbour_is_not(autojump_clock, way_out):
     """Its owner and the operator are told. A restart continues its build, and a deletion works."""
