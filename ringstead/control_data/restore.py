@@ -16,6 +16,7 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import tempfile
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -28,7 +29,7 @@ from ring.text import plain_utf8, text_of
 from ringstead.control_data.archive import Backup, Places, SavedFile, SavedRecord
 from ringstead.control_data.backup import normal
 from ringstead.control_data.bucket_records import BUCKET_KINDS, would_change
-from ringstead.control_data.held_tasks import RESTORED, hold_tasks, with_tasks_held
+from ringstead.control_data.held_tasks import RESTORED, hold_tasks
 from ringstead.control_data.replication import marker_path, read_marker, write_marker
 from ringstead.control_data.site_records import BACKUP_LINKS, SITE_KINDS
 from ringstead.control_data.sqlite_file import SqliteFile, sqlite_path, write_whole
@@ -203,7 +204,18 @@ def _find(backup: Backup, path: Path) -> SavedFile | None:
 def _load(backup: Backup, url: str) -> None:
     from ringstead.control_data import postgresql
 
-    postgresql.load(url, with_tasks_held(backup.scheduler_image(), RESTORED))
+    beside = backup.scheduler.parent if isinstance(backup.scheduler, Path) else None  # /tmp may be in memory
+    with tempfile.TemporaryDirectory(dir=beside) as folder:
+        _write_held_image(backup, image := Path(folder, "controller.db"))
+        postgresql.load_from(url, image)
+
+
+def _write_held_image(backup: Backup, image: Path) -> None:
+    if isinstance(backup.scheduler, Path):
+        shutil.copyfile(backup.scheduler, image)
+    else:
+        image.write_bytes(backup.scheduler)
+    hold_tasks(image, RESTORED)
 
 
 def _install(backup: Backup, path: Path) -> None:
@@ -218,11 +230,7 @@ def _install(backup: Backup, path: Path) -> None:
 def _install_database(backup: Backup, path: Path) -> None:
     file = SqliteFile(path)
     with file.draft("restored") as draft:
-        if isinstance(backup.scheduler, Path):
-            shutil.copyfile(backup.scheduler, draft)
-        else:
-            draft.write_bytes(backup.scheduler)
-        hold_tasks(draft, RESTORED)
+        _write_held_image(backup, draft)
         file.install_file(draft)
     if marker_path(path).exists():
         write_marker(path, replace(read_marker(path), restored=True))
