@@ -19,7 +19,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from operator import attrgetter
-from typing import Final
+from typing import Any, Final
 
 from scheduler.drivers.differences import differing
 from scheduler.drivers.replication import RING_SR, CopyFacts, Replication
@@ -124,7 +124,7 @@ class Reporter:
     def _versions(self, since: str) -> list[int] | None:
         """Return the versions of the three logs; None if the changes since then are not known."""
         run, *words = since.split(" ")
-        logs = self._vms, self._disks, self._list
+        logs: list[ChangeLog[Any, Any]] = [self._vms, self._disks, self._list]
         if run != self._run or len(words) != len(logs) or not all(word.isdecimal() for word in words):
             return None
         versions = [int(word) for word in words]

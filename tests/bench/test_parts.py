@@ -58,6 +58,20 @@ def test_the_command_is_the_module() -> None:
 @pytest.mark.cluster
 @needs_hosts
 @full_size_only
+def test_one_more_volume() -> None:
+    """Both sizes are measured, in all three kinds of process. One round is too noisy for the exit code."""
+    sizes = ["--few", "1", "--many", "3", "--rounds", "1", "--idle-seconds", "1"]
+    command = [sys.executable, "-m", "bench.volumes", *sizes]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
+    costs = re.findall(r"of CPU \(controller (\S+), agents (\S+), disk services (\S+)\)", done.stdout)
+    assert len(costs) == 2, done.stderr
+    assert all(float(cost) > 0 for parts in costs for cost in parts)
+
+
+@pytest.mark.slow
+@pytest.mark.cluster
+@needs_hosts
+@full_size_only
 def test_the_first_server() -> None:
     """All three ways start a domain. One round on a busy machine may miss a target, so the exit code is left out."""
     command = [sys.executable, "-m", "bench.first_server", "--rounds", "1", "--idle-seconds", "1"]
