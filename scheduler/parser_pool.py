@@ -70,6 +70,15 @@ def has_parser_pool() -> bool:
     return _POOL.get() is not None
 
 
+async def run_linear_parser(
+    function: Callable[..., Result], *arguments: object, size_bytes: int, project: str, what: str
+) -> Result:
+    """Call a parser whose cost is linear in the size of its input: here if that is small, else as `run_parser` does."""
+    if size_bytes <= IN_LOOP_BYTES_MAX:
+        return function(*arguments)
+    return await run_parser(function, *arguments, project=project, what=what)
+
+
 @asynccontextmanager
 async def open_parser_pool() -> AsyncIterator[ParserPool]:
     """Serve all `run_parser` calls of this event loop. Workers start when they are needed."""

@@ -13,14 +13,13 @@ import hashlib
 import io
 from collections.abc import Mapping, Sized
 from dataclasses import asdict, dataclass
-from functools import cache
 from itertools import islice
 from typing import Any, Final, TypeAlias, get_type_hints
 
 import msgpack
 
 from scheduler.errors import SchedulerError
-from scheduler.records.backups import BackupRecord, BackupState, SourceKind
+from scheduler.records.backups import BackupDisk, BackupRecord, BackupState, SourceKind
 
 _MAGIC: Final = b"ringstead backup "
 _VERSION: Final = b"1"
@@ -29,13 +28,14 @@ VALUES_MAX: Final = 200_000
 """In the record and the server's description together. The largest server has a few thousand."""
 _ITEMS_MAX: Final = 10_000
 """Of one list or map among them. msgpack allocates a list before it reads the items."""
+_TEXT_CHARACTERS_MAX: Final = 1 << 16
 _DISKS_MAX: Final = 1000
 _INDEX_MAX: Final = 1 << 32
 _BLOCKS_AT_ONCE: Final = 10_000
 """Other threads get the GIL between these."""
 _NUMBER_MAX: Final[dict[object, float]] = {int: 2**62, float: 1e11}
 """A float is a time, and must be one that can be printed."""
-_hints_of = cache(get_type_hints)
+_HINTS: Final[dict[type, dict[str, Any]]] = {kind: get_type_hints(kind) for kind in (BackupRecord, BackupDisk)}
 
 BlockMap: TypeAlias = Mapping[int, bytes]
 """The SHA-256 of each block of a disk that is not all zeros, by index."""
@@ -152,13 +152,13 @@ def _record(stored: Mapping[str, Any]) -> BackupRecord:
     )
     record = BackupRecord(**fields)
     for each in (record, *record.disks):
-        for name, hint in _hints_of(type(each)).items():
+        for name, hint in _HINTS[type(each)].items():
             _check_type(getattr(each, name), hint)
     return record
 
 
 def _check_type(value: Any, hint: object) -> None:
-    if hint is str and not isinstance(value, str):
+    if hint is str and not (isinstance(value, str) and len(value) <= _TEXT_CHARACTERS_MAX):
         raise TypeError("no text")
     if hint in (int, float) and not (type(value) in (int, hint) and 0 <= value <= _NUMBER_MAX[hint]):
         raise ValueError("no size or time")

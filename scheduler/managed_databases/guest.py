@@ -17,7 +17,7 @@ from scheduler.drivers.capabilities import program_verbs
 from scheduler.drivers.hypervisor import HypervisorError, Refused
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.managed_databases.guest_protocol import A, GuestCall, ReadLog
-from scheduler.parser_pool import IN_LOOP_BYTES_MAX, run_parser
+from scheduler.parser_pool import run_linear_parser
 from scheduler.pools.links import Pools
 from scheduler.records.types import ServerRecord, ServerState
 
@@ -44,9 +44,9 @@ async def call_guest(pools: Pools, server: ServerRecord | None, call: GuestCall[
     except HypervisorError as error:
         problem = "can't run its program" if isinstance(error, Refused) else "does not answer"
         raise ServiceError(ErrorKind.UNAVAILABLE, f"the instance's guest {problem}") from error
-    if len(output) <= IN_LOOP_BYTES_MAX:
-        return read_answer(call, output)
-    return await run_parser(read_answer, call, output, project=server.project, what="the guest's answer")
+    return await run_linear_parser(
+        read_answer, call, output, size_bytes=len(output), project=server.project, what="the guest's answer"
+    )
 
 
 def read_answer(call: GuestCall[A], output: bytes) -> A:

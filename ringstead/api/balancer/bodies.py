@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping
 from dataclasses import fields, replace
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final
 
 from ringstead.api.core.fields import Fields
@@ -71,11 +71,16 @@ def _read(body: Fields, name: str, default: object) -> object:
     return default if body.values[name] is None else _READERS.get(name, _READERS[type(default)])(body, name)
 
 
+@cache
+def _defaults(record: type[Common]) -> Mapping[str, object]:
+    return {each.name: each.default for each in fields(record)}
+
+
 def _given(body: Fields, record: type[Common], table: Table, fixed: Mapping[str, object], *more: str) -> dict[str, Any]:
     """The settings that the body has. A field outside `table`, `fixed` and `more` is refused."""
     empty = (name for name in fixed if not body.values.get(name))
     body.only("name", *table, *more, *empty, **fixed)
-    defaults = {each.name: each.default for each in fields(record)}
+    defaults = _defaults(record)
     return {"new_name": given_text(body, "name")} | {
         field: _read(body, name, defaults[field]) for name, field in table.items() if name in body
     }

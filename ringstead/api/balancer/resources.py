@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final, Generic, TypeVar
 
+import trio
+
 from ringstead.api.balancer import bodies
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.cloud import references
@@ -133,8 +135,8 @@ async def create_balancer(call: Call) -> Json:
         body.text("name", ""),
         owner_of(call, body),
         Vip(*(body.text(name, "") for name in vip)),
-        tuple(map(bodies.new_listener, body.parts("listeners"))),
-        tuple(map(bodies.new_pool, body.parts("pools"))),
+        await _read_each(bodies.new_listener, body.parts("listeners")),
+        await _read_each(bodies.new_pool, body.parts("pools")),
         body.texts("vip_sg_ids"),
         settings,
         body.text("provider", ""),
@@ -320,3 +322,12 @@ async def update_monitor(call: Call) -> Json:
 async def delete_monitor(call: Call) -> None:
     found = await MONITORS.find(call)
     await call.ask(balancers.RemoveMonitor(*found.key, found.record.pool_id))
+
+
+async def _read_each(read: Callable[[Fields], A], parts: list[Fields]) -> tuple[A, ...]:
+    """Read listeners or pools. Each may have thousands of members, so other tasks run between them."""
+    found = []
+    for part in parts:
+        found.append(read(part))
+        await trio.lowlevel.checkpoint()
+    return tuple(found)

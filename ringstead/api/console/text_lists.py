@@ -7,12 +7,16 @@ from collections.abc import Mapping
 
 from ringstead.api.console.frame.inputs import Inputs
 from ringstead.api.console.frame.view import Field, Refused
+from ringstead.api.core.fields import ITEMS_MAX
 from ringstead.settings.sizes import exact_size as exact_size
 
 
 def words(inputs: Inputs, name: str) -> tuple[str, ...]:
     """What commas or line breaks separate."""
-    return tuple(filter(None, map(str.strip, re.split(r"[,\n]", inputs.text(name, "")))))
+    found = tuple(filter(None, map(str.strip, re.split(r"[,\n]", inputs.text(name, "")))))
+    if len(found) > ITEMS_MAX:
+        raise Refused(f"Enter at most {ITEMS_MAX:,} items.", field=name)
+    return found
 
 
 def port_range(inputs: Inputs, name: str) -> tuple[int, int] | None:

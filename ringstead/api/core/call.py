@@ -18,6 +18,7 @@ from ring.text import BadJson, NotText, json_document, plain_utf8, text_of
 from ringstead.api.core.backend import Backend
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
+from ringstead.api.core.json_bodies import check_value_count
 from ringstead.api.core.rights import caller_of, is_admin
 from ringstead.api.forwarding import NO_CONTROLLER
 from scheduler.public_names import time_z as time_z
@@ -81,6 +82,7 @@ class Call:
     async def json(self, bytes_max: int = BODY_BYTES_MAX, *, may_be_empty: bool = False) -> Any:
         """The body, whatever JSON it is. Its media type may be wrong, as it is after `curl -d`."""
         body = await read_body(self.request, bytes_max if self.authenticated else SIGN_IN_BYTES_MAX)
+        await check_value_count(body, self.project if self.authenticated else "")
         return parse_body(body, self.request.headers.get("content-type", ""), may_be_empty=may_be_empty)
 
     async def body(self, envelope: str = "") -> Fields:

@@ -37,6 +37,7 @@ from ringstead.api.ec2 import (
 from ringstead.api.ec2.protocol import NAMESPACE, Action, parse_parameters, render
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.networks.errors import Unenforceable
+from scheduler.parser_pool import run_linear_parser
 from scheduler.records.store import NameTaken
 from scheduler.transactions.operations import InUse
 
@@ -73,7 +74,10 @@ async def _answer(call: Call, verifier: sigv4.Verifier) -> Response:
     try:
         service = "sts" if "/sts/aws4_request" in call.request.headers.get("authorization", "") else "ec2"
         call.authenticated, body = await _signed_body(call, verifier, service)
-        given = parse_parameters(call.request.scope["query_string"] + b"&" + body)
+        form = call.request.scope["query_string"] + b"&" + body
+        given = await run_linear_parser(
+            parse_parameters, form, size_bytes=len(form), project=call.project, what="the body"
+        )
         name = given.text("Action")
         if service == "sts":
             document = _caller_identity(call, given)

@@ -58,16 +58,22 @@ def check_choice(noun: str, value: str, choices: Any) -> None:
         raise RequestError(f"the {noun} {short(value)!r} is not supported; choose {', '.join(filter(None, words))}")
 
 
-def check(configuration: Configuration) -> None:
-    """Raises RequestError, Duplicate."""
+def check_counts(listener_count: int, pool_count: int, member_count: int, certificate_count: int = 0) -> None:
+    """Raise RequestError if a load balancer would have too many parts."""
     for noun, count, limit in (
-        ("listeners", len(configuration.listeners), LISTENERS_MAX),
-        ("pools", len(configuration.pools), POOLS_MAX),
-        ("members", len(configuration.members), MEMBERS_MAX),
-        ("certificates", sum(len(each.certificates) for each in configuration.listeners), CERTIFICATES_MAX),
+        ("listeners", listener_count, LISTENERS_MAX),
+        ("pools", pool_count, POOLS_MAX),
+        ("members", member_count, MEMBERS_MAX),
+        ("certificates", certificate_count, CERTIFICATES_MAX),
     ):
         if count > limit:
             raise RequestError(f"a load balancer has at most {limit} {noun}")
+
+
+def check(configuration: Configuration) -> None:
+    """Raises RequestError, Duplicate."""
+    certificate_count = sum(len(each.certificates) for each in configuration.listeners)
+    check_counts(len(configuration.listeners), len(configuration.pools), len(configuration.members), certificate_count)
     try:
         for listener in configuration.listeners:
             _check_listener(configuration, listener)

@@ -56,6 +56,8 @@ MTU_MAX: Final = 9000
 DNS_SERVERS_MAX: Final = 3
 """What a guest's resolver uses."""
 RANGES_MAX: Final = 32
+SUBNETS_MAX: Final = 256
+"""Of one network. Each new one is compared with all others, and a batch creates 250 in one transaction."""
 _SPECIAL: Final = tuple(
     map(ip_network, ("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3", "::/8", "fe80::/10", "ff00::/8"))
 )
@@ -404,7 +406,10 @@ def check_carried(network: NetworkRecord, block: Block, *, has_libvirt: bool) ->
 def _checked_block(connection: Connection, network: NetworkRecord, cidr: str) -> Block:
     block = usable_block(cidr)
     check_carried(network, block, has_libvirt=pool_kinds(connection).has_libvirt)
-    for other in store.all_of(connection, SubnetRecord, network_id=network.id):
+    others = store.all_of(connection, SubnetRecord, network_id=network.id)
+    if len(others) >= SUBNETS_MAX:
+        raise RequestError(f"a network has at most {SUBNETS_MAX} subnets; create another network")
+    for other in others:
         if block.overlaps(ip_network(other.cidr)):
             raise SubnetsOverlap(f"{block} overlaps subnet {other.name} ({other.cidr}); choose another block")
     return block

@@ -19,7 +19,7 @@ from scheduler.errors import ErrorKind, ServiceError
 from scheduler.first_boot.guest import hostname_for
 from scheduler.lifecycle.servers.new_server import DefaultNetwork, NewServer
 from scheduler.lifecycle.servers.server_networks import usual_networks
-from scheduler.networks.ports import NewNic
+from scheduler.networks.ports import NICS_MAX, NewNic
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord
 
@@ -30,6 +30,8 @@ def with_defaults(connection: Connection, wanted: NewServer, *, operator: bool) 
     if (wanted.config_drive or any(tags)) and not wanted.first_boot.hostname:
         wanted = replace(wanted, first_boot=replace(wanted.first_boot, hostname=hostname_for(wanted.name)))
     nics = tuple(wanted.cards)
+    if len(nics) > NICS_MAX:  # before each costs a look-up
+        raise ServiceError(ErrorKind.INVALID, f"a server has at most {NICS_MAX} NICs")
     if wanted.network:
         pools_too = operator and not nics
         if references.named_network(connection, wanted.network, wanted.project, pools_too=pools_too) is None:

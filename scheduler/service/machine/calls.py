@@ -19,7 +19,7 @@ from scheduler.installer_protocol import Call, Caller, Leave, Order, Reply
 from scheduler.metal import installers
 from scheduler.metal.installers import DISMISSAL, Fleet
 from scheduler.metal.recognition import owner_of, same_uuid
-from scheduler.parser_pool import IN_LOOP_BYTES_MAX, run_parser
+from scheduler.parser_pool import run_linear_parser
 from scheduler.records import store
 from scheduler.records.machines import InstallerRecord, MachinePortRecord, MachineRecord, MachineState
 from scheduler.records.secrets import PoolSecrets
@@ -59,10 +59,8 @@ async def choose_boot(request: ChooseBoot, context: Context) -> bool:
 @handles(InstallerCall)
 async def answer_call(request: InstallerCall, context: Context) -> str:
     text = request.call[: protocol.CALL_BYTES_MAX]
-    if len(text) <= IN_LOOP_BYTES_MAX:
-        call = _read_call(text)
-    else:  # anybody on the network can call, so all installers share one turn
-        call = await run_parser(_read_call, text, project="", what="the installer's call")
+    # Anybody on the network can call, so all installers share one turn.
+    call = await run_linear_parser(_read_call, text, size_bytes=len(text), project="", what="the installer's call")
     if len(call.secret) < SECRET_CHARACTERS_MIN:
         raise RequestError("an installer needs a longer secret")
     reply = await context.read(lambda connection: _answer(connection, context.secrets, call, context.tools.now_s()))

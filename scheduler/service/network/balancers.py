@@ -172,6 +172,8 @@ _PART: Final = part_of(BalancerRecord, "balancer_id")
 async def create_balancer(request: CreateBalancer, context: Context) -> BalancerRecord:
     provider = request.provider or rules.PROVIDERS[0]
     rules.check_choice("provider", provider, rules.PROVIDERS)
+    pools = [*request.pools, *(each.new_pool for each in request.listeners if each.new_pool)]
+    rules.check_counts(len(request.listeners), len(pools), sum(len(each.members) for each in pools))
     wanted = await context.read(lambda c: balancers.network_of(c, request.vip, request.project))
     await _require_carried(context.pools, wanted)
     hosts = host_count(context.pools)

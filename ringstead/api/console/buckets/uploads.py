@@ -16,6 +16,7 @@ from xml.etree.ElementTree import Element
 
 from proxy.access.actions import Action
 from proxy.s3.errors import S3Error
+from proxy.s3.settings import PART_NUMBER_MAX
 from ringstead.api.console.buckets import multipart
 from ringstead.api.console.buckets.bucket import bucket_of, client_of
 from ringstead.api.console.buckets.listing import PAGE_NAMES
@@ -68,7 +69,10 @@ async def sign(visit: Visit) -> Mapping[str, object]:
 @routes.action("/buckets/upload/complete", "Complete upload", MEMBER)
 async def complete(visit: Visit) -> Done:
     """`parts` has ETAG:CRC32 of each part, with spaces between."""
-    key, parts = visit.exact("key"), [part.partition(":")[::2] for part in visit.exact("parts").split()]
+    key, listed = visit.exact("key"), visit.whole("parts").split()
+    if not 0 < len(listed) <= PART_NUMBER_MAX:
+        raise Refused(f"An upload has 1 to {PART_NUMBER_MAX:,} parts.", field="parts")
+    parts = [part.partition(":")[::2] for part in listed]
     await multipart.complete(client_of(visit), key, visit.exact("upload"), parts, replace=visit.flag("replace"))
     return Done(f"Uploaded {key}")
 

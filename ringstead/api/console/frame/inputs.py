@@ -13,6 +13,8 @@ from ringstead.settings.sizes import Base, parse_size
 
 FIELDS_MAX: Final = 12_000
 """Enough for the 10,000 parts of an upload."""
+TEXT_CHARS_MAX: Final = 128 << 10
+"""Of one field. User data, keys and certificates have 64 KiB, before line breaks are doubled."""
 _SIZE_BYTES_MAX: Final = 1 << 62
 
 
@@ -48,9 +50,15 @@ class Inputs:
     def all(self, name: str) -> list[str]:
         return self._values.get(name, [])
 
+    def whole(self, name: str) -> str:
+        """As it was sent, however long: for templates and lists of parts. It may be empty."""
+        return next(iter(self.all(name)), "")
+
     def exact(self, name: str, default: str | None = None) -> str:
         """As it was sent: for passwords and the names of existing things."""
-        return _or_default(name, next(iter(self.all(name)), ""), default)
+        if len(value := self.whole(name)) > TEXT_CHARS_MAX:
+            raise Refused(f"Enter at most {TEXT_CHARS_MAX:,} characters.", field=name)
+        return _or_default(name, value, default)
 
     def text(self, name: str, default: str | None = None) -> str:
         """As it was meant: without a byte order mark, carriage returns and surrounding space."""

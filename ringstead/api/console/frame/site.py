@@ -43,6 +43,7 @@ from ringstead.api.core.call import BODY_BYTES_MAX, SIGN_IN_BYTES_MAX, json_resp
 from ringstead.api.core.errors import api_error
 from ringstead.api.forwarding import NO_CONTROLLER
 from ringstead.errors import ClusterDown, RingsteadError
+from scheduler.parser_pool import run_linear_parser
 
 log = structlog.get_logger("ringstead.console")
 
@@ -125,8 +126,7 @@ class Site:
         if method == "POST":
             _check_origin(visit)
             if not route.takes_file and route.allows(visit):
-                bytes_max = BODY_BYTES_MAX if visit.signed_in else SIGN_IN_BYTES_MAX
-                visit.extend(decode(await read_body(visit.request, bytes_max)))
+                visit.extend(await _form_fields(visit))
             if route.kind == "action":
                 return self._response(visit, await _audited(route, visit))
         _check_rule(route, visit)
@@ -181,6 +181,13 @@ def explained(error: Exception) -> Refused:
         return Refused(str(error) or type(error).__name__, 503 if isinstance(error, ClusterDown) else 409)
     log.error("a page failed", exc_info=error)
     return Refused("This is a defect in Ringstead. The service's log has the details.", 500)
+
+
+async def _form_fields(visit: Visit) -> list[tuple[str, str]]:
+    """Read the body. Decoding it takes half a microsecond for each percent sign."""
+    form = await read_body(visit.request, BODY_BYTES_MAX if visit.signed_in else SIGN_IN_BYTES_MAX)
+    project = visit.project if visit.signed_in else ""
+    return await run_linear_parser(decode, form, size_bytes=len(form), project=project, what="the form")
 
 
 async def _audited(route: Route, visit: Visit) -> Answer:

@@ -40,10 +40,8 @@ def source_fields(*, is_new: bool) -> list[Field]:
 async def read_source(inputs: Inputs, project: str, present_files: Iterable[str] = ()) -> StackSource:
     """Read a form's source. Uploads also replace the `present_files` of a stack. Raises Refused and ServiceError."""
     # Not stripped: mistakes are reported by line, and the last line break may belong to a script.
-    template, environment = (
-        inputs.exact(name, "").replace("\r\n", "\n") if inputs.text(name, "") else ""
-        for name in ("template", "environment")
-    )
+    texts = (inputs.whole(name).replace("\r\n", "\n") for name in ("template", "environment"))
+    template, environment = (text if text.lstrip("\ufeff").strip() else "" for text in texts)
     uploads = dict(zip(inputs.all("file_name"), inputs.all("file_text"), strict=False))
     source = StackSource(
         template,
