@@ -53,6 +53,7 @@ TIMEOUT_DAYS_MAX: Final = 30
 
 @handles(CreateStack)
 @repeatable(StackRecord, lambda _, record: summary_of(record))
+@sources.one_of_few
 async def create_stack(request: CreateStack, context: Context) -> StackSummary:
     check_stack_name(request.name)
     project, settings = check_name("project", request.project), _settings(request, context)
@@ -79,6 +80,7 @@ async def create_stack(request: CreateStack, context: Context) -> StackSummary:
 
 
 @handles(UpdateStack)
+@sources.one_of_few
 async def update_stack(request: UpdateStack, context: Context) -> StackSummary:
     seen = await context.read(lambda connection: locked_root(connection, request.name, request.project))
     _check_updatable(seen, request.revision)

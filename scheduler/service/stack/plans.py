@@ -27,6 +27,7 @@ from scheduler.transactions.operations import WrongStateForThis, check_name
 
 
 @handles(PlanStack)
+@sources.one_of_few
 async def plan_stack(request: PlanStack, context: Context) -> StackPlan:
     new = StackRecord("", request.name, check_name("project", request.project), 0.0)
     found = None

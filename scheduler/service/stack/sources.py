@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import partial
-from typing import Final
+from functools import partial, wraps
+from typing import Any, Final, TypeVar
 
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.loop_turns import in_turns
@@ -28,6 +28,7 @@ from scheduler.stacks.hot.validation import Lookup, validate
 from scheduler.stacks.state import Tree, read_source
 from scheduler.stacks.types.lookups import KINDS, resolve
 
+R = TypeVar("R", bound=Request[Any])
 LOOKUP_COUNT_MAX: Final = 20_000
 """Each takes a request to the cloud."""
 
@@ -51,6 +52,17 @@ class Wanted:
     scope: Bound
     lookups: Sequence[Lookup]
     old: Bound | None = None
+
+
+def one_of_few(handler: Callable[[R, Context], Awaitable[A]]) -> Callable[[R, Context], Awaitable[A]]:
+    """Decorate a handler that holds a bound template. A project runs only a few at a time, which bounds their memory."""
+
+    @wraps(handler)
+    async def handle(request: R, context: Context) -> A:
+        async with context.service.stacks.scopes.checking.take(request.resource.project):
+            return await handler(request, context)
+
+    return handle
 
 
 async def for_creation(context: Context, source: StackSource, identity: Identity) -> Wanted:

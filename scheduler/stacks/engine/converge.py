@@ -242,7 +242,9 @@ class Change:
 
     async def _converge_template(self) -> Outcome:
         run, node = self.run, self.node
-        scope = await run.compute(partial(self.level.scope.child, self.name, self.wanted, run.tree.identity(node.id)))
+        scope = await run.nested_scope(
+            partial(self.level.scope.child, self.name, self.wanted, run.tree.identity(node.id))
+        )
         await converge(run, inner := Level(run.tree, scope, node.id), self.source_id)
         attributes, errors = await run.compute(partial(scope.as_attributes, inner))
         self._journal.set_state(node, output_errors=errors)
@@ -298,7 +300,7 @@ class ChangingStep(RunningStep):
 
     async def apply_members(self, members: Mapping[str, Member | None]) -> Mapping[str, tuple[Schema, Outcome]]:
         run, given = self.run, {name: each for name, each in members.items() if each is not None}
-        scope = await run.compute(partial(self.scope.group, self.name, given, run.tree.identity(self.id)))
+        scope = await run.nested_scope(partial(self.scope.group, self.name, given, run.tree.identity(self.id)))
         await converge(run, Level(run.tree, scope, self.id), self._source_id, math.inf)
         run.wanted[self.id] = set(members)
         await clean_up(run, self.id, untouched=members.keys() - given.keys())

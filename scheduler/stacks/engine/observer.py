@@ -37,7 +37,8 @@ class Observer:
         """Raises SchedulerError."""
         key = node.record.stack_id, node.record.source_id
         if key not in self._around or node.name not in self._around[key].resources:
-            self._around[key] = await self._scopes.around(self.tree, node)
+            root = await self._scopes.root(self.tree, node.record.source_id)
+            self._around[key] = await self._scopes.around(self.tree, root, node)
         return self._around[key]
 
     async def scope_of(self, stack_id: str) -> Bound:

@@ -22,6 +22,7 @@ from scheduler.records import store
 from scheduler.records.stacks import DELETE, FAILED, IN_PROGRESS, ROLLBACK, StackResourceRecord
 from scheduler.requests.stacks import CONSENT_TAG, has_consent
 from scheduler.stacks.engine.access import Access
+from scheduler.stacks.engine.bindings import Binding
 from scheduler.stacks.engine.journal import Journal
 from scheduler.stacks.engine.scopes import Bound, Scopes
 from scheduler.stacks.hot.schema import BadProperty
@@ -58,6 +59,7 @@ class Run:
     journal: Journal
     access: Access
     scopes: Scopes
+    binding: Binding
     random_bytes: Callable[[int], bytes]
     pace: trio.Lock = field(default_factory=trio.Lock)
     wanted: dict[str, set[str]] = field(default_factory=dict)
@@ -84,15 +86,25 @@ class Run:
         """Run pure work whose cost depends on the template; see `computing.py`."""
         return await self.scopes.computing.compute(work, self.tree.stack.project)
 
-    async def root_scope(self) -> Bound:
-        """Bind the operation's source. Tries again while no worker process is available."""
+    async def root_scope(self, source_id: str) -> Bound:
+        """Bind a source for the rest of this run. Waits for a worker process, and for room in memory."""
         while True:
             try:
-                return await self.scopes.root(self.tree, self.tree.stack.source_id)
+                return self._held(await self.scopes.root(self.tree, source_id))
             except ServiceError as error:
                 if not _is_passing(error):
                     raise
             await trio.sleep(RETRY_PAUSE_S_MAX)
+            while not self.binding.has_room:  # noqa: ASYNC110 - templates shrink without an event
+                await trio.sleep(RETRY_PAUSE_S_MAX)
+
+    def _held(self, scope: Bound) -> Bound:
+        self.binding.hold(scope.library)
+        return scope
+
+    async def nested_scope(self, bind: Callable[[], Bound]) -> Bound:
+        """Bind a nested stack, within `attempt`."""
+        return await self.compute(partial(self.binding.nest, bind))
 
     async def read(self, work: Callable[[Connection], T]) -> T:
         """A few rows, within `attempt`."""

@@ -189,9 +189,9 @@ class Engine:
             access = Access(stack.project, log_in, self._turns, nursery)
             journal.on_progress = partial(self._note_progress, work, run, journal)
             nursery.start_soon(journal.run, work.scope.cancel)
-            with work.scope, journal.accepting:
+            with work.scope, journal.accepting, self.scopes.bindings.operation(stack.project) as binding:
                 work.failure = await _operate(
-                    Run(self.tools, tree, journal, access, self.scopes, self.random_bytes), work
+                    Run(self.tools, tree, journal, access, self.scopes, binding, self.random_bytes), work
                 )
                 await journal.commit()
             work.failure = journal.refusal or work.failure
@@ -239,7 +239,7 @@ async def _operate(run: Run, work: _Work) -> str:
             if stack.action == DELETE or (stack.action == ROLLBACK and not stack.good_source_id):
                 await clean_up(run, stack.id)
             elif stack.action in (CREATE, UPDATE, ROLLBACK):
-                scope = await run.root_scope()
+                scope = await run.root_scope(stack.source_id)
                 work.changes["description"] = description_of(scope.template.description)
                 await converge(run, Level(run.tree, scope, stack.id), stack.source_id)
                 await protect_new_data(run)

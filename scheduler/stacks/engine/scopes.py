@@ -18,6 +18,7 @@ from scheduler.records.stacks import STACK_TYPE, StackRecord, StackResourceRecor
 from scheduler.sql.database import Database
 from scheduler.stacks.catalog import resource_types
 from scheduler.stacks.engine.access import Turns
+from scheduler.stacks.engine.bindings import Bindings
 from scheduler.stacks.engine.computing import Computing
 from scheduler.stacks.hot.definition import Evaluated, Identity
 from scheduler.stacks.hot.pacing import paced
@@ -33,6 +34,10 @@ CACHED_S: Final = 60.0
 LARGE_BYTES: Final = 2 << 20
 """Stored bytes. In memory a stack can take twenty times as much."""
 LARGE_READS_MAX: Final = 2
+CHECKS_MAX: Final = 3
+"""Of one project."""
+_PROJECTS_MAX: Final = 1000
+"""So many that only a project's own requests wait for it."""
 _STORED_BYTES: Final = select(
     *(
         select(func.coalesce(func.sum(func.length(table.c.sealed)), 0))
@@ -50,7 +55,10 @@ class Scopes:
         self._database = database
         self.computing = Computing()
         self._cached: dict[str, tuple[Bound, float]] = {}
-        self._binding = Turns(project_count_max=1)
+        self._binding = Turns(_PROJECTS_MAX, 1)
+        self.bindings = Bindings()
+        self.checking = Turns(_PROJECTS_MAX, CHECKS_MAX)
+        """For requests that hold a template of their own while they ask the cloud. Take it before `reading`."""
         self._large_reads = Turns(LARGE_READS_MAX, 1)
 
     def remember(self, source_id: str, scope: Bound) -> Bound:
@@ -92,9 +100,9 @@ class Scopes:
         async with self._large_reads.take(stack.project):
             yield
 
-    async def around(self, tree: Tree, node: Node) -> Bound:
-        """The scope that defines a resource, from the source that it was last given. Raises SchedulerError."""
-        scope, outer = await self.root(tree, node.record.source_id), None
+    async def around(self, tree: Tree, root: Bound, node: Node) -> Bound:
+        """Find the scope that defines a resource. `root` is of the source that it was last given. Raises SchedulerError."""
+        scope, outer = root, None
         for each in tree.lineage(node.id):
             if outer:
                 scope = await self.computing.compute(

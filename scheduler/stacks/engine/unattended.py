@@ -61,7 +61,8 @@ async def _update(run: Run, node: Node, timeout_s: float) -> None:
     if not all(each.is_usable for each in run.tree.lineage(node.id)):
         return None
     with trio.move_on_after(timeout_s):
-        scope = await run.attempt(node, partial(run.scopes.around, run.tree, node))
+        root = await run.attempt(node, partial(run.root_scope, node.record.source_id))
+        scope = await run.attempt(node, partial(run.scopes.around, run.tree, root, node))
         level = Level(run.tree, scope, node.record.stack_id)
         return await Change(run, level, node.name, node.record.source_id).update_alone()
     raise ResourceFailed(f"Timed out after {timeout_s:g} s")

@@ -10,9 +10,12 @@ from functools import partial
 import pytest
 import trio
 
+from ringstead.services.controller.wire import encode_answer
 from scheduler.parser_pool import open_parser_pool
+from scheduler.requests.stacks import ShowStack, ShowStackDocuments
 from scheduler.stacks.hot import limits
-from tests.ringstead.api.support import served_api
+from tests.ringstead.api.console.visitor import new_visitor
+from tests.ringstead.api.support import ServedApi, served_api
 from tests.scheduler.served import served_cloud
 from tests.support.loop_time import MAX_STEP_CPU_S, measured_loop
 from tests.support.sizes import full_size_only
@@ -117,6 +120,28 @@ def large_properties() -> Case:
     return Case({"resources": {"group": group}}, ends="can have 20,000 items")
 
 
+def largest_properties() -> Case:
+    """As many items as each type may have, where the type looks at each."""
+    count = limits.PROPERTY_ITEMS_MAX // 4 - 10
+    rules = [{"protocol": "tcp", "port_range_min": port, "port_range_max": port} for port in range(1, 999)]
+    routes = [{"destination": f"10.{index // 250}.{index % 250}.0/24", "nexthop": "10.0.0.9"} for index in range(count)]
+    pools = [dict.fromkeys(("start", "end"), f"10.0.{index // 250}.{index % 250 + 2}") for index in range(count)]
+    network = {"network": {"get_resource": "net"}}
+    subnet = network | {"cidr": "10.0.0.0/16"}
+    pairs = [{"ip_address": each["destination"]} for each in routes]
+    properties = {
+        "group": ("OS::Neutron::SecurityGroup", {"rules": rules}),
+        "net": ("OS::Neutron::Net", {}),
+        "routes": ("OS::Neutron::Subnet", subnet | {"host_routes": routes}),
+        "pools": ("OS::Neutron::Subnet", subnet | {"allocation_pools": pools}),
+        "port": ("OS::Neutron::Port", network | {"allowed_address_pairs": pairs}),
+        "server": ("OS::Nova::Server", {"flavor": "small", "image": "debian", "networks": [network] * count}),
+        "random": ("OS::Heat::RandomString", {"character_sequences": [{"sequence": "ab" * 500_000}]}),
+    }
+    resources = {name: {"type": kind, "properties": each} for name, (kind, each) in properties.items()}
+    return Case({"resources": resources}, ends="CREATE_FAILED")
+
+
 def most_resources() -> Case:
     count = limits.RESOURCES_MAX
     resources = {f"r{index}": heat("Value", value={"get_param": f"p{index}"}) for index in range(count)}
@@ -134,7 +159,7 @@ def most_nested_stacks() -> Case:
 
 CASES = [
     *(cloud_config, mime_message, long_outputs, long_texts, many_items, mistakes_in_a_long_file, slow_pattern),
-    *(millions_of_lists, large_properties),
+    *(millions_of_lists, large_properties, largest_properties),
     *(pytest.param(each, marks=full_size_only) for each in (large_members, many_dependencies)),
     *(pytest.param(each, marks=full_size_only) for each in (most_resources, most_nested_stacks)),
 ]
@@ -156,7 +181,7 @@ async def read(client, method: str, url: str, body: bytes | None = None) -> int:
     return answer.status_code
 
 
-async def live(client, body: bytes) -> str:
+async def live(api: ServedApi, client, visitor, body: bytes) -> str:
     """Take a stack through its life, and return how its creation has ended."""
     assert (
         await read(client, "POST", f"{V1}/validate?show_nested=true", body.replace(b'"stack_name": "heavy", ', b""))
@@ -170,6 +195,10 @@ async def live(client, body: bytes) -> str:
     outcome = await ended(client, url)
     for each in (*(url + suffix for suffix in READS), f"{V1}/stacks/detail?show_nested=false"):
         assert await read(client, "GET", each) == 200, each
+    for tab in ("show", "events", "outputs", "parameters", "delete"):
+        assert (await visitor.get(f"/stacks/{tab}", name="heavy")).status_code == 200
+    for request in (ShowStack("heavy", "demo"), ShowStackDocuments("heavy", "demo")):
+        encode_answer(request, await api.stacks.ask(request))
     assert await read(client, "PUT", f"{url}/preview", body) == 200
     assert await read(client, "PATCH", url, b"{}") == 202
     await ended(client, url)
@@ -184,8 +213,9 @@ async def test_no_template_holds_the_loop(make: Callable[[], Case], tmp_path) ->
     case = make()
     body = case.body()
     async with open_parser_pool(), served_api(tmp_path, make_cloud=partial(served_cloud, in_threads=True)) as api:
-        client = await api.user()
+        client = await api.user("demo", "ann")
+        visitor = await new_visitor(api)
         with measured_loop() as loop:
-            outcome = await live(client, body)
+            outcome = await live(api, client, visitor, body)
     assert case.ends in outcome
     assert loop.longest.cpu_s < MAX_STEP_CPU_S, loop.longest

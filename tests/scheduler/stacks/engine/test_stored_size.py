@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
+import trio
 
 from scheduler.errors import ServiceError
 from scheduler.records import project_bytes, store
@@ -10,7 +13,7 @@ from scheduler.records.networks import NetworkQuotaRecord
 from scheduler.records.stacks import StackResourceRecord
 from scheduler.requests.stacks import MarkStackResource, SignalWithSecret
 from scheduler.service.service import Caller
-from scheduler.stacks.engine import footprint
+from scheduler.stacks.engine import bindings, footprint
 from scheduler.stacks.hot.sizes import Size
 from tests.scheduler.stacks.engine.conftest import scaling, sqlite_of, template, thing
 from tests.support.stacks import Stacks
@@ -153,3 +156,25 @@ async def test_a_stack_beyond_its_own_limit_can_shrink_but_not_grow(stacks, thin
     assert "a stack can store" in failed.reason
     await stacks.delete("web")
     assert not things.alive
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+async def test_a_large_stack_waits_while_its_project_holds_too_much(
+    stacks, things, is_nested, monkeypatch, autojump_clock
+):
+    """A small one does not, and neither does another project's."""
+    monkeypatch.setattr(bindings, "PROJECT_BYTES_MAX", len(FILE))
+    monkeypatch.setattr(bindings, "SMALL_BYTES", len(FILE))
+    endless = {"type": "OS::Heat::TestResource", "properties": {"action_wait_secs": {"create": -1}}}
+    await stacks.create("first", template(endless=endless), files={"data": FILE}, expect=None)
+    await trio.sleep(60)
+    files = {"inner.yaml": template(a=thing())} if is_nested else {"data": FILE}
+    second = template(a={"type": "inner.yaml"} if is_nested else thing())
+    await stacks.create("second", second, files=files, expect=None)
+    await trio.sleep(600)
+    assert not things.alive
+
+    await stacks.create("small", template(a=thing()))
+    await replace(stacks, caller=Caller("other:bob", "other")).create("second", second, files=files)
+    await stacks.delete("first")
+    await stacks.settled("second", "CREATE_COMPLETE")
