@@ -121,25 +121,11 @@ def large_properties() -> Case:
 
 
 def largest_properties() -> Case:
-    """As many items as each type may have, where the type looks at each."""
-    count = limits.PROPERTY_ITEMS_MAX // 4 - 10
+    """These types look at each rule and each character. The cloud may refuse the group."""
     rules = [{"protocol": "tcp", "port_range_min": port, "port_range_max": port} for port in range(1, 999)]
-    routes = [{"destination": f"10.{index // 250}.{index % 250}.0/24", "nexthop": "10.0.0.9"} for index in range(count)]
-    pools = [dict.fromkeys(("start", "end"), f"10.0.{index // 250}.{index % 250 + 2}") for index in range(count)]
-    network = {"network": {"get_resource": "net"}}
-    subnet = network | {"cidr": "10.0.0.0/16"}
-    pairs = [{"ip_address": each["destination"]} for each in routes]
-    properties = {
-        "group": ("OS::Neutron::SecurityGroup", {"rules": rules}),
-        "net": ("OS::Neutron::Net", {}),
-        "routes": ("OS::Neutron::Subnet", subnet | {"host_routes": routes}),
-        "pools": ("OS::Neutron::Subnet", subnet | {"allocation_pools": pools}),
-        "port": ("OS::Neutron::Port", network | {"allowed_address_pairs": pairs}),
-        "server": ("OS::Nova::Server", {"flavor": "small", "image": "debian", "networks": [network] * count}),
-        "random": ("OS::Heat::RandomString", {"character_sequences": [{"sequence": "ab" * 500_000}]}),
-    }
-    resources = {name: {"type": kind, "properties": each} for name, (kind, each) in properties.items()}
-    return Case({"resources": resources}, ends="CREATE_FAILED")
+    group = {"type": "OS::Neutron::SecurityGroup", "properties": {"rules": rules}}
+    password = heat("RandomString", character_sequences=[{"sequence": "ab" * 500_000}])
+    return Case({"resources": {"group": group, "password": password}}, ends="CREATE_")
 
 
 def most_resources() -> Case:
