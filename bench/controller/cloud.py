@@ -32,6 +32,7 @@ from ringstead.settings.config import ApiConfig, ControllerConfig
 from ringstead.settings.config_file import load
 from ringstead.settings.wire_tls import TlsFiles
 from scheduler.requests.base import Request
+from scheduler.requests.storage import ShowRingHealth
 
 STANDBY: Final = "standby"
 METADATA_ADDRESS: Final = "192.0.2.254"
@@ -66,7 +67,7 @@ class Cloud(Ringstead):
         """While it is set, the cloud starts without failover, so that its database can be changed by hand."""
 
     def start(self) -> None:
-        """Return once the controller answers."""
+        """Return once the controller has seen the hosts."""
         if not self.data.exists():
             self._lay_out()
         self._write_settings()
@@ -80,6 +81,7 @@ class Cloud(Ringstead):
         until("the controller answers", lambda: self.controller.ask("controller.jobs"))
         self.pid = next(pid for pid, kind in self.services().items() if kind == "controller")
         self._ask("hold", name="xensim", signal="SIGKILL")
+        until("the hosts have reported the ring", lambda: self.controller.send(ShowRingHealth(), typed=True), 2.0)
 
     def _up(self, *options: str) -> None:
         ports = ("--port", self.port, "--api-port", self.api_port, "--xen-port", self._simulator_port)

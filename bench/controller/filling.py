@@ -14,7 +14,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from bench.controller.cloud import Cloud, until
+from bench.controller.cloud import Cloud
 from bench.controller.hosts import GIB
 from bench.controller.site import ZONE_COUNT, HostState, Site
 from bench.measure import say
@@ -29,7 +29,6 @@ from scheduler.records.types import ServerRecord, VolumeRecord
 from scheduler.requests.images import CreateFlavor
 from scheduler.requests.networks import CreateProjectNetwork
 from scheduler.requests.servers import CreateServer
-from scheduler.requests.storage import ListStorage
 from scheduler.sql.database import open_engine
 
 PROJECT_SIZE: Final = 100
@@ -59,7 +58,6 @@ def fill(cloud: Cloud, server_count: int) -> None:
     cloud.is_filling = True
     with cloud:
         say("creating the networks and the first server")
-        until("the ring is there", lambda: '"ring"' in str(cloud.send(ListStorage())).replace("'", '"'))
         (image := cloud.folder / "image.raw").write_bytes(bytes(range(256)) * 4096)
         cloud.command("image", "create", NAME, str(image), "--format", "raw", "--project", project_of(0))
         cloud.send(CreateFlavor(NAME, 1024, 1, DISK_BYTES))

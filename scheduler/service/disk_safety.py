@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 
+import trio
 from sqlalchemy import Connection, select
 
 from scheduler.lifecycle.ring_upkeep.lost_sectors import newest_backup
 from scheduler.pools.safety.disks import NOT_REPORTED, DiskSafety, Safety
+from scheduler.pools.safety.growth import keeps_verdict
 from scheduler.pools.safety.lost import LOSSES_MAX, LostData, Owner, lost_bytes, lost_data, lost_troubles
+from scheduler.pools.safety.pool import PoolDisks
 from scheduler.pools.safety.ring import JudgedRing, Loss, RingHealth, Trouble, loss_of, ring_disks, ring_health
 from scheduler.pools.safety.stores import bad_block_troubles
 from scheduler.pools.safety.words import NAMES_MAX
@@ -86,12 +89,20 @@ async def _ring(context: Context) -> JudgedRing | None:
     for link in list(context.pools.links.values()):
         if (pool := link.disks()) and pool.ring:
             names, known = await context.tools.database.read_cached(_names), link.judged_ring
-            if known is None or known.pool is not pool or known.names != names:
+            if known is None or known.names != names or not _still_holds(known, pool):
                 disks = ring_disks(pool, names)
                 health = ring_health(pool, disks, names)
-                known = link.judged_ring = JudgedRing(pool, names, disks, health, lost_data(pool, names))
+                known = JudgedRing(pool, names, disks, health, lost_data(pool, names), trio.current_time())
+                link.judged_ring = known
             return known
     return None
+
+
+def _still_holds(known: JudgedRing, pool: PoolDisks) -> bool:
+    if known.pool is pool:
+        return True
+    age_s = trio.current_time() - known.judged_s
+    return known.pool.problem == pool.problem and keeps_verdict(known.pool.inventory, pool.inventory, age_s)
 
 
 def _names(connection: Connection) -> dict[str, str]:

@@ -107,6 +107,8 @@ class JudgedRing:
     disks: Sequence[RingDisk]
     health: RingHealth
     losses: Sequence[LostData] = ()
+    judged_s: float = 0.0
+    """By trio's clock."""
 
 
 def ring_disks(pool: PoolDisks, names: Mapping[str, str]) -> list[RingDisk]:
