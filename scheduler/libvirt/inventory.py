@@ -11,14 +11,12 @@ from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import fields, replace
 from operator import attrgetter, is_
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from scheduler.drivers.hypervisor import DiskFacts, HostFacts, NetworkFacts, PoolInventory, SrFacts, VmFacts
 from scheduler.drivers.replication import RING_SR
 from scheduler.libvirt.model import POOL_UUID, SrReport, network_uuid
-
-if TYPE_CHECKING:
-    from scheduler.libvirt.view import Seen, View
+from scheduler.libvirt.view import Seen, View
 
 F = TypeVar("F", DiskFacts, VmFacts, HostFacts, SrFacts)
 

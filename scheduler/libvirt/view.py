@@ -23,7 +23,7 @@ from itertools import chain
 from typing import Final
 
 from scheduler.drivers.differences import differing
-from scheduler.drivers.hypervisor import AttachedDisk, DiskFacts, PoolInventory, PowerState, VmFacts
+from scheduler.drivers.hypervisor import AttachedDisk, DiskFacts, PowerState, VmFacts
 from scheduler.drivers.limits import VHD_BYTES_MAX
 from scheduler.drivers.replication import RING
 from scheduler.drivers.stalls import Stall, StallReason
@@ -32,7 +32,6 @@ from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.libvirt.calls.ring import RING_SR
 from scheduler.libvirt.definitions import Definition, in_use, newest, removed_srs
 from scheduler.libvirt.indexes import regrouped, updated
-from scheduler.libvirt.inventory import Inventories
 from scheduler.libvirt.machine_types import to_boot
 from scheduler.libvirt.merged_ring import MergedRing, Source
 from scheduler.libvirt.model import (
@@ -380,10 +379,6 @@ class View:
         return {network_uuid(name): name for name in names if name != SWITCHED}
 
     # ----------------------------------------------------------------------------------------------------------- facts
-
-    def inventory(self, name: str) -> PoolInventory:
-        """Make the whole inventory. `Inventories` makes only what has changed."""
-        return Inventories(name).of(self)
 
     def traits(self) -> Traits:
         """Where hosts differ, those that hold for all of them."""

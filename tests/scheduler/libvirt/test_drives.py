@@ -11,6 +11,7 @@ from scheduler.drivers.storage import DriveChange
 from scheduler.errors import RequestError
 from scheduler.libvirt.controller import drives
 from scheduler.libvirt.definitions import Definition
+from scheduler.libvirt.inventory import Inventories
 from scheduler.libvirt.model import Disk, SrReport
 from scheduler.libvirt.view import View
 from scheduler.lifecycle.ring_upkeep.replacements import leaving_stores
@@ -101,8 +102,8 @@ def test_a_repeated_request_finds_the_same_successor():
     view = view_of(DATA, away=[1], has_new=True)
     spec = drives.successor_spec(view, store(1), uuid_of(1), DriveChange("/mnt/new/"))
     assert (spec.name, spec.hosts, spec.tags) == ("h1-local-2", ("h1",), ("ring",))
-    assert leaving_stores(view.inventory("hosts"), ()) == {store(1)}
-    assert leaving_stores(view_of(DATA, away=[1]).inventory("hosts"), ()) == set()
+    assert leaving_stores(Inventories("hosts").of(view), ()) == {store(1)}
+    assert leaving_stores(Inventories("hosts").of(view_of(DATA, away=[1])), ()) == set()
     with pytest.raises(WrongState, match="there is a storage h2-local already"):
         drives.successor_spec(view, store(1), uuid_of(1), DriveChange("/mnt/other", "h2-local"))
 
@@ -140,7 +141,7 @@ def test_status_names_the_command_for_a_directory_that_is_away():
     """One that the ring no longer uses is left out."""
 
     def remedies(view):
-        pool = PoolDisks(view.inventory("hosts"))
+        pool = PoolDisks(Inventories("hosts").of(view))
         return " ".join(each.remedy for each in ring_health(pool, ring_disks(pool, {})).troubles)
 
     assert "`ringstead volume storage replace h1-local --wait`" in remedies(view_of(DATA, away=[1]))

@@ -10,6 +10,7 @@ from scheduler.libvirt.agent.runs import STEADY_S, Run
 from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.libvirt.controller.carriers import stale_macs
 from scheduler.libvirt.controller.missed import Missed, caught_up
+from scheduler.libvirt.inventory import Inventories
 from scheduler.libvirt.model import Nic
 from scheduler.libvirt.pausing import DiskAccess, GuestAction, decide, worst
 from scheduler.libvirt.view import View
@@ -59,7 +60,7 @@ def test_a_shutdown_just_after_the_hosts_boot_is_no_failure():
 
 def test_a_waiting_server_stays_active_when_its_host_falls_silent():
     """Otherwise a second outage would leave it off."""
-    inventory = View("us", [seen("a", VM, power=PowerState.HALTED, problem="silent")]).inventory("hosts")
+    inventory = Inventories("hosts").of(View("us", [seen("a", VM, power=PowerState.HALTED, problem="silent")]))
     assert server_changes([WEB], {"hosts": inventory}, ()) == {}
 
 
@@ -68,7 +69,7 @@ def test_later_servers_wait_for_an_earlier_ones_storage_for_a_while():
     orders, late = {"db": 0, "peer": 0, "web": 1}, Stall(StallReason.NO_STORAGE, "")
     servers = {key: replace(WEB, id=key, start_order=order) for key, order in orders.items()}
     vms = (replace(VM, server_id=key, uuid=key) for key in orders)
-    inventory = View("us", [seen("a", *vms, power=PowerState.HALTED)]).inventory("hosts")
+    inventory = Inventories("hosts").of(View("us", [seen("a", *vms, power=PowerState.HALTED)]))
     inventory = replace(inventory, vms=(replace(inventory.vms[0], stall=late), *inventory.vms[1:]))
     found = stalls_in(inventory, servers, orders, {"a": 1.0})
     assert {key: each.label for key, each in found.items()} == {

@@ -14,6 +14,7 @@ from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.settings import AgentSettings
 from scheduler.libvirt.calls.ring import FOLDER, ConfigureRing, ReadRingConfig, RingConfig, Store
 from scheduler.libvirt.controller.verbs.ring import Ring
+from scheduler.libvirt.inventory import Inventories
 from scheduler.libvirt.view import View
 from scheduler.libvirt.wire import Access, pack, unpack
 from tests.scheduler.libvirt.test_ring_stores import disk, host, uuid_of
@@ -141,7 +142,7 @@ def test_a_host_of_release_0_4_does_not_use_the_ring_once_disks_have_checksums()
 
     assert uuid_of(4) in view_with(plain).reach[RING_SR]
     view = view_with(checked)
-    ring = next(sr for sr in view.inventory("hosts").srs if sr.uuid == RING_SR)
+    ring = next(sr for sr in Inventories("hosts").of(view).srs if sr.uuid == RING_SR)
     assert ring.hosts == {uuid_of(1), uuid_of(2), uuid_of(3)}
     assert ring.problems == ("host h4: its release cannot keep the checksums of disks",)
     assert view.disks["data"].replication.lost == lost

@@ -108,13 +108,13 @@ async def site(hosts: TestHosts) -> AsyncIterator[Site]:
 
 
 async def test_the_report_of_each_host_follows_the_ring(site: Site) -> None:
-    """A host that was not asked to make a disk reports it unasked. Its copy is no foreign file."""
+    """A lister that was not asked to make a disk reports it unasked. Its copy is no foreign file."""
     async with site.hosts.running_pool() as pool:
         await site.hosts[0].agent.call(MakeDisk(Disk("v1", CLUSTER, "uuid", RING_SR, "v1", MIB)))
 
         async def is_reported() -> bool:
-            srs = pool.hosts.view.hosts[site.uuids[2]].report.srs
-            return [disk.unfinished for sr in srs for disk in sr.disks] == [False]
+            disk = pool.hosts.view.ring_reporters("v1").get(site.uuids[2])
+            return disk is not None and not disk.unfinished
 
         await until(is_reported)
         inventory = await pool.inventory()

@@ -12,6 +12,7 @@ from scheduler.drivers.replication import RING_SR, CopyFacts, CopyState, Replica
 from scheduler.drivers.storage import StorageKind, StorageSpec
 from scheduler.libvirt.controller.ring_stores import can_begin, wanted_stores, watched_hosts
 from scheduler.libvirt.definitions import Definition
+from scheduler.libvirt.inventory import Inventories
 from scheduler.libvirt.model import Disk, Report, SrReport, local_sr
 from scheduler.libvirt.view import Seen, View
 
@@ -157,7 +158,7 @@ def incomplete(number, *disks, is_usable=True, order=0):
 
 
 def ring_facts(*hosts):
-    return next(sr for sr in View("us", hosts).inventory("pool").srs if sr.uuid == RING_SR)
+    return next(sr for sr in Inventories("hosts").of(View("us", hosts)).srs if sr.uuid == RING_SR)
 
 
 def test_hosts_with_an_incomplete_list_use_the_ring_unless_another_has_a_complete_one():

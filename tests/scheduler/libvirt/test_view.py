@@ -6,6 +6,7 @@ from scheduler.drivers.hypervisor import HostFacts, PowerState, SrFacts
 from scheduler.drivers.replication import RING, RING_SR
 from scheduler.drivers.storage import StorageKind, StorageSpec
 from scheduler.libvirt.definitions import Definition
+from scheduler.libvirt.inventory import Inventories
 from scheduler.libvirt.model import Disk, Move, Report, Slot, SrReport, Vm, VmReport, local_sr
 from scheduler.libvirt.view import Seen, View
 
@@ -24,7 +25,7 @@ def seen(host, *vms, srs=(), power=PowerState.RUNNING, **more):
 
 
 def vms_of(*reports):
-    return [(vm.server_id, vm.host, vm.home, vm.power) for vm in View("us", reports).inventory("hosts").vms]
+    return [(vm.server_id, vm.host, vm.home, vm.power) for vm in Inventories("hosts").of(View("us", reports)).vms]
 
 
 def test_a_silent_hosts_server_still_counts_as_running():
@@ -54,7 +55,7 @@ def test_shared_storage_is_taken_from_the_latest_report_that_could_read_it():
     """A host that has lost the mount makes no disk disappear, and no longer reaches the storage."""
     old, new = seen("a", srs=[storage("shared")], order=1), seen("b", srs=[storage("shared", ROOT)], order=2)
     blind = seen("c", srs=[storage("shared", problem="not mounted")], order=3)
-    inventory = View("us", [blind, new, old]).inventory("hosts")
+    inventory = Inventories("hosts").of(View("us", [blind, new, old]))
     assert [disk.disk_id for disk in inventory.disks] == ["root"]
     assert inventory.srs[0].hosts == {"a", "b"}
 
@@ -62,13 +63,15 @@ def test_shared_storage_is_taken_from_the_latest_report_that_could_read_it():
 def test_of_two_copies_the_one_in_the_vm_is_the_disk():
     """The other only takes room, so that nothing deletes it by its id."""
     copy = replace(ROOT, sr="local", epoch=1)
-    inventory = View("us", [seen("a", VM, srs=[storage("shared", ROOT), storage("local", copy)])]).inventory("hosts")
+    inventory = Inventories("hosts").of(
+        View("us", [seen("a", VM, srs=[storage("shared", ROOT), storage("local", copy)])])
+    )
     assert {(d.sr, d.disk_id, d.internal) for d in inventory.disks} == {("shared", "root", False), ("local", "", True)}
 
 
 def test_another_owners_things_are_foreign():
     """They have no ids."""
-    inventory = View("them", [seen("a", VM, srs=[storage("shared", ROOT)])]).inventory("hosts")
+    inventory = Inventories("hosts").of(View("them", [seen("a", VM, srs=[storage("shared", ROOT)])]))
     assert [(vm.server_id, vm.disks[0].disk_id) for vm in inventory.vms] == [("", "")]
     assert [(disk.disk_id, disk.server_id) for disk in inventory.disks] == [("", "")]
 
@@ -81,7 +84,7 @@ def test_a_hosts_stores_are_its_tagged_directories_or_else_its_own():
     def stores(tagged, address="a:1"):
         added = tuple(Definition(sr, StorageSpec(sr, StorageKind.DIRECTORY, tags=("ring",)), sr) for sr in tagged)
         view = View("us", [Seen(replace(report, definitions=added, ring_address=address))])
-        return [sr.uuid for sr in view.inventory("hosts").srs if sr.is_store]
+        return [sr.uuid for sr in Inventories("hosts").of(view).srs if sr.is_store]
 
     assert stores([]) == stores(["shared"]) == [local_sr(host)]
     assert stores(["fast"]) == ["fast"]
@@ -97,5 +100,5 @@ def test_the_ring_is_as_large_as_its_smallest_of_three_zones():
         own = replace(own, facts=replace(own.facts, size_bytes=size_bytes, used_bytes=used_bytes))
         report = seen(host, srs=(own, ring)).report
         reports.append(Seen(replace(report, host=replace(report.host, zone=(1, zone)), ring_address="a:1")))
-    [found] = (sr for sr in View("us", reports).inventory("hosts").srs if sr.uuid == RING_SR)
+    [found] = (sr for sr in Inventories("hosts").of(View("us", reports)).srs if sr.uuid == RING_SR)
     assert (found.size_bytes, found.used_bytes) == (70, 45)

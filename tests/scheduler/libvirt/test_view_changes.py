@@ -46,7 +46,7 @@ def test_a_share_that_lacks_a_disk_does_not_end_it():
     """Only a later complete list does. Without any list, the inventory says that disks may be missing."""
     pool = Pool()
     pool.read(2, held("web", 2))
-    [ring] = (sr for sr in pool.view().inventory("hosts").srs if sr.uuid == RING_SR)
+    [ring] = (sr for sr in Inventories("hosts").of(pool.view()).srs if sr.uuid == RING_SR)
     assert (pool.view().lists_ring, bool(ring.unlisted)) == (False, True)
     pool.read(1, held("web", 2), lists=True)
     pool.read(2)
@@ -141,4 +141,4 @@ def test_a_view_from_an_earlier_one_equals_a_new_one(seed):
             view = pool.view(view)
             if chance.random() < 0.7:
                 new = pool.view()
-                assert content(view, inventories.of(view)) == content(new, new.inventory("hosts"))
+                assert content(view, inventories.of(view)) == content(new, Inventories("hosts").of(new))

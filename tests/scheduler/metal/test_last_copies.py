@@ -1,6 +1,7 @@
 """Which claimed disks on the ring no host tells of."""
 
 from scheduler.drivers.replication import RING_SR
+from scheduler.libvirt.inventory import Inventories
 from scheduler.libvirt.view import View
 from scheduler.metal.last_copies import unreported_owners
 from scheduler.placement.claim import Claim, DiskShare
@@ -15,7 +16,7 @@ def test_a_disk_whose_other_hosts_have_left_is_missed():
     """Disks that are reported, local or just being created are not."""
     reported = disk("reported", 1, 4, 5, away=[1])
     hosts = [host(1, disk("last", 1, 2, 3), silent=True), host(4, reported), host(5, reported)]
-    inventory = View("us", hosts).inventory("hosts")
+    inventory = Inventories("hosts").of(View("us", hosts))
     assert [each.name for each in inventory.disks] == ["reported"]
     claims = [claim("last", 1, 2, 3), claim("reported", 1, 2, 3), claim("new", 1, 4, 5), claim("local", sr=store(1))]
     assert unreported_owners(claims, [inventory]) == ["last"]
