@@ -9,7 +9,7 @@ import json
 from collections.abc import Callable, Mapping
 from dataclasses import fields, replace
 from functools import cache, partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from ringstead.api.core.fields import Fields
 from ringstead.api.network.collection import given_text
@@ -72,7 +72,7 @@ def _read(body: Fields, name: str, default: object) -> object:
 
 
 @cache
-def _defaults(record: type[Common]) -> Mapping[str, object]:
+def _defaults(record: Any) -> Mapping[str, object]:
     return {each.name: each.default for each in fields(record)}
 
 
@@ -80,7 +80,7 @@ def _given(body: Fields, record: type[Common], table: Table, fixed: Mapping[str,
     """The settings that the body has. A field outside `table`, `fixed` and `more` is refused."""
     empty = (name for name in fixed if not body.values.get(name))
     body.only("name", *table, *more, *empty, **fixed)
-    defaults = _defaults(record)
+    defaults = _defaults(cast("Any", record))
     return {"new_name": given_text(body, "name")} | {
         field: _read(body, name, defaults[field]) for name, field in table.items() if name in body
     }
