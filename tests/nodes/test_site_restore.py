@@ -9,7 +9,6 @@ import shlex
 import shutil
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
@@ -136,7 +135,7 @@ def identities(node: CloudNode) -> list[object]:
     return [hosts, ports, *((each["id"], each["state"]) for each in (server, volume)), volume["device"]]
 
 
-def test_a_destroyed_site_comes_back_by_the_manual(tmp_path: Path) -> None:
+def test_a_destroyed_site_comes_back_by_the_manual() -> None:
     """One encrypted backup and one command on each machine, and one more, bring back hosts, stack and the guest's data."""
     with open_cloud_site() as site:
         one, terminal = site.nodes[0], Terminal()
@@ -161,15 +160,16 @@ def test_a_destroyed_site_comes_back_by_the_manual(tmp_path: Path) -> None:
         assert identities(one) == before
         assert "unchanged" in one("stack check shop --project shop")
 
-        assert "image demo has no data" in one("status --strict", 1)
+        assert "image demo has no data" in one("status --strict", 3)
         left = re.findall(r"`(ringstead .*?)`", said.partition("Left for you")[2])
         assert left[1:] == resume
         for line in left:
             terminal(one, line)
         assert "Nothing is left to do" in terminal(site.nodes[2], finish)
         assert "keep    the disk" in terminal(site.nodes[1], restore)
+        strict = (sys.executable, "-m", "ringstead", "status", "--strict")
         until(
-            lambda: one.host.run(sys.executable, "-m", "ringstead", "status", "--strict", check=False).returncode == 0,
+            lambda: not one.host.run(*strict, env=terminal.environment, check=False).returncode,
             lambda: one("status --strict", None),
             poll_s=5,
         )
