@@ -58,7 +58,7 @@ def used_bytes(connection: Connection, project: str) -> int:
 
 def added_bytes(connection: Connection, project: str) -> int:
     """By how much this transaction has changed the project's sum. Only for PostgreSQL."""
-    return int(connection.scalar(_OF_TRANSACTION, {"project": project}))
+    return int(connection.execute(_OF_TRANSACTION, {"project": project}).scalar_one())
 
 
 def by_project(connection: Connection) -> dict[str, int]:
