@@ -604,7 +604,7 @@ AREA = Area(
     canaries=(
         Canary(
             "a commit is answered before it is stored",
-            (3,),
+            (7,),
             replaced=lambda: patch.object(GroupCommit, "wait", _no_wait),
             kinds=MILD,
             focus=JOURNAL_FOCUS,
@@ -618,7 +618,7 @@ AREA = Area(
         ),
         Canary(
             "deaths are not counted",
-            (1,),
+            (2,),
             replaced=lambda: patch.object(handover, "after_crash", handover.after_clean_stop),
             kinds=MILD,
             focus=JOURNAL_FOCUS | {"deadly step": True},
@@ -632,7 +632,7 @@ AREA = Area(
         ),
         Canary(
             "pools witness nothing",
-            (1,),
+            (2,),
             replaced=lambda: patch.object(TaskGuard, "before_stage", _no_guard),
             kinds=MILD,
             focus={"habit": "restores", "pools keep marks": True},
@@ -653,7 +653,7 @@ AREA = Area(
         ),
         Canary(
             "a revert is one stage",
-            (1,),
+            (4,),
             replaced=revert_in_one_stage,
             kinds=MILD,
             focus={"habit": "reverts", "pools keep marks": False},
