@@ -212,10 +212,6 @@ class ResourceType(Schema):
     has_large_data = False
     """Its `data` is large, and is read only by `signal` and through `data_of`. Elsewhere it appears empty."""
 
-    def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle only its name, so that a template that is bound in another process has this one's types."""
-        return _type_named, (self.name,)
-
     def affected_attributes(self, changed: Set[str]) -> set[str]:
         """A plan takes these as unknown after an update in place. The engine keeps the values of all others."""
         return {each for name in changed for each in (name, *self.changes_attributes.get(name, ()))}
@@ -284,9 +280,3 @@ class ResourceType(Schema):
     def signal(self, resource: Signalled, body: Values) -> str:
         """Take a signal, and return the text of its event. Raises RequestError."""
         raise RequestError(f"a resource of type {self.name} takes no signals")
-
-
-def _type_named(name: str) -> ResourceType:
-    from scheduler.stacks.catalog import resource_types  # it imports this module
-
-    return resource_types()[name]

@@ -16,7 +16,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Final, Protocol, TypeVar
+from typing import Final, TypeVar
 
 import trio
 
@@ -24,19 +24,13 @@ from scheduler.parser_pool import has_parser_pool, run_parser
 from scheduler.stacks.catalog import resource_types
 from scheduler.stacks.engine.access import Turns
 from scheduler.stacks.hot.limits import MIB
-from scheduler.stacks.hot.pacing import Overrun, briefly, with_rests
+from scheduler.stacks.hot.pacing import Compute, Overrun, briefly, with_rests
 
 T = TypeVar("T")
 TURN_S: Final = 0.01
 """After this time, the next try waits for its project's turn, and so for the loop's other tasks."""
 RESULT_BYTES_MAX: Final = 192 * MIB
 """A bound template has its source, and all values that it may compute."""
-
-
-class Compute(Protocol):
-    """`Computing.compute` for one project."""
-
-    async def __call__(self, work: Callable[[], T], /) -> T: ...
 
 
 class Computing:

@@ -35,9 +35,8 @@ from scheduler.records.stacks import (
     StackResourceRecord,
 )
 from scheduler.stacks.engine import events
-from scheduler.stacks.engine.computing import Compute
 from scheduler.stacks.engine.footprint import SLACK, Footprint
-from scheduler.stacks.hot.pacing import paced
+from scheduler.stacks.hot.pacing import Compute, paced
 from scheduler.stacks.redaction import plain
 from scheduler.stacks.resource_type import ResourceFailed
 from scheduler.stacks.sealing import Sealed, Sealer

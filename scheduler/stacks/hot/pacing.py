@@ -15,7 +15,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from scheduler.errors import RequestError
 
@@ -32,6 +32,12 @@ CPU_S_MAX: Final = 30.0
 
 class Overrun(BaseException):
     """Nobody's: the work has used up its time. No `except Exception` inside the work may stop it."""
+
+
+class Compute(Protocol):
+    """Runs one project's paced work where it holds up nobody else."""
+
+    async def __call__(self, work: Callable[[], T], /) -> T: ...
 
 
 class _Brief:

@@ -20,9 +20,9 @@ from typing import Final
 from scheduler.errors import ServiceError
 from scheduler.records.stacks import StackResourceRecord
 from scheduler.requests.answers.stack_plans import PlannedAction, PlannedResource, PropertyChange
-from scheduler.stacks.engine.computing import Compute
 from scheduler.stacks.hot.definition import Evaluated, Identity
 from scheduler.stacks.hot.errors import TemplateError
+from scheduler.stacks.hot.pacing import Compute
 from scheduler.stacks.hot.schema import BadProperty, Values
 from scheduler.stacks.hot.scope import Scope
 from scheduler.stacks.hot.sizes import LEFT_OUT, Room, size_of
