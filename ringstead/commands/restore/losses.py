@@ -61,6 +61,8 @@ def restore_all(
     _show(cloud)
     if controller is not None and _offer(run, controller, cloud):
         cloud = replace(_survey(controller, replicas, buckets), failures=cloud.failures)
+        if cloud.restorable():  # a host or a storage has begun to answer meanwhile
+            run.left.append("More can be restored from backups now: run this command again")
     return list(_left_for_operator(controller, cloud, run.unlisted))
 
 

@@ -93,6 +93,19 @@ def test_one_failure_stops_no_other_restore():
     assert "delete" not in "".join(left)
 
 
+def test_what_became_restorable_meanwhile_is_left():
+    """A host was silent when the losses were listed, and has answered during a database's restore."""
+
+    class Late(Script):
+        def send(self, request: Any, *, typed: bool = False) -> Any:
+            self.found[0] = MAIL if self.instances else replace(MAIL, obstacle="it may still exist")
+            return super().send(request, typed=typed)
+
+    script = Late(MAIL, Loss("database", "orders-id", "orders", "shop"))
+    left = finish(script, [replica("post", 1, "other")], [], yes=True)
+    assert "More can be restored from backups now: run this command again" in left
+
+
 def test_a_database_is_restored_once_if_its_repository_has_survived():
     """One whose bucket is lost is restored at the other site."""
     kept, gone = (Loss("database", f"{name}-id", name, "shop") for name in ("orders", "logs"))
