@@ -162,6 +162,7 @@ class Replication:
         self._claim: Head | None = None
         """The head by which this process has fenced the last holder."""
         self._new_token_s = math.inf
+        self._keeps_local = False
         self._stored = stored
         self._now_s = now_s
         self._random_bytes = random_bytes
@@ -238,6 +239,7 @@ class Replication:
         async with self._locked():
             marker, asked_s = read_marker(self.file.path), self._now_s()
             self._end = self._copied_version = None
+            self._keeps_local = keep_local
             self._snapshots = Snapshots(self.file, BLOCK_BYTES)
             try:
                 head = await self._read()
@@ -357,7 +359,7 @@ class Replication:
         """Store an image, and begin a new journal. `head` was just written."""
         self._end, journal_id, old = None, head.timestamp if self.journaling else 0, head.blocks
         try:
-            new = blocks_with(await trio.to_thread.run_sync(self._snapshots.begin_image), head)
+            new = blocks_with(await trio.to_thread.run_sync(self._snapshots.begin_image), self._reusable(head))
             changed = [block for block, before in zip_longest(new, old) if block and block != before]
             for batch in batches(changed):
                 if not await self._write_blocks(batch) and journal_id:
@@ -368,11 +370,18 @@ class Replication:
         head = await self._write(replace(head, blocks=new, journal_id=journal_id, complete=bool(journal_id)))
         await self._note(replace(read_marker(self.file.path), restored=False))
         self._end = _JournalEnd(journal_id, 0) if journal_id else None
+        self._keeps_local = False
         replaced = [old[block.number] for block in changed if block.number < len(old)]
         for batch in batches([*(block for block in replaced if block.term != head.term), *old[len(new) :]]):
             await self._stored.discard(batch)
             head = await self._note_progress(head)
         return head
+
+    def _reusable(self, head: Head) -> Head:
+        """The head without its digests if the database was restored or kept: the store may have lost equal blocks."""
+        if not (self._keeps_local or read_marker(self.file.path).restored):
+            return head
+        return replace(head, blocks=tuple(block._replace(digest=b"") for block in head.blocks))
 
     async def _write_blocks(self, blocks: Sequence[Block]) -> bool:
         """Store blocks of the image that was begun. Returns whether a majority of their primaries has each."""

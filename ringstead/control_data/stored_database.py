@@ -29,7 +29,7 @@ import trio
 import xxhash
 
 from proxy.store.encryption.sealing import Sealer
-from proxy.store.model import NoSuchObject, PutObjectRequest, Unavailable
+from proxy.store.model import NoSuchContainer, NoSuchObject, PutObjectRequest, Unavailable
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.records.ballots import Ballots
 from proxy.store.records.stored import is_locked
@@ -221,14 +221,33 @@ class StoredDatabase:
             sealed = await for_each(self._read_block, batch)
             await trio.to_thread.run_sync(self._put_into, image, batch, sealed)
 
+    async def is_whole(self, head: Head) -> bool:
+        """Whether the store has every block that the head lists. A loss of disks may leave the head and some of them."""
+        try:
+            for batch in batches(head.blocks):
+                sealed = await for_each(self._read_block, batch)
+                if None in map(self._piece, batch, sealed):
+                    break
+            else:
+                return bool(head.blocks)
+        except (NoSuchObject, NoSuchContainer):
+            pass
+        if await self.head() != head:
+            raise Unavailable(_CHANGED)
+        return False
+
+    def _piece(self, block: Block, sealed: bytes) -> bytes | None:
+        """A block's content; None if its slot holds another."""
+        piece = zlib.decompress(self._sealer.open(sealed, block.name))
+        return piece if xxhash.xxh3_128_digest(piece) == block.digest else None
+
     async def _read_block(self, block: Block) -> bytes:
         _, data = await self._store.read_object(RESERVED_ACCOUNT, CONTAINER, block.name)
         return bytes(data)
 
     def _put_into(self, image: BinaryIO, blocks: Sequence[Block], sealed: Sequence[bytes]) -> None:
         for block, data in zip(blocks, sealed, strict=True):
-            piece = zlib.decompress(self._sealer.open(data, block.name))
-            if xxhash.xxh3_128_digest(piece) != block.digest:
+            if (piece := self._piece(block, data)) is None:
                 raise Unavailable(_CHANGED)
             image.seek(block.number * BLOCK_BYTES)
             image.write(piece)

@@ -4,7 +4,7 @@ Each stage looks at the cluster before it acts, and keeps no notes. So the comma
 
 Invariants:
 - A loss is accepted only while every device answers, and only with the operator's consent.
-- A controller that is active, or a copy of its database that has survived in the store, outranks the backup's records.
+- A controller that is active, or a whole copy of its database that has survived in the store, outranks the backup's records.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from ringstead.control_data.restore import ADD, install_beside_standby, record_s
 from ringstead.control_data.saved_nodes import members_of
 from ringstead.control_data.sqlite_file import sqlite_path
 from ringstead.control_data.store_records import read_records, write_record
-from ringstead.control_data.stored_database import StoredDatabase
+from ringstead.control_data.stored_database import Head, StoredDatabase
 from ringstead.errors import UsageError
 from ringstead.node.controllers.roles import ask_local, list_controllers, local_role
 from ringstead.settings.cluster_key import load_cluster_key
@@ -116,9 +116,11 @@ async def activate_controller(run: Run, store: ObjectStore, proxy: ProxyConfig) 
     """See that a controller is active, with the best records that there are. Raises RingsteadError."""
     members, key_file = members_of(run.backup), proxy.cluster_key_file
     stored, began_s, has_asked = StoredDatabase(store, load_cluster_key(key_file)), trio.current_time(), False
+    has_copy = False
+    judged: Head | None = None
 
     async def attempt() -> str:
-        nonlocal has_asked
+        nonlocal has_asked, has_copy, judged
         role = await local_role(proxy.socket_dir)
         states = await list_controllers(store, members, key_file)
         if role.get("active") or any(one.state == "active" for one in states):
@@ -129,9 +131,13 @@ async def activate_controller(run: Run, store: ObjectStore, proxy: ProxyConfig) 
                 raise UsageError(f"no controller runs on this node; run this command on {' or '.join(others)}")
             return "no controller answers"
         head = await stored.head()
-        has_copy = bool(head and head.blocks)
+        if not has_asked or (not has_copy and head != judged):
+            has_copy = head is not None and await stored.is_whole(head)
+            judged = head
         if not has_asked:
             has_asked = True
+            if head and head.blocks and not has_copy:
+                click.echo("Only a part of the scheduler's records has survived in the store.")
             source = "the copy that has survived in the store" if has_copy else "the backup"
             click.echo(f"No controller is active. This machine's can take over, with the records of {source}.")
             run.require("Make it active?")

@@ -13,7 +13,7 @@ import pytest
 
 from proxy.store.model import ListQuery, StoreError, Unavailable
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
-from ringstead.control_data.replication import NoCopy, Replaced, Replication
+from ringstead.control_data.replication import Marker, NoCopy, Replaced, Replication, write_marker
 from ringstead.control_data.sqlite_file import SqliteFile
 from ringstead.control_data.stored_database import CONTAINER, Block, Head, StoredDatabase
 from ringstead.errors import RingsteadError
@@ -204,6 +204,23 @@ async def test_records_from_before_replication_are_not_dropped(site: Site) -> No
     await old.copy(release=True)
     assert await a.activate()
     assert rows(a.file.path) == [7]
+
+
+async def test_a_restored_database_replaces_a_copy_that_has_lost_blocks(site: Site) -> None:
+    """The head has survived a loss of disks, and lists a block that the backup has too."""
+    a, b = await site.first(), site.start("b")
+    add(a, 2, 500_000)
+    await a.copy()
+    head = await site.stored.head()
+    assert await site.stored.is_whole(head)
+    await site.stored.discard(head.blocks[2:3])
+    assert not await site.stored.is_whole(head)
+    b.file.install(a.file.image())
+    write_marker(b.file.path, Marker(standby=True, restored=True))
+    assert await site.after_lease(b, promoted=True, keep_local=True)
+    await b.copy(release=True)
+    assert await (c := site.start("c")).activate()
+    assert rows(c.file.path) == [1, 2]
 
 
 async def test_damage_is_not_copied(site: Site) -> None:
