@@ -130,13 +130,14 @@ def free_volumes(connection: Connection, server_id: str) -> None:
     for volume in server_volumes.unfinished_of(connection, server_id):
         store.remove(connection, VolumeRecord, volume.id)
     for volume in store.all_of(connection, VolumeRecord, server_id=server_id):
+        has_no_disk = volume.state is VolumeState.ERROR and not volume.pool_id  # its restore has failed
         store.change(
             connection,
             VolumeRecord,
             volume.id,
             server_id="",
             device="",
-            state=VolumeState.AVAILABLE,
+            state=VolumeState.ERROR if has_no_disk else VolumeState.AVAILABLE,
             delete_with_server=False,
         )
 

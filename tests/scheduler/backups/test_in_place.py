@@ -94,6 +94,23 @@ async def test_a_failed_restore_leaves_everything_lost_and_can_be_repeated(site,
     assert (site.records(ServerRecord)[0].state, await site.leftovers()) == (ServerState.STOPPED, [])
 
 
+async def test_a_volume_stays_lost_when_its_server_is_deleted_after_a_failed_restore(site, monkeypatch):
+    """It does not become available without a disk, and can still be restored."""
+
+    async def refuse(job):
+        raise Refused("no")
+
+    contents = await web_with_data(site)
+    await lose(site, "web", "data")
+    with monkeypatch.context() as patch:
+        patch.setitem(ACTIONS, "attach_volumes", refuse)
+        assert (await restore(site, "web")).state is TaskState.FAILED
+    await site.do(servers.DeleteServer("web", "demo"))
+    assert [(each.state, each.server_id) for each in site.records(VolumeRecord)] == [(VolumeState.ERROR, "")]
+    assert (await restore(site, "data")).state is TaskState.DONE
+    assert site.read("data") == contents["data"]
+
+
 async def test_volumes_come_back_alone_or_stay_lost(site):
     """One without a backup does not keep its server from returning. A recorded loss is restored like a shown one."""
     await web_with_data(site)
