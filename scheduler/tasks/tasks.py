@@ -136,9 +136,9 @@ def take(
     for (number,) in statements.stored_rows(connection, _DUE, times):
         if TASK.take(connection, number, owner, lease_now_s, lease_s):
             task = store.get(connection, TaskRecord, number)
-            if task.state is TaskState.OPEN:
+            if task.state is TaskState.OPEN and task.not_before_s <= NEVER_S / 2:
                 return task
-            TASK.of(task).give_back(connection)  # another controller has ended it meanwhile
+            TASK.of(task).give_back(connection)  # another controller has ended or held it meanwhile
     return None
 
 

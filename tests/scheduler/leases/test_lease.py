@@ -13,7 +13,7 @@ from scheduler.records.alarms import AlarmLeaseRecord
 from scheduler.records.attempts import AttemptRecord
 from scheduler.records.stacks import StackRecord
 from scheduler.records.types import TaskRecord, TaskState
-from scheduler.tasks import tasks
+from scheduler.tasks import holds, tasks
 from tests.scheduler.lifecycle.world import World
 from tests.scheduler.records.conftest import engine
 
@@ -111,3 +111,16 @@ def test_the_counts_of_ended_work_are_removed(engine):
     row.do(store.change, TaskRecord, rows[0].key, state=TaskState.DONE)
     row.do(handover.forget_ended)
     assert [each.id for each in row.do(store.all_of, AttemptRecord)] == ["stack/it", f"task/{rows[1].key}"]
+
+
+def test_a_task_that_is_held_after_it_was_found_due_is_not_taken(engine, monkeypatch):
+    """With PostgreSQL, another controller can take and hold it between the two statements."""
+    row, take = Row(engine, TASK), TASK.take
+
+    def hold_and_take(connection, *arguments):
+        store.change(connection, TaskRecord, row.key, not_before_s=holds.NEVER_S)
+        return take(connection, *arguments)
+
+    monkeypatch.setattr(TASK, "take", hold_and_take)
+    assert row.do(tasks.take, "one", NOW_S, 20.0) is None
+    assert row.do(store.get, TaskRecord, row.key).lease_owner == ""
