@@ -12,7 +12,7 @@ from scheduler.stacks.hot.document import Document
 from scheduler.stacks.hot.environment import Environment
 from scheduler.stacks.hot.errors import BadName, TemplateError, brief, suggestion
 from scheduler.stacks.hot.limits import Meter, Total
-from scheduler.stacks.hot.pacing import paced
+from scheduler.stacks.hot.pacing import Overrun, paced
 from scheduler.stacks.hot.references import TEMPLATE_ENDINGS, find_file
 from scheduler.stacks.hot.schema import UNKNOWN, BadProperty, Values
 from scheduler.stacks.hot.template import NestedSchema, Template, parse_template
@@ -84,7 +84,12 @@ class Library(Generic[S]):
             advice = near if near.endswith("?") else "`openstack orchestration resource type list` shows the types"
             raise BadName(f"unknown resource type {brief(reference)}; {advice}")
         if (key := self.file_key(reference, referrer)) not in self.nested:
-            template = parse_template(Document(key, self.files[key], self._meter), self._meter)
+            spent_bytes = self._meter.spent_bytes
+            try:
+                template = parse_template(Document(key, self.files[key], self._meter), self._meter)
+            except Overrun:  # each member of a group may try this file before one has finished it
+                self._meter.rewind(spent_bytes)
+                raise
             self.nested[key] = NestedSchema(template, self.environment.parameter_defaults)
         return self.nested[key]
 

@@ -64,6 +64,10 @@ class Meter:
             self._paced_bytes = self.spent_bytes
             pace(announced_bytes)
 
+    def rewind(self, spent_bytes: int) -> None:
+        """Go back to an earlier count, because the work since then is thrown away."""
+        self.spent_bytes = self._paced_bytes = spent_bytes
+
     def weigh(self, value: object, depth: int = 0) -> None:
         """Pay for a value. A shared part counts each time, because it is stored each time."""
         if isinstance(value, str):

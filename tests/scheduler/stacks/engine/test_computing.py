@@ -10,8 +10,10 @@ import trio
 
 from scheduler.errors import RequestError
 from scheduler.parser_pool import open_parser_pool
+from scheduler.records.stack_source import StackSource
 from scheduler.stacks.engine.computing import Computing
 from scheduler.stacks.hot import pacing
+from scheduler.stacks.hot.library import Library
 from scheduler.stacks.hot.limits import Meter
 
 
@@ -64,3 +66,16 @@ async def test_cheap_work_does_not_wait_for_expensive_work_which_can_be_cancelle
         await trio.to_thread.run_sync(in_thread.wait)
         assert await computing.compute(lambda: 7, "demo") == 7
         nursery.cancel_scope.cancel()
+
+
+def test_a_stopped_try_at_a_nested_template_uses_up_no_limit() -> None:
+    """All members of a group try it in the loop, until a thread has finished it."""
+    empty = "heat_template_version: 2018-08-31\n"
+    outputs = f"  many: {{value: {[0] * 40_000}}}\n"
+    source = StackSource(empty, files={"large.yaml": f"{empty}outputs:\n{outputs}"})
+    library = Library(source, {}, need_values=True)
+    size_bytes = library.size_bytes
+    with pytest.raises(pacing.Overrun):
+        pacing.briefly(lambda: library.template("large.yaml", ""))
+    assert library.size_bytes == size_bytes
+    assert len(library.template("large.yaml", "").template.outputs) == 1
