@@ -72,7 +72,7 @@ class RecoverBackup(Request["BackupWork"], action="backup-replica.recover"):
     bucket: str
 
 
-class FindLosses(Request["Losses"], action="backup-replica.find-losses"):
+class CheckForLosses(Request["Losses"], action="backup-replica.find-losses"):
     """Ask the pools and the object store what is gone, and mark backups and images without data. For administrators."""
 
 

@@ -128,13 +128,13 @@ async def _is_schedule_paused(store: ObjectStore) -> bool:
 def _await_hosts(run: Run, controller: Controller) -> bool:
     """Give the hosts some time to report, and the ring to form. Returns whether a server or volume is lost."""
     from ringstead.commands.access import run_command
-    from scheduler.requests.backups import FindLosses
+    from scheduler.requests.backups import CheckForLosses
 
     found: list[Loss] = []
 
     async def doubt() -> str:
         try:
-            losses = controller.send(FindLosses(), typed=True)
+            losses = controller.send(CheckForLosses(), typed=True)
         except UsageError:
             raise
         except RingsteadError as error:  # the controller is starting, or the store is still being filled

@@ -16,7 +16,7 @@ from ringstead.commands.restore.run import Run
 from ringstead.commands.restore.servers import Backups, Candidate, Work
 from ringstead.control_data.bucket_records import LostBucket
 from scheduler.backups.losses import Loss, Losses
-from scheduler.requests.backups import FindLosses, ListBackups
+from scheduler.requests.backups import CheckForLosses, ListBackups
 from scheduler.requests.databases import ListDatabases
 from scheduler.requests.tasks import ListTasks
 from scheduler.tasks.holds import is_held
@@ -70,7 +70,7 @@ def _survey(controller: Controller | None, replicas: Collection[Candidate], buck
     """Ask the controller what is lost. A cluster without one has only buckets. Raises RingsteadError."""
     if controller is None:
         return LostCloud(Losses(()), Backups((), ()), buckets)
-    losses = controller.send(FindLosses(), typed=True)
+    losses = controller.send(CheckForLosses(), typed=True)
     backups = Backups(controller.send(ListBackups(), typed=True), replicas)
     databases = [each for each in losses.found if each.kind == "database"]
     instances = {each.record.id for each in controller.send(ListDatabases(), typed=True)} if databases else set()

@@ -17,7 +17,7 @@ from scheduler.lifecycle.observed.store_audit import StoreAudit
 from scheduler.records import store
 from scheduler.records.backups import SourceKind
 from scheduler.records.types import ServerRecord, VolumeRecord
-from scheduler.requests.backups import FindLosses, RestoreLost
+from scheduler.requests.backups import CheckForLosses, RestoreLost
 from scheduler.service.service import Context, handles
 from scheduler.tasks import tasks
 from scheduler.transactions.operations import Busy, TransactionContext
@@ -42,8 +42,8 @@ async def _look(context: Context) -> in_place.Seen:
     return in_place.seen_in(pools.values(), silent, {key for key, _ in missing.vms | missing.disks})
 
 
-@handles(FindLosses)
-async def find_losses(request: FindLosses, context: Context) -> Losses:
+@handles(CheckForLosses)
+async def find_losses(request: CheckForLosses, context: Context) -> Losses:
     audit = StoreAudit(context.tools)
     await audit.check_backups()
     await audit.check_images()

@@ -40,7 +40,7 @@ class Script:
 
     def send(self, request: Any, *, typed: bool = False) -> Any:
         match type(request).__name__:
-            case "FindLosses":
+            case "CheckForLosses":
                 return Losses(tuple(self.found))
             case "ListDatabases":
                 return self.instances

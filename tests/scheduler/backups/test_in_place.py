@@ -38,7 +38,7 @@ async def lose(site: Site, *names: str) -> None:
 
 
 async def lost(site: Site) -> dict:
-    return {each.name: each for each in (await site.ask(backups.FindLosses())).found}
+    return {each.name: each for each in (await site.ask(backups.CheckForLosses())).found}
 
 
 async def restore(site: Site, name: str) -> TaskRecord:
