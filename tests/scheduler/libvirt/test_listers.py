@@ -60,7 +60,7 @@ class Site:
 
 
 @pytest.fixture
-def site(monkeypatch, autojump_clock):
+def site(monkeypatch):
     made = Site()
     monkeypatch.setattr(Agent, "call", lambda agent, call, *_: made.call(int(agent.name[1:]), call))
     return made
@@ -70,7 +70,7 @@ def listers(hosts):
     return {int(name[1:]) for name, link in hosts.links.items() if link.listed is not None}
 
 
-async def test_a_new_volume_is_read_from_its_maker_and_one_lister(site):
+async def test_a_new_volume_is_read_from_its_maker_and_one_lister(site, autojump_clock):
     """Neither answer grows with the other disks, and a creation asks no quiet host."""
     site.disks |= {f"more{number}": held(f"more{number}", 8) for number in range(100)}
     hosts = site.controller()
@@ -87,7 +87,7 @@ async def test_a_new_volume_is_read_from_its_maker_and_one_lister(site):
         nursery.cancel_scope.cancel()
 
 
-async def test_a_lister_that_hangs_delays_a_call_by_a_moment(site):
+async def test_a_lister_that_hangs_delays_a_call_by_a_moment(site, autojump_clock):
     """The next one is asked beside it."""
     hosts = site.controller()
     await hosts.refresh()
@@ -97,7 +97,7 @@ async def test_a_lister_that_hangs_delays_a_call_by_a_moment(site):
     assert ("new" in hosts.view.disks, round(trio.current_time() - began_s)) == (True, NEXT_LISTER_S)
 
 
-async def test_other_hosts_take_the_place_of_silent_listers(site):
+async def test_other_hosts_take_the_place_of_silent_listers(site, autojump_clock):
     """The disks of the silent hosts stay, and their lists are dropped."""
     hosts = site.controller()
     await hosts.refresh()
@@ -107,7 +107,7 @@ async def test_other_hosts_take_the_place_of_silent_listers(site):
     assert len(listers(hosts) - site.silent) == len(listers(hosts)) == 3
 
 
-async def test_no_disk_is_forgotten_while_no_list_is_complete(site):
+async def test_no_disk_is_forgotten_while_no_list_is_complete(site, autojump_clock):
     """Not by a new controller either, and not a free volume. One that the controller deletes goes at once."""
     site.disks["free"] = disk("free", 6, 7, 8)
     hosts = site.controller()
@@ -121,7 +121,7 @@ async def test_no_disk_is_forgotten_while_no_list_is_complete(site):
     assert hosts.view.disks.keys() == site.disks.keys()
 
 
-async def test_growth_is_read_at_a_limited_rate_and_never_stored(site, monkeypatch):
+async def test_growth_is_read_at_a_limited_rate_and_never_stored(site, autojump_clock, monkeypatch):
     """Reports in between do not carry it."""
     monkeypatch.setattr("scheduler.libvirt.controller.hosts.FIGURES_PER_S", len(site.disks) / REREAD_S)
     hosts = site.controller()
@@ -137,7 +137,7 @@ async def test_growth_is_read_at_a_limited_rate_and_never_stored(site, monkeypat
         nursery.cancel_scope.cancel()
 
 
-async def test_an_agent_of_an_earlier_release_sends_whole_reports_until_it_is_upgraded(site):
+async def test_an_agent_of_an_earlier_release_sends_whole_reports_until_it_is_upgraded(site, autojump_clock):
     """The view is the same, and so it is after a rollback."""
     site.old = set(NUMBERS)
     hosts = site.controller()
