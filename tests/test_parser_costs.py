@@ -389,7 +389,11 @@ AT_THE_LIMIT = {
     ),
     "cookies": Case(lambda data: cookie_value(data.decode(), "b"), text('a="\\x";'), 9000),
     "network filters": Case(filter_no_networks, text("a#&"), 2800),
-    "image filters": Case(lambda data: image_filters.matching([], QueryParams(data).multi_items()), text("a#=&"), 2400),
+    "image filters": Case(
+        lambda data: image_filters.matching([], QueryParams(data).multi_items()),
+        text("a#=&"),
+        image_filters.FILTERS_MAX,
+    ),
 }
 """Valid inputs with as many items as the limit of items or bytes allows."""
 

@@ -20,6 +20,7 @@ from proxy.store.listings.row_table import RowTable
 from ringstead.api.app import OPENSTACK_APIS
 from ringstead.api.core.call import BODY_BYTES_MAX, time_us, time_z
 from ringstead.api.core.errors import fault_body
+from ringstead.api.core.json_bodies import VALUES_MAX
 from ringstead.api.core.lists import filtered, listing, ordered
 from ringstead.api.core.routes import Api, Routes, Rule
 from ringstead.api.core.server import Server
@@ -84,7 +85,8 @@ async def test_microversions_are_compared_as_numbers(tmp_path):
 async def test_bad_bodies_and_defects_get_one_line(tmp_path):
     """Each names its cause or its request ID, and the server goes on."""
     cases = (
-        (b"[" * 100_000, 400, "not JSON"),
+        (b"[" * VALUES_MAX, 400, "not JSON"),
+        (b"[" * (VALUES_MAX + 1), 413, "items together"),
         (b'{"thing": {},\n}', 400, "line 1, column 13: remove the trailing comma"),
         ('{"thing": {"size": true}}'.encode("utf-16"), 400, "thing.size must be"),
         (b"[]", 400, "must be a JSON object"),
