@@ -42,7 +42,7 @@ def restore(
     dry_run: bool,
     yes: bool,
 ) -> None:
-    """Bring this machine back from a backup of the whole cluster, and start it.
+    """Restore this machine from a cluster backup, and start it.
 
     Run it on each machine after all were lost, and then `ringstead finish-restore` on one. The backup may be from any
     node. Blank disks are formatted, and disks that have survived keep their data. It can be repeated.
