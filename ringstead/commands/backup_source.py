@@ -53,15 +53,15 @@ class BackupSource:
 def source_options(command: Callable[..., None]) -> Callable[..., None]:
     """Give a command the argument SOURCE and its options, as one parameter `source` of the type BackupSource."""
 
-    @click.argument("source")
+    @click.argument("file", metavar="SOURCE")  # the name that releases have given it
     @key_file_option
     @click.option("--region", help="For a URL: the region that requests are signed for.  [as for `remote add`]")
     @click.option("--host-style", is_flag=True, help="For a URL: put the bucket's name into the host name.")
     @click.option("--ca-file", type=click.File("rb"), help="For a URL: trust these certificates (PEM).")
     @wraps(command)
-    def with_source(source: str, **given: Any) -> None:
+    def with_source(file: str, **given: Any) -> None:
         options = {name: given.pop(name) for name in ("recovery_key_file", "region", "host_style", "ca_file")}
-        command(source=BackupSource(source, **options), **given)
+        command(source=BackupSource(file, **options), **given)
 
     return with_source
 
