@@ -10,5 +10,5 @@ SAMPLE = Sample(
     lambda name, project: CreateStack(name, project, StackSource(TEMPLATE)),
     parameter="stack",
     plain="StackSource.template StackSource.name environments api_url clear_parameters destroy_data resource_name"
-    " with_attributes marker SignalWithSecret.resource_id PlanStack.name",
+    " with_attributes marker ShowStack.output SignalWithSecret.resource_id PlanStack.name",
 )
