@@ -6,7 +6,8 @@ Problem: after a restore onto empty machines, or a deletion with another tool, t
 Idea: what is missing is shown as `error`, but not recorded. It may be in a pool that is down, or return with a restored
 disk. Only the operator makes the loss permanent, with `ringstead reconcile --fix`.
 
-Invariant: nothing counts as missing while its pool is silent, its storage can't be listed, or a task works on it.
+Invariant: nothing counts as missing while its pool is silent, its storage can't be listed, or a task works on it. Nor
+does a disk that an earlier version made, and that is still to be identified.
 """
 
 from __future__ import annotations
@@ -51,11 +52,13 @@ def find_missing(
     """Compare records with the pools that answer. Pure."""
     vms = without_vm(servers, pools, busy)
     present = {disk.disk_id for inventory in pools.values() for disk in inventory.disks}
+    claimed = {disk.copy_of for inventory in pools.values() for disk in inventory.disks if disk.unnamed}
     hidden = {sr.uuid: key for key, pool in pools.items() for sr in pool.srs if sr.problems or sr.unlisted}
     disks = {
         (volume.id, volume.pool_id)
         for volume in volumes
         if volume.id not in present and volume.state in _WITH_DISK
+        if volume.disk_uuid or volume.id not in claimed
         if volume.pool_id in pools and volume.sr_id not in hidden
         if volume.id not in busy and volume.server_id not in busy
     }
@@ -63,6 +66,7 @@ def find_missing(
         (server.id, server.pool_id)
         for server in servers
         if server.disk_id not in present and server.state in STATES.values()
+        if server.vm_uuid or server.disk_id not in claimed
         if server.pool_id in pools and server.pool_id not in hidden.values()
         if server.id not in busy and server.id not in vms
     }

@@ -56,6 +56,18 @@ async def test_nothing_is_missing_without_a_whole_list(autojump_clock):
         assert find_missing(*records, {pool_id: empty}, ids) == Missing()
 
 
+async def test_a_disk_that_is_still_to_be_identified_is_not_missing(autojump_clock):
+    """Once a record has its UUID, such a disk is only a copy."""
+    async with ring_cloud() as cloud:
+        (server,), volume = await cloud.ask(ListServers()), await cloud.ask(ShowVolume("data", "demo"))
+        seen = cloud.service.tools.pools.seen(server.record.pool_id)
+        disks = tuple(replace(disk, disk_id="", copy_of=disk.disk_id, unnamed=True) for disk in seen.disks)
+        pools = {server.record.pool_id: replace(seen, disks=disks)}
+        for uuid, missing_count in (("", 0), ("known", 2)):
+            records = [replace(server.record, vm_uuid=uuid)], [replace(volume.record, disk_uuid=uuid)]
+            assert len(find_missing(*records, pools, ()).disks) == missing_count
+
+
 async def test_an_image_without_data_is_a_concern(autojump_clock):
     """`status --strict` fails on it. An upload that its user broke off is no concern."""
     async with ring_cloud() as cloud:
