@@ -28,7 +28,7 @@ async def test_zones_stay_even_and_only_a_member_without_data_is_replaced(cloud,
         await cloud.do(DeleteServer(ids[path], "demo"))
         await stacks.signal("s", path.split("/")[0], {"reason_data": {"unhealthy_members": [{"id": ids[path]}]}})
     engine = stacks.service.stacks
-    await Healer(engine.tools, engine.secrets, engine.log_in)._check_all()
+    await Healer(engine.tools, engine.secrets, engine.log_in, engine.scopes)._check_all()
     await stacks.settled("s")
     assert (await stacks.ids("s")).keys() ^ ids.keys() == {web[0], "web/member-5"}
     assert any("member-1 is unhealthy, but holds data" in each for each in await stacks.events("s"))
