@@ -5,23 +5,34 @@ Held tasks and database instances are reported with the other problems of their 
 
 from __future__ import annotations
 
-from sqlalchemy import Connection, select
+from collections.abc import Sequence
+from typing import Any
+
+from sqlalchemy import Connection, Row, Table, select
 
 from scheduler.leases.attempts import CAUSE, HELD
 from scheduler.lifecycle.health.report import Concern
 from scheduler.records.alarms import AlarmRecord
 from scheduler.records.stacks import StackRecord
 from scheduler.records.store import TABLES
+from scheduler.stacks.engine.operations import way_on
 
 
 def held_concerns(connection: Connection) -> list[Concern]:
     """One for each held stack and alarm."""
-    concerns = []
-    for noun, kind, way_on in (("stack", StackRecord, "update"), ("alarm", AlarmRecord, "enable")):
-        column = TABLES[kind].c
-        query = select(column.id, column.name, column.project).where(column.reason.startswith(HELD))
-        for key, name, project in connection.execute(query.order_by(column.id)):
-            text = f"{noun} {name} of project {project} is held, because {CAUSE}"
-            remedy = f"the controllers' logs may say why; then {way_on} the {noun}, or delete it"
-            concerns.append(Concern("work-held", key, text, remedy))
-    return concerns
+    stacks = _held(connection, TABLES[StackRecord], "action")
+    alarms = _held(connection, TABLES[AlarmRecord])
+    return [
+        *(_concern("stack", stack, way_on(stack.action)) for stack in stacks),
+        *(_concern("alarm", alarm, "enable the alarm, or delete it") for alarm in alarms),
+    ]
+
+
+def _held(connection: Connection, table: Table, *more_columns: str) -> Sequence[Row[Any]]:
+    columns = [table.c[name] for name in ("id", "name", "project", *more_columns)]
+    return connection.execute(select(*columns).where(table.c.reason.startswith(HELD)).order_by(table.c.id)).all()
+
+
+def _concern(noun: str, row: Row[Any], advice: str) -> Concern:
+    text = f"{noun} {row.name} of project {row.project} is held, because {CAUSE}"
+    return Concern("work-held", row.id, text, f"the controllers' logs may say why; then {advice}")

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from sqlalchemy import Connection, delete, select, update
 
+from scheduler.leases.attempts import HELD
 from scheduler.records import store
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.stacks import (
@@ -18,6 +19,7 @@ from scheduler.records.stacks import (
     DELETE,
     FAILED,
     IN_PROGRESS,
+    RESUME,
     ROLLBACK,
     SUSPEND,
     UPDATE,
@@ -36,6 +38,11 @@ DELETED_COUNT_MAX: Final = 100
 """Of one project."""
 _RESOURCES: Final = store.TABLES[StackResourceRecord]
 _SOURCES: Final = store.TABLES[StackSourceRecord]
+_WAYS_ON: Final = {
+    SUSPEND: "suspend the stack again, resume it, or delete it",
+    RESUME: "resume the stack again, or delete it",
+    DELETE: "delete the stack again",
+}
 
 
 class Operations:
@@ -85,19 +92,29 @@ class Operations:
             update(_RESOURCES).where(_RESOURCES.c.root_id == self.stack.id).values(update_requests=0)
         )
         self._abort_steps()
-        self._report(self.stack.action if self.stack.status == IN_PROGRESS else UPDATE, FAILED, reason, is_due=False)
+        self._report(self._running_action, FAILED, reason, is_due=False)
+
+    def hold(self) -> None:
+        """Halt a stack that controllers keep dying in."""
+        self.halt(f"{HELD}. To go on, {way_on(self._running_action)}")
 
     def halt_after_restore(self, cause: str) -> None:
         """A resource that is recorded as not begun may exist by now, with data. No rollback may take it for its own."""
         for node in Tree.read(self._connection, self._secrets, self.stack).nodes.values():
             if node.state.phase == "new":
                 change_state(self._connection, self._secrets, node.id, created_by=-1)
-        self.halt(f"Stopped, because {cause}. Check the stack, and then update or delete it")
+        advice = _WAYS_ON.get(self._running_action, "check the stack, and then update or delete it")
+        self.halt(f"Stopped, because {cause}. {advice.capitalize()}")
 
     def change(self, **changes: Any) -> None:
         changes["version"] = self.stack.version + 1
         store.change(self._connection, StackRecord, self.stack.id, **changes)
         self.stack = replace(self.stack, **changes)
+
+    @property
+    def _running_action(self) -> str:
+        """The work that signals ask for counts as an update."""
+        return self.stack.action if self.stack.status == IN_PROGRESS else UPDATE
 
     def _report(self, action: str, status: str, reason: str = "", **changes: Any) -> None:
         reason = plain(reason) or events.usual_reason(action, status)
@@ -141,6 +158,11 @@ class Operations:
             forget(connection, each.id)
         names = (stack.id, stack.name, stack.project, stack.author.user)
         store.add(connection, DeletedStackRecord(*names, stack.created_s, self._now_s, stack.tags))
+
+
+def way_on(action: str) -> str:
+    """Say what continues a stack that was halted in this action. A half-suspended one takes no update."""
+    return _WAYS_ON.get(action, "update the stack, or delete it")
 
 
 def requested(connection: Connection, root_id: str) -> list[StackResourceRecord]:

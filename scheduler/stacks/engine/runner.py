@@ -132,7 +132,7 @@ class Engine:
             operations.halt_after_restore(cause)
         elif attempt.must_be_held:
             log.warning("a stack is held", stack=stack_id, reason=attempts.CAUSE)
-            operations.halt(f"{attempts.HELD}. Update the stack to go on, or delete it")
+            operations.hold()
         else:
             return _Work(stack, attempt)
         attempt.forget(connection)

@@ -9,7 +9,7 @@ from scheduler.leases import handover
 from scheduler.leases.attempts import HOLD_AFTER
 from scheduler.records import store
 from scheduler.records.attempts import AttemptRecord
-from scheduler.requests.stacks import CheckStack, FindStack
+from scheduler.requests.stacks import CheckStack, FindStack, ResumeStack, SuspendStack
 from scheduler.requests.stats import ShowCloudHealth
 from scheduler.service.service import Caller
 from tests.scheduler.stacks.engine.conftest import template, thing
@@ -58,7 +58,7 @@ async def test_a_deadly_stack_is_halted_and_its_neighbour_is_not(autojump_clock,
     await stacks.create("s", wanted, rolls_back=True, expect=None)
     assert await count_deaths(stacks, things, monkeypatch, "create") == HOLD_AFTER
     await stacks.settled("other", "CREATE_COMPLETE")
-    assert (await stacks.settled("s", "CREATE_FAILED")).reason.endswith("Update the stack to go on, or delete it")
+    assert (await stacks.settled("s", "CREATE_FAILED")).reason.endswith("To go on, update the stack, or delete it")
     assert await concerns(stacks) == [
         "stack s of project demo is held, because controllers kept dying while they worked on it"
     ]
@@ -66,6 +66,22 @@ async def test_a_deadly_stack_is_halted_and_its_neighbour_is_not(autojump_clock,
     assert len(things.alive) == (3 if way_out == "update" else 1)
     assert not await concerns(stacks)
     assert not await stacks.service.tools.database.transact(lambda connection: store.all_of(connection, AttemptRecord))
+
+
+@pytest.mark.parametrize(("way_out", "state"), [(SuspendStack, "SUSPEND_COMPLETE"), (ResumeStack, "RESUME_COMPLETE")])
+async def test_a_held_suspension_names_what_the_stack_takes(
+    autojump_clock, stacks, things, monkeypatch, way_out, state
+):
+    """It would refuse an update."""
+    await stacks.create("s", template(bad=thing()))
+    await stacks.do(SuspendStack, "s")
+    assert await count_deaths(stacks, things, monkeypatch, "suspend") == HOLD_AFTER
+    advice = "suspend the stack again, resume it, or delete it"
+    assert (await stacks.settled("s", "SUSPEND_FAILED")).reason.endswith(advice)
+    health = await stacks.service.ask(Caller("root", admin=True), ShowCloudHealth())
+    assert health.concerns[0].remedy.endswith(advice)
+    await stacks.do(way_out, "s", expect=state)
+    assert not await concerns(stacks)
 
 
 async def test_checking_a_resource_again_is_no_progress(autojump_clock, stacks, things, monkeypatch):
