@@ -118,6 +118,7 @@ def restore(
     After the loss of all joined nodes, use `ringstead node restore` and `ringstead finish-restore`.
     """
     from ringstead.control_data.restore import KEEP, moved
+    from ringstead.control_data.saved_nodes import members_of
 
     context = click.get_current_context()
     backup = context.with_resource(open_backup(source))
@@ -129,6 +130,11 @@ def restore(
     steps, waiting = _plan(backup, proxy_file, only or PARTS, overwrite)
     for step in steps:
         click.echo(f"  {step.verb:8}{step.subject}")
+    if "files" in (only or PARTS) and members_of(backup) and not proxy_file.exists():
+        click.echo(
+            f"This makes this machine the node {backup.node}. For another node, or after the loss of all, "
+            "run `ringstead node restore` instead."
+        )
     changes = [step for step in steps if step.verb != KEEP]
     if len(changes) < len(steps):
         click.echo("What is kept may have changed since the backup; --replace restores it too.")

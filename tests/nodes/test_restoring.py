@@ -104,6 +104,8 @@ def test_a_backup_of_an_earlier_release_serves_all_machines(tmp_path: Path) -> N
         for host in site.hosts:
             empty(host.folder / "sdb")
 
+        assert "`ringstead node restore` on each machine" in two.run("finish-restore", file, code=2)
+        assert f"makes this machine the node {one.address}" in two.run("restore", file, "--dry-run")
         assert "add --disk sdb-1=PATH" in two.run("node", "restore", file, "--yes", code=2)
         for number, host in ((1, two), (2, three)):
             said = host.run("node", "restore", file, "--yes", "--disk", f"sdb-{number}={host.folder}/sdb")

@@ -58,9 +58,13 @@ def finish_restore(
     from ringstead.commands.access import Target
     from ringstead.commands.restore.run import DryRunEnds, Run
     from ringstead.control_data.restore import check_cluster
+    from ringstead.control_data.saved_nodes import members_of
 
     with open_backup(source) as backup:
         click.echo(backup_title(backup))
+        if config is None and not (data / "cluster.toml").exists():
+            first = "`ringstead node restore` on each machine" if members_of(backup) else "`ringstead restore`"
+            raise UsageError(f"{data} holds no cluster; run {first} first, or name the cluster's folder with --data")
         check_cluster(backup, Target(data, config).settings().cluster_key_file)
         run = Run(backup, data.absolute(), config, yes, dry_run, timeout_s)
         try:
