@@ -284,3 +284,5 @@ async def _back_up(machine: Machine, schedule: Schedule, *, after: int | None = 
     entry = await machine.back_up(schedule, after=after, force=force)
     lacking = "" if entry.has_scheduler else ", without scheduler records (none found from this machine)"
     click.echo(f"Wrote and read back {schedule.target}/{entry.name}, {size_text(entry.size_bytes)}{lacking}.")
+    if entry.silent_nodes:
+        click.echo(f"Warning: it lacks the own settings of {entry.silent_nodes}: no answer came.", err=True)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import os
+import shutil
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
@@ -23,13 +24,14 @@ from ringstead.control_data.archive import Backup, Places, SavedFile, SavedRecor
 from ringstead.control_data.replication import read_marker
 from ringstead.control_data.sqlite_file import SqliteFile, sqlite_path
 from ringstead.control_data.store_records import NODES, read_records
-from ringstead.control_data.stored_database import StoredDatabase
-from ringstead.errors import ConfigError
+from ringstead.control_data.stored_database import BLOCK_BYTES, StoredDatabase
+from ringstead.errors import ConfigError, RingsteadError
 from ringstead.node import own_files
 from ringstead.node.record import Record
 from ringstead.settings.cluster_key import is_copy, load_cluster_key
 from ringstead.settings.config import ControllerConfig, ProxyConfig, ServiceConfig
 from ringstead.settings.config_file import load, load_any, read_document
+from ringstead.settings.sizes import size_text
 
 _PATTERNS: Final = ("*.toml", "*.ring", "*.memory", "node.json", "controllers.json", "credentials.env")
 _BESIDE_KEY: Final = ("master.keys", "cluster.home", "cluster.copy", "tls/*")
@@ -41,12 +43,25 @@ def normal(path: Path) -> Path:
     return Path(os.path.abspath(path))
 
 
+def require_room(folder: Path, size_bytes: int) -> None:
+    """Raise RingsteadError unless the folder's file system has that much free."""
+    free_bytes = shutil.disk_usage(folder).free
+    if free_bytes < size_bytes:
+        raise RingsteadError(f"{folder} has {size_text(free_bytes)} free, and the backup needs {size_text(size_bytes)}")
+
+
 async def collect(
-    store: ObjectStore, folder: Path, proxy_file: Path, more_files: Sequence[Path] = (), scratch: Path | None = None
+    store: ObjectStore,
+    folder: Path,
+    proxy_file: Path,
+    more_files: Sequence[Path] = (),
+    scratch: Path | None = None,
+    spare_bytes: int = 0,
 ) -> Backup:
     """Collect a backup. `folder` is the cluster's on this machine. Raises RingsteadError, StoreError and OSError.
 
     The database becomes a file in the folder `scratch`. Without one it is held in memory.
+    A copy of SQLite's is begun only if it leaves `spare_bytes` free there.
     """
     if scratch is None:
         with tempfile.TemporaryDirectory() as name:
@@ -59,7 +74,7 @@ async def collect(
     controller = load(ControllerConfig, controller_file) if controller_file else None
     records = await read_records(store)
     stored, image = StoredDatabase(store, load_cluster_key(proxy.cluster_key_file)), scratch / "controller.db"
-    scheduler = image if await _copy_database(controller, stored, image) else b""
+    scheduler = image if await _copy_database(controller, stored, image, spare_bytes) else b""
     files = _files(folder, [*services, *more_files], list(services.values()), proxy.devices_dir)
     places = Places(folder, proxy_file, normal(proxy.cluster_key_file), controller_file)
     nodes = await _nodes(records, proxy.cluster_key_file)
@@ -110,7 +125,9 @@ def _owners(path: Path) -> tuple[str, str]:
         return "", ""
 
 
-async def _copy_database(config: ControllerConfig | None, stored: StoredDatabase, image: Path) -> bool:
+async def _copy_database(
+    config: ControllerConfig | None, stored: StoredDatabase, image: Path, spare_bytes: int
+) -> bool:
     """Copy the database itself where that is the active one, else its copy in the store. False if there is neither."""
     if config is not None and not (config.database and is_copy(config.cluster_key_file)):  # that is the original's
         path = sqlite_path(config)
@@ -122,13 +139,22 @@ async def _copy_database(config: ControllerConfig | None, stored: StoredDatabase
         head = await stored.head()
         with closing(SqliteFile(path)) as file:
             if file.exists and (config.failover == "off" or read_marker(path).owns(head)):
+                require_room(image.parent, path.stat().st_size + spare_bytes)
                 await trio.to_thread.run_sync(file.copy_to, image)
                 return True
+    require_room(image.parent, await _stored_bytes(stored) + spare_bytes)
     with image.open("w+b") as copy:
         for _ in range(_READ_ATTEMPTS - 1):
             with suppress(StoreError):  # a busy controller overwrites blocks while they are read
                 return await _fetch_database(stored, copy)
         return await _fetch_database(stored, copy)
+
+
+async def _stored_bytes(stored: StoredDatabase) -> int:
+    with suppress(StoreError):  # the fetch tries again, and reports it
+        if head := await stored.head():
+            return len(head.blocks) * BLOCK_BYTES
+    return 0
 
 
 async def _fetch_database(stored: StoredDatabase, copy: BinaryIO) -> bool:

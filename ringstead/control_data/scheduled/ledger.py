@@ -69,6 +69,8 @@ class Entry:
     has_scheduler: bool = False
     needs_controller: bool = False
     """The scheduler's records were not replicated, so a copy of them in the store is out of date."""
+    silent_nodes: str = ""
+    """The names of the nodes that did not answer, as text. The backup lacks their own settings."""
 
 
 @dataclass(frozen=True, slots=True)

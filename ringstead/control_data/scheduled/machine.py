@@ -14,6 +14,7 @@ from typing import Final
 
 import trio
 
+from proxy.monitoring.health.names import listed
 from proxy.sites.errors import SiteError
 from proxy.sites.registry import SEALING_PURPOSE
 from proxy.sites.service import Sites
@@ -22,8 +23,9 @@ from proxy.store.encryption.sealing import Sealer
 from proxy.store.store import ObjectStore
 from ringstead.control_data import sealed_archive
 from ringstead.control_data.archive import Backup
-from ringstead.control_data.backup import collect
+from ringstead.control_data.backup import collect, require_room
 from ringstead.control_data.destinations import Bucket, Destination, DestinationFailed, Folder, cluster_id
+from ringstead.control_data.saved_nodes import silent_members
 from ringstead.control_data.scheduled.ledger import Entry, Schedule
 from ringstead.control_data.scheduled.records import BackupRecords
 from ringstead.control_data.scheduled.run import Run, Sealed
@@ -35,6 +37,8 @@ from ringstead.settings.cluster_key import load_cluster_key
 from ringstead.settings.config import ControllerConfig, ProxyConfig
 from ringstead.settings.config_file import load
 
+SPARE_BYTES: Final = 64 * 1024**2
+"""A backup leaves this much free in the cluster's folder, where the controller writes its database meanwhile."""
 _SCRATCH: Final = ".backup-work"
 _LOCK_WAIT_S: Final = 60.0
 
@@ -52,12 +56,12 @@ class Machine:
     def cluster_id(self) -> str:
         return cluster_id(load_cluster_key(self.settings.cluster_key_file))
 
-    async def collect(self, scratch: Path) -> Backup:
+    async def collect(self, scratch: Path, spare_bytes: int = 0) -> Backup:
         """Collect a backup, with its database in that folder. Raises RingsteadError, StoreError and OSError."""
         more = [node_file()] if DataDirectory(self.folder).member_file.exists() else []
         if more and not more[0].exists():
             raise UsageError(f"this node's settings are not at {more[0]}; name them in RINGSTEAD_NODE")
-        return await collect(self.store, self.folder, self.proxy_file, more, scratch)
+        return await collect(self.store, self.folder, self.proxy_file, more, scratch, spare_bytes)
 
     async def site_key(self) -> SiteKey:
         """Raises UsageError and StoreError."""
@@ -95,16 +99,20 @@ class Machine:
             return await run.back_up(connect, partial(self._seal, run, scratch, force), after=after)
 
     async def _seal(self, run: Run, scratch: Path, force: bool) -> Sealed:
-        site_key, backup = await self.site_key(), await self.collect(scratch)
+        site_key, backup = await self.site_key(), await self.collect(scratch, SPARE_BYTES)
         last = (await run.records.ledger()).last_good(run.schedule.target)
         if last and not force and not is_as_complete(backup, last):
             raise RingsteadError(
                 "this machine can't read the scheduler's records, which the last backup has; "
                 "if they are gone for good, run `ringstead backup control run --force`"
             )
+        # Most of a large database is sealed, and so its archive is hardly smaller.
+        database_bytes = backup.scheduler.stat().st_size if isinstance(backup.scheduler, Path) else 0
+        require_room(scratch, database_bytes + SPARE_BYTES)
         path = scratch / "sealed"
         size_bytes = await trio.to_thread.run_sync(_write_checked, backup, path, site_key)
-        return Sealed(path, size_bytes, bool(backup.scheduler), _needs_controller(backup))
+        silent_nodes = listed([one.name for one in silent_members(backup)], "and")
+        return Sealed(path, size_bytes, bool(backup.scheduler), _needs_controller(backup), silent_nodes)
 
 
 def is_as_complete(backup: Backup, last: Entry) -> bool:

@@ -63,7 +63,10 @@ class BackupReport:
             return "none is scheduled; `ringstead backup control set --to …` protects keys, users and records"
         plan = f"every {duration_text(self.schedule.interval_s)} to {self.schedule.target}"
         last = f"the last {duration_text(self.age_s)} ago, {self.kept:,} kept" if self.last else "none yet"
-        return printable(f"{'paused' if 'paused' in self.problems else last}; {plan}")
+        parts = ["paused" if "paused" in self.problems else last, plan]
+        if self.last and self.last.silent_nodes:
+            parts.append(f"the last one lacks the own settings of {self.last.silent_nodes}")
+        return printable("; ".join(parts))
 
     @property
     def findings(self) -> list[Finding]:

@@ -33,6 +33,7 @@ class Sealed:
     size_bytes: int
     has_scheduler: bool
     needs_controller: bool = False
+    silent_nodes: str = ""
 
 
 @dataclass
@@ -88,6 +89,7 @@ class Run:
             size_bytes=sealed.size_bytes,
             has_scheduler=sealed.has_scheduler,
             needs_controller=sealed.needs_controller,
+            silent_nodes=sealed.silent_nodes,
         )
         try:
             await self.records.change_ledger(lambda ledger: ledger.finished(entry))

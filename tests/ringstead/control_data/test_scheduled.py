@@ -43,13 +43,14 @@ class Rig:
         self.schedule = replace(SCHEDULE, target=str(self.folder))
         self.source = folder / "sealed"
         self.source.write_bytes(b"backup")
+        self.silent_nodes = ""
 
     async def back_up(self, destination: Folder | None = None, after: int | None = None) -> Entry:
         async def connect() -> Folder:
             return destination or Folder(self.folder)
 
         async def seal() -> Sealed:
-            return Sealed(self.source, 6, True)
+            return Sealed(self.source, 6, True, silent_nodes=self.silent_nodes)
 
         return await Run(self.records, self.schedule, CLUSTER, "a").back_up(connect, seal, after=after)
 
@@ -90,6 +91,16 @@ async def test_a_backup_that_is_gone_or_cut_does_not_count_as_kept(tmp_path: Pat
         (rig.folder / (await rig.back_up()).name).write_bytes(b"cut")
         await rig.back_up()
         assert rig.numbers() == [1, 2, 3]
+
+
+async def test_a_silent_node_is_named_until_the_next_backup(tmp_path: Path) -> None:
+    """It is no finding: a node that is down has its own."""
+    async with rig_of(tmp_path) as rig:
+        for rig.silent_nodes in ("n3", ""):
+            await rig.back_up()
+            report = BackupReport.of(rig.schedule, await rig.records.ledger(), rig.records.now_s())
+            assert report.text.endswith("lacks the own settings of n3") == bool(rig.silent_nodes)
+            assert not report.findings
 
 
 class Lying(Folder):

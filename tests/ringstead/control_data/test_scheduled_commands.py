@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import aclosing
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import requests
@@ -20,6 +21,7 @@ from ringstead.commands.access import with_store
 from ringstead.commands.backup_source import KEY_VARIABLE
 from ringstead.commands.remote_server import ACCESS_KEY_VARIABLE, SECRET_KEY_VARIABLE
 from ringstead.control_data import destinations
+from ringstead.control_data.scheduled import machine
 from ringstead.control_data.scheduled.records import BackupRecords
 from ringstead.errors import RingsteadError, UsageError
 from storage_node.timestamp import wall_clock_us
@@ -157,6 +159,24 @@ def test_a_bucket_and_the_recovery_key_bring_a_cluster_back(
     control(cluster, "run")
     assert states(cluster) == {2: "earlier", 4: "good"}
     run(cluster.data, "restore", source, "--dry-run")
+
+
+def test_a_backup_does_not_fill_the_disk_of_the_controller(
+    make_cluster: ClusterFactory, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It fails before it copies the database, and before it writes the archive."""
+    cluster, folder = make_cluster(*SMALL, xen=True), tmp_path / "backups"
+    folder.mkdir()
+    run(cluster.data, "server", "list")  # starts the controller
+    control(cluster, "set", "--to", folder)
+    usage = shutil.disk_usage(folder)
+    for free_bytes in ([machine.SPARE_BYTES], [2**40, machine.SPARE_BYTES]):
+        answers = Mock(side_effect=[usage._replace(free=one) for one in free_bytes])
+        with monkeypatch.context() as patch:
+            patch.setattr(shutil, "disk_usage", answers)
+            with pytest.raises(RingsteadError, match=r"has 64.* free, and the backup needs"):
+                control(cluster, "run")
+        assert answers.call_count == len(free_bytes)
 
 
 async def test_a_large_backup_goes_to_a_bucket_in_parts(vault: TestCluster, tmp_path: Path) -> None:
