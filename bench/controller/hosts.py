@@ -26,12 +26,13 @@ import trio
 from bench.controller.site import ZONE_COUNT, HostState, Site
 from ringstead.settings.cluster_key import load_cluster_key
 from ringstead.settings.hosts_file import write_hosts
-from ringstead.settings.wire_tls import server_context
+from ringstead.settings.wire_tls import client_context, server_context
 from scheduler.drivers.hypervisor import HostFacts, HypervisorError, PowerAction, PowerState, Refused, SrFacts
 from scheduler.drivers.replication import RING, RING_SR, CopyFacts, CopyState, Replication
 from scheduler.drivers.stalls import Ending
 from scheduler.libvirt import marks
 from scheduler.libvirt.agent.channel import Channel, answer
+from scheduler.libvirt.agent.relay import relay_plan
 from scheduler.libvirt.calls import disks, networks, ring, servers, takeover
 from scheduler.libvirt.calls.host import AwaitChange, Describe, DescribeChanges, ReportChanges
 from scheduler.libvirt.calls.marks import ReadMarks, WriteMarks
@@ -40,7 +41,7 @@ from scheduler.libvirt.calls.nics import SetNics
 from scheduler.libvirt.model import Disk, Nic, Report, Slot, SrReport, VmReport, device_name
 from scheduler.libvirt.report_changes import Reporter, Share
 from scheduler.libvirt.ring_disks.peers import SILENCE_S
-from scheduler.libvirt.wire import Access, Call
+from scheduler.libvirt.wire import Access, Call, KeptConnections
 
 STATE_FILE: Final = "bench-hosts.pickle"
 HOSTS_FILE: Final = "bench-hosts.toml"
@@ -72,7 +73,7 @@ class ApplyPlan(Call[networks.NetworkStatus]):
 
 
 Handler = Callable[["Host", Any, Channel], Awaitable[Any]]
-HANDLERS: Final[dict[type[Call[Any]], Handler]] = {}
+HANDLERS: Final[dict[type[Call[Any]], Handler]] = {networks.RelayPlan: relay_plan}
 
 
 def _handles(*kinds: type[Call[Any]]) -> Callable[[Handler], Handler]:
@@ -165,6 +166,7 @@ class Host:
         self.state, self.ring, self.access = state, ring_, access
         self.name, self.uuid, self.sr = state.name, state.uuid, state.sr
         self.has_power = True
+        self.kept = KeptConnections()
         self.connections: set[trio.CancelScope] = set()
         self.reporter = Reporter(uuid.uuid4().hex)
         self.generation = self.share_generation = uuid.uuid4().hex
@@ -391,7 +393,7 @@ async def _probe(host: Host, call: takeover.Probe, channel: Channel) -> bool:
 async def serve(data: Path, first_port: int) -> None:
     """Serve until SIGTERM. With port 0 the kernel chooses each one."""
     site, key_file = Site.load(data / STATE_FILE), data / "cluster.key"
-    access, tls = Access(load_cluster_key(key_file)), server_context(key_file)
+    access, tls = Access(load_cluster_key(key_file), client_context(key_file)), server_context(key_file)
     assert tls is not None
     ring_, addresses = Ring(site), {}
     ring_.hosts = [Host(state, ring_, access) for state in site.hosts]
@@ -403,6 +405,7 @@ async def serve(data: Path, first_port: int) -> None:
                 addresses[host.name] = f"127.0.0.1:{listener.socket.getsockname()[1]}"
                 listeners = [trio.SSLListener(listener, tls, https_compatible=True)]
                 nursery.start_soon(trio.serve_listeners, host.serve, listeners)
+                nursery.start_soon(host.kept.run)
             write_hosts(data / HOSTS_FILE, addresses)
             print(READY, flush=True)
             async for number in signals:

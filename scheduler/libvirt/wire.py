@@ -20,10 +20,10 @@ import os
 import ssl
 import struct
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import aclosing, asynccontextmanager, contextmanager
+from contextlib import aclosing, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 from enum import IntEnum
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from typing import Any, ClassVar, Final, Generic, TypeVar, cast, get_args
 
 import msgpack
@@ -78,6 +78,7 @@ class Call(Generic[A]):
         return pack([type(self).__name__, pack(self)])
 
 
+@cache
 def answer_type(kind: type[Call[Any]]) -> Any:
     """The `A` of a call class."""
     return get_args(cast("Any", kind).__orig_bases__[0])[0]
@@ -249,34 +250,44 @@ class Agent:
     ) -> A:
         """The answer. The agent reads `upload` from `Channel.pieces`; errors of `upload` itself pass through."""
         if call.keeps_connection and self.kept is not None and self.kept.is_keeping:
-            return await self._call_keeping(call, self.kept, progress)
+            body = await self.call_packed(call.packed, self.kept, progress, call.silence_s)
+            return cast("A", unpack(body, answer_type(type(call))))
         return await self.call_with(call, None if upload is None else partial(_upload, upload), progress)
 
-    async def _call_keeping(self, call: Call[A], kept: KeptConnections, progress: Progress) -> A:
+    async def call_packed(
+        self,
+        call: bytes,
+        kept: KeptConnections,
+        progress: Progress = lambda done: None,
+        silence_s: float | None = None,
+    ) -> bytes:
+        """Send `Call.packed` of a call that keeps its connection, and return the packed answer."""
         stream, first = kept.take(self.address), None
         try:
-            if stream is None or (first := await self._ask_again(stream, call)) is None:
+            if stream is None or (first := await self._ask_again(stream, call, silence_s)) is None:
                 stream = await self._open(call)
-            _, body = await self._next(Frames(stream), progress, call.silence_s, first)
+            _, body = await self._next(Frames(stream), progress, silence_s, first)
         except BaseException:
             if stream is not None:
                 await trio.aclose_forcefully(stream)
             raise
-        if max(len(call.packed), len(body)) > KEPT_BYTES_MAX:
+        if max(len(call), len(body)) > KEPT_BYTES_MAX:
             await trio.aclose_forcefully(stream)
         else:
             await kept.give_back(self.address, stream)
-        return cast("A", unpack(body, answer_type(type(call))))
+        return body
 
-    async def _ask_again(self, stream: trio.abc.Stream, call: Call[Any]) -> tuple[int, bytes] | None:
+    async def _ask_again(
+        self, stream: trio.abc.Stream, call: bytes, silence_s: float | None
+    ) -> tuple[int, bytes] | None:
         """Send a call on a kept connection, and return the first frame. A silent host is noticed as soon as on a new one.
 
         None if the agent has closed the connection, as after its restart, or as earlier releases always do.
         """
         frames = Frames(stream)
-        with self._silence(), trio.fail_after(call.silence_s or CONNECT_S):
+        with self._silence(), trio.fail_after(silence_s or CONNECT_S):
             try:
-                await frames.send(Kind.CALL, call.packed)
+                await frames.send(Kind.CALL, call)
                 return await frames.receive()
             except (OSError, trio.BrokenResourceError):
                 await trio.aclose_forcefully(stream)
@@ -289,7 +300,7 @@ class Agent:
         progress: Progress = lambda done: None,
     ) -> A:
         """Like `call`, while `send` writes to the connection, as for `Channel.unframed`. It returns if that breaks."""
-        async with await self._open(call) as stream:
+        async with await self._open(call.packed) as stream:
             with first_error():
                 async with trio.open_nursery() as nursery:
                     if send is not None:
@@ -307,14 +318,14 @@ class Agent:
                 yield body
                 kind, body = await self._next(frames)
 
-        async with await self._open(call) as stream:
+        async with await self._open(call.packed) as stream:
             frames = Frames(stream)
             async with aclosing(pieces(*await self._next(frames))) as found:
                 yield found
 
     async def tunnel(self, call: Call[None]) -> trio.abc.Stream:
         """The other end of the agent's `Channel.tunnel`. The caller closes it."""
-        stream = await self._open(call)
+        stream = await self._open(call.packed)
         try:
             kind, _ = await self._next(Frames(stream))
             assert kind == Kind.TUNNEL, kind
@@ -323,7 +334,7 @@ class Agent:
             raise
         return stream
 
-    async def _open(self, call: Call[Any]) -> trio.abc.Stream:
+    async def _open(self, call: bytes) -> trio.abc.Stream:
         with self._silence(), trio.fail_after(CONNECT_S):
             stream: trio.abc.Stream
             if self.address.startswith(UNIX):
@@ -337,7 +348,8 @@ class Agent:
             try:
                 frames = Frames(stream)
                 await frames.prove_key(self.access.key, as_agent=False)
-                await frames.send(Kind.CALL, call.packed)
+                _untie(stream)
+                await frames.send(Kind.CALL, call)
             except BaseException:
                 await trio.aclose_forcefully(stream)
                 raise
@@ -372,6 +384,16 @@ class Agent:
             raise Unreachable(f"host {self.name} does not answer at {self.address}: {reason}", NO_ANSWER) from error
         except Refused as error:
             raise Refused(f"host {self.name} at {self.address}: {error}") from error
+
+
+def _untie(stream: trio.abc.Stream) -> None:
+    """Let a TLS stream be freed as soon as it is dropped. Call it after the handshake.
+
+    trio's stream refers to itself through its handshake, so its buffers would wait for the garbage collector. That seldom
+    runs here, and closed connections came to 150 MB among 100 hosts.
+    """
+    with suppress(AttributeError):
+        cast("Any", stream)._handshook._afn = None
 
 
 async def _upload(pieces: AsyncIterable[bytes], stream: trio.abc.Stream) -> None:

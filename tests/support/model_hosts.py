@@ -11,17 +11,20 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import patch
 
+import msgpack
 import trio
 
 from scheduler.claims.sql import SqlClaims
-from scheduler.drivers.hypervisor import HostFacts, PowerState, Unreachable
+from scheduler.drivers.hypervisor import HostFacts, PowerState, Refused, Unreachable
 from scheduler.drivers.network_plan import NetworkPlan
 from scheduler.drivers.notes import MemoryNotes
+from scheduler.libvirt.agent.relay import relay_plan
 from scheduler.libvirt.calls.host import AwaitChange, DescribeChanges
 from scheduler.libvirt.calls.marks import ReadMarks, WriteMarks
-from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, ExchangeSignals, Identity, NetworkStatus
+from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, ExchangeSignals, Identity, NetworkStatus, RelayPlan
 from scheduler.libvirt.controller.driver import LibvirtPool
 from scheduler.libvirt.controller.hosts import Member
 from scheduler.libvirt.model import Nic, Report, Vm, VmReport
@@ -44,6 +47,7 @@ from tests.scheduler.served import ServedCloud
 OWNER = "cluster"
 _NOWHERE = "unix:/nonexistent/"
 _REAL_CALL = Agent.call
+_REAL_CALL_PACKED = Agent.call_packed
 
 
 @dataclass
@@ -62,6 +66,9 @@ class ModelHost:
     vms: tuple[VmReport, ...] = ()
     boot: str = "first"
     is_silent: bool = False
+    knows_relay: bool = True
+    relay_stall_s: float = 0.0
+    relayed: list[RelayPlan] = field(default_factory=list)
     network_agent: Agent | None = None
     """A real one, which then gets the plan."""
     signals: SignalQueue = field(default_factory=SignalQueue)
@@ -99,6 +106,15 @@ class ModelHost:
                 return await self.signals.exchange(call.answers, call.wait_s)
             case ReadMarks() | WriteMarks():
                 return ()
+            case RelayPlan() if not self.knows_relay:
+                raise Refused(
+                    f"host {self.name} runs an earlier version of Ringstead, which lacks RelayPlan; upgrade it"
+                )
+            case RelayPlan():
+                self.relayed.append(call)
+                answers = await relay_plan(SimpleNamespace(access=Access(b""), kept=None), call, None)
+                await trio.sleep(self.relay_stall_s)
+                return answers
         self.calls.append((call, self.plan))
         if self.network_agent is not None:
             return await _REAL_CALL(self.network_agent, replace(call, identity=Identity(self.name, bytes(32))))
@@ -144,7 +160,13 @@ def model_hosts(count: int) -> Iterator[ModelHosts]:
                 return await host.answer(call)
         raise Unreachable(f"host {agent.name} does not answer", NO_ANSWER)
 
-    with patch.object(Agent, "call", call):
+    async def call_packed(agent: Agent, packed: bytes, *rest):
+        if not agent.address.startswith(_NOWHERE):
+            return await _REAL_CALL_PACKED(agent, packed, *rest)
+        _, fields = msgpack.unpackb(packed)
+        return pack(await call(agent, unpack(fields, ApplyPlan)))
+
+    with patch.object(Agent, "call", call), patch.object(Agent, "call_packed", call_packed):
         yield hosts
 
 

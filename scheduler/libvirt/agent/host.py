@@ -34,7 +34,7 @@ from scheduler.libvirt.definitions import Definition
 from scheduler.libvirt.locks import Locks
 from scheduler.libvirt.model import OVERHEAD_MIB, Disk, Guest, Slot, Vm, device_name, disk_prefix
 from scheduler.libvirt.report_changes import Reporter
-from scheduler.libvirt.wire import Access
+from scheduler.libvirt.wire import Access, KeptConnections
 
 GIVE_WAY_S: Final = 3.0
 
@@ -44,6 +44,8 @@ class Host:
         """Reads the host's folder, and creates it at the first start. Raises Unreadable, OSError."""
         self.settings = settings
         self.access = access
+        self.kept = KeptConnections()
+        """To the other agents, while this one relays the network plan."""
         self.name = settings.name
         settings.folder.mkdir(parents=True, exist_ok=True)
         self.group = shared_group(settings.folder)

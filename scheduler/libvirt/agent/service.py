@@ -19,6 +19,7 @@ from scheduler.libvirt.agent.channel import Handlers, answer
 from scheduler.libvirt.agent.checks import host as checks
 from scheduler.libvirt.agent.disks import added_storage, copying, imports, merging, new_drive, volumes
 from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.relay import relay_plan
 from scheduler.libvirt.agent.reports import metrics, report
 from scheduler.libvirt.agent.servers import (
     adoption,
@@ -42,6 +43,7 @@ from scheduler.libvirt.agent.servers import (
 from scheduler.libvirt.agent.servers.moving import recovery, source, target, tunnels
 from scheduler.libvirt.agent.settings import AgentSettings
 from scheduler.libvirt.agent.sockets import listen_at
+from scheduler.libvirt.calls.networks import RelayPlan
 from scheduler.libvirt.wire import UNIX, Access, split_address
 
 HANDLERS: Final[Handlers] = {
@@ -71,6 +73,7 @@ HANDLERS: Final[Handlers] = {
     **source.HANDLERS,
     **target.HANDLERS,
     **tunnels.HANDLERS,
+    RelayPlan: relay_plan,
 }
 PREPARATIONS: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
     volumes.open_local_storage,
@@ -95,6 +98,7 @@ BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
     stalls.watch_stalls,
     tpm.watch_nvram,
     lambda host: host.runs.keep(),
+    lambda host: host.kept.run(),
 )
 """Each runs for as long as the agent does, or until it returns, and raises nothing."""
 

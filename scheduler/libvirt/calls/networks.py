@@ -80,6 +80,23 @@ class ApplyPlan(Call[NetworkStatus]):
 
 
 @dataclass(frozen=True)
+class RelayPlan(Call[Mapping[str, bytes]]):
+    """Send an `ApplyPlan` to these agents, and return the packed statuses that come in time, by the agent's name.
+
+    Both ways the bytes pass unread, so the relay's release does not matter.
+    """
+
+    changes = False
+    keeps_connection = True
+
+    call: bytes
+    """`ApplyPlan.packed`."""
+    addresses: Mapping[str, str]
+    """By the agent's name."""
+    within_s: float
+
+
+@dataclass(frozen=True)
 class PlugPorts(Call[None]):
     """Make the taps of a server's NICs with these MACs, and remove its other taps. Their rules are in force on return.
 

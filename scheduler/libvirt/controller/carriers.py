@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
+from functools import lru_cache
 from typing import Final
 
 from scheduler.drivers.network_plan import Peer, version_of
@@ -25,12 +26,18 @@ def peer_of(report: Report) -> Peer | None:
     """None for a host that takes no part. One whose guests are on the plan's networks does, whatever its agent reports."""
     if SWITCHED not in report.bridges and not any(is_switched(each.vm) for each in report.vms):
         return None
+    return _peer(report.host.uuid, report.host.address, report.ring_address)
+
+
+@lru_cache(maxsize=1024)
+def _peer(uuid: str, host_address: str, ring_address: str) -> Peer | None:
+    """It is cached, because checking the addresses takes long and each new report asks for all hosts."""
     try:
-        peer = Peer(report.host.uuid, report.host.address)
+        peer = Peer(uuid, host_address)
     except ValueError:
         return None
     with suppress(ValueError):  # it has no disk service, or one at a host name
-        address, port = split_address(report.ring_address)
+        address, port = split_address(ring_address)
         peer = replace(peer, ring_address=address, ring_port=port)
     return peer
 

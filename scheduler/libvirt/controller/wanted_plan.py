@@ -41,6 +41,8 @@ class WantedPlan:
         """The moment at which the last whole read began; 0 before the first."""
         self._moments = itertools.count(1)
         self._groups: dict[str, tuple[int, Group]] = {}
+        self._hashes: dict[tuple[str, str], int] = {}
+        """By the kind and the id of each part."""
         self._reading = trio.Lock()
         self._size = PlanSize()
         self._owners: tuple[object, dict[str, set[str]]] = None, {}
@@ -89,8 +91,12 @@ class WantedPlan:
         touched = [*change.removed, *((kind, key) for kind in KINDS for key in new.parts(kind))]
         if not touched and new.cluster == old.cluster:
             return False
-        parts = (plan.parts(kind).get(key) for kind, key in touched for plan in (old, new))
-        for value in (old.cluster, new.cluster, *filter(None, parts)):
-            self.digest ^= _hash(value)
+        if new.cluster != old.cluster:
+            self.digest ^= _hash(old.cluster) ^ _hash(new.cluster)
+        for kind, key in touched:
+            self.digest ^= self._hashes.pop((kind, key), 0)
+            if (part := new.parts(kind).get(key)) is not None:
+                self._hashes[kind, key] = _hash(part)
+                self.digest ^= self._hashes[kind, key]
         self.plan = change.applied_to(old)
         return True

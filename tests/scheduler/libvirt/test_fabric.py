@@ -16,12 +16,14 @@ from scheduler.drivers.network_plan import Cluster, Group, Network, NetworkPlan,
 from scheduler.drivers.networking import WantedNic
 from scheduler.drivers.notes import MemoryNotes
 from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, NetworkStatus
+from scheduler.libvirt.controller.recipients import DIRECT_S, RELAY_ANSWER_S, RELAYED_MIN
 from scheduler.libvirt.controller.verbs.fabric import GRACE_S, QUIET_POLL_S
 from scheduler.tasks.periodic import PeriodicJobs
 from tests.support.model_hosts import model_hosts
 
 EVERY_S = 2.0
 SETTLED_S = 90.0
+MANY = RELAYED_MIN + 2
 LAN = Network("lan", 1450, vni=7, ports=(Port("port", "02:00:00:00:00:01", "web", group_ids=("g",)),))
 
 
@@ -60,8 +62,8 @@ class Source:
 
 
 @pytest.fixture
-def hosts():
-    with model_hosts(3) as made:
+def hosts(request):
+    with model_hosts(getattr(request, "param", 3)) as made:
         made[0].add_guest("web")
         yield made
 
@@ -144,6 +146,7 @@ async def test_a_stalled_controller_does_not_undo_a_later_change(autojump_clock,
 
 
 @pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("hosts", [3, MANY], indirect=True)
 async def test_no_host_goes_back_behind_an_acknowledged_change(autojump_clock, hosts, records, seed):
     """With two controllers that stall at random, and hosts that fall silent. All agree once the faults end."""
     chance, sources = random.Random(seed), [Source(records), Source(records)]
@@ -173,7 +176,7 @@ async def test_no_host_goes_back_behind_an_acknowledged_change(autojump_clock, h
         await trio.sleep(SETTLED_S)
         tasks.cancel_scope.cancel()
     assert acknowledged > 1
-    assert [allowed(host) for host in hosts] == [29] * 3
+    assert [allowed(host) for host in hosts] == [29] * len(hosts)
 
 
 async def test_a_silent_host_delays_nobody_and_catches_up(autojump_clock, hosts, records):
@@ -342,3 +345,62 @@ async def test_two_controllers_agree_on_a_fencing_that_one_of_them_missed(autoju
         await trio.sleep(SETTLED_S)
     assert hosts[2].changes == []
     assert hosts[2].plan.cluster.hosts[2].fenced_boot == "first"
+
+
+@pytest.mark.parametrize("hosts", [MANY], indirect=True)
+async def test_many_hosts_get_a_change_through_one_relay(autojump_clock, hosts, records):
+    """Each has it when the request returns, and none is sent it again."""
+    async with controller(hosts, Source(records)) as pool:
+        for port in (2, 3):
+            records.allow(port)
+            await pool.fabric.apply(["web"], group_id="g")
+            assert [allowed(host) for host in hosts] == [port] * MANY
+        await trio.sleep(SETTLED_S)
+    assert [len(call.addresses) for host in hosts for call in host.relayed] == [MANY, MANY]
+    assert [[call.whole for call in host.changes] for host in hosts] == [[True, False, False]] * MANY
+
+
+@pytest.mark.parametrize("hosts", [MANY], indirect=True)
+@pytest.mark.parametrize("silent", [0, MANY - 1], ids=["the relay", "another host"])
+async def test_a_silent_host_delays_only_one_relayed_change(autojump_clock, hosts, records, silent):
+    """The others get each change, and it catches up."""
+    hosts[0].vms, hosts[1].vms = (), hosts[0].vms
+    async with controller(hosts, Source(records)) as pool:
+        hosts[silent].is_silent = True
+        for port, limit_s in ((2, RELAY_ANSWER_S + GRACE_S + 0.1), (3, GRACE_S + 0.1), (4, 0.1)):
+            records.allow(port)
+            with trio.fail_after(limit_s):
+                await pool.fabric.apply(["web"], group_id="g")
+            assert {allowed(host) for host in hosts if not host.is_silent} == {port}
+        hosts[silent].is_silent = False
+        await trio.sleep(SETTLED_S)
+        assert (allowed(hosts[silent]), pool.fabric.status().problems) == (4, {})
+
+
+@pytest.mark.parametrize("hosts", [MANY], indirect=True)
+async def test_hosts_of_an_earlier_release_are_called_directly(autojump_clock, hosts, records):
+    """A relay is tried again later, and serves once it is upgraded."""
+    hosts[0].knows_relay = False
+    async with controller(hosts, Source(records)) as pool:
+        records.allow(2)
+        with trio.fail_after(0.1):
+            await pool.fabric.apply(["web"], group_id="g")
+        assert [allowed(host) for host in hosts] == [2] * MANY
+        hosts[0].knows_relay = True
+        await trio.sleep(DIRECT_S + 0.5)
+        records.allow(3)
+        await pool.fabric.apply(["web"], group_id="g")
+    assert ([allowed(host) for host in hosts], len(hosts[0].relayed)) == ([3] * MANY, 1)
+
+
+@pytest.mark.parametrize("hosts", [MANY], indirect=True)
+async def test_lost_answers_cost_no_whole_plans(autojump_clock, hosts, records):
+    """The hosts have taken a change that the relay does not confirm, and the records have changed again since."""
+    hosts[0].relay_stall_s = 2 * RELAY_ANSWER_S
+    async with controller(hosts, Source(records)) as pool, trio.open_nursery() as requests:
+        for port in (2, 3):
+            records.allow(port)
+            requests.start_soon(partial(pool.fabric.apply, ["web"], group_id="g"))
+            await trio.sleep(1)
+    assert [allowed(host) for host in hosts] == [3] * MANY
+    assert [sum(call.whole for call in host.changes) for host in hosts] == [1] * MANY

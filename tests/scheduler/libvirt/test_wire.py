@@ -1,6 +1,7 @@
 """Calls to an agent over real sockets, with handlers of the test's own."""
 
 import ssl
+import weakref
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from functools import partial
@@ -84,6 +85,20 @@ async def test_a_call_is_answered_with_its_type(tmp_path, tls):
     """Text and bytes arrive as they were sent."""
     async with agent_with(tmp_path, {Echo: echo}, tls=tls) as agent:
         assert await agent.call(Echo("ü<", b"\0\xff")) == ("ü<", b"\0\xff")
+
+
+async def test_a_closed_tls_connection_is_freed_at_once(tmp_path):
+    """It does not wait for the garbage collector."""
+
+    async def open_tunnel(host, call, channel):
+        await channel.tunnel()
+
+    async with agent_with(tmp_path, {Work: open_tunnel}, tls=True) as agent:
+        stream = await agent.tunnel(Work())
+        await stream.aclose()
+        left = weakref.ref(stream)
+        del stream
+        assert left() is None
 
 
 async def test_another_key_is_refused_before_any_call(tmp_path):

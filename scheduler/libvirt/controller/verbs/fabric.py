@@ -12,16 +12,16 @@ Invariants:
   So old records never overwrite newer ones.
 - A request sends to each host even if nothing differs. The new serial voids what a stalled caller still holds.
 - No host's task waits for another host, or for a router or load balancer. Only the requests that name those do. The
-  exception is a short wait for its turn to get the whole plan.
+  exceptions are short waits: for its turn to get the whole plan, and for a relay: see `recipients.py`.
 """
 
 from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import AsyncIterator, Collection, Mapping
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, nullcontext
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import Final
 
 import structlog
@@ -32,7 +32,8 @@ from scheduler.drivers.hypervisor import HypervisorError, NetworkFacts, PowerSta
 from scheduler.drivers.network_plan import NetworkPlan, Peer, difference
 from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, NetworkStatus
 from scheduler.libvirt.controller.carriers import is_switched, largest_mtu, peer_of, stale_macs, why_not_carried
-from scheduler.libvirt.controller.hosts import Hosts
+from scheduler.libvirt.controller.hosts import Hosts, Link
+from scheduler.libvirt.controller.recipients import RELAYED_MIN, Recipient, in_step, send_through_relay
 from scheduler.libvirt.controller.signals import fetch_signals
 from scheduler.libvirt.controller.wanted_plan import WantedPlan
 from scheduler.libvirt.model import Vm
@@ -59,41 +60,13 @@ WHOLE_PLAN_TURN_S: Final = 5.0
 log = structlog.get_logger("scheduler.networks")
 
 
-@dataclass
-class _Recipient:
-    """One host. Moments are those of `WantedPlan.moment`."""
-
-    uuid: str
-    status: NetworkStatus | None = None
-    plan: NetworkPlan | None = None
-    """What it has under `status.serial`, if that is known."""
-    learnt_at: int = 0
-    """When a serial was last seen that this process did not send."""
-    boot: str = ""
-    """The host's boot in which it last accepted a change."""
-    tried_at: int = 0
-    """When the last attempt began that has ended."""
-    done_at: int = 0
-    """Like `tried_at`, for one that succeeded."""
-    problem: str = ""
-    """Why the last attempt failed."""
-    answered_s: float = -math.inf
-    calling_since_s: float = math.inf
-    wake: trio.Event = field(default_factory=trio.Event)
-    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-
-    def is_pending(self, owner_ids: Collection[str]) -> bool:
-        """Whether it last said that one of these routers or load balancers is not finished."""
-        return self.status is not None and any(key in owner_ids for key in self.status.pending)
-
-
 class HostFabric(Fabric):
     """See `Fabric` for each verb."""
 
     def __init__(self, hosts: Hosts) -> None:
         self._hosts = hosts
         self._wanted = WantedPlan()
-        self._recipients: dict[str, _Recipient] = {}
+        self._recipients: dict[str, Recipient] = {}
         self._running: tuple[PlanSource, trio.Nursery, float] | None = None
         self._peers: tuple[View | None, tuple[Peer, ...]] = None, ()
         self._calls: deque[tuple[NetworkPlan | None, NetworkPlan, ApplyPlan]] = deque(maxlen=CALLS_KEPT)
@@ -101,6 +74,9 @@ class HostFabric(Fabric):
         """By host: when its turn began."""
         self._demanded_at = 0
         self._attempt_ended = trio.Event()
+        self._renumbered = trio.Event()
+        self._relayed: Collection[str] = ()
+        """The hosts that a relay is sending to."""
 
     @property
     def network(self) -> NetworkFacts:
@@ -109,18 +85,17 @@ class HostFabric(Fabric):
     def _members(self) -> tuple[Peer, ...]:
         view = self._hosts.view
         if self._peers[0] is not view:
-            peers = {
-                peer.id: replace(
-                    peer,
-                    fenced=link.dead,
-                    fenced_boot=link.fenced_boot,
-                    stale_macs=stale_macs(link.report, view) if link.problem or link.missed else (),
-                )
-                for link in self._hosts.links.values()
-                if link.report and not link.has_left and (peer := peer_of(link.report))
-            }
-            self._peers = view, tuple(peers[key] for key in sorted(peers))
+            links = (link for link in self._hosts.links.values() if link.report and not link.has_left)
+            peers = filter(None, (self._peer(link, view) for link in links))
+            self._peers = view, tuple(sorted(peers, key=lambda peer: peer.id))
         return self._peers[1]
+
+    def _peer(self, link: Link, view: View) -> Peer | None:
+        assert link.report is not None
+        if (peer := peer_of(link.report)) is None or not (link.problem or link.missed or link.dead or link.fenced_boot):
+            return peer
+        stale = stale_macs(link.report, view) if link.problem or link.missed else ()
+        return replace(peer, fenced=link.dead, fenced_boot=link.fenced_boot, stale_macs=stale)
 
     # -------------------------------------------------------------------------------------------------------- requests
 
@@ -134,8 +109,9 @@ class HostFabric(Fabric):
         for each in list(self._recipients.values()):
             await self._await_attempt(each, demanded_at, math.inf if each.uuid in needed else GRACE_S)
         for each in list(self._recipients.values()):
-            with trio.move_on_after(math.inf if each.uuid in needed else GRACE_S):
-                await self._await_pending(each, demanded_at, owner_ids)
+            if each.is_pending(owner_ids):
+                with trio.move_on_after(math.inf if each.uuid in needed else GRACE_S):
+                    await self._await_pending(each, demanded_at, owner_ids)
         for each in self._recipients.values():
             if each.uuid in needed and not self._hosts.view.is_dead(each.uuid):
                 self._require_done(each, demanded_at)
@@ -160,6 +136,7 @@ class HostFabric(Fabric):
         """Return when this host has the current plan, so that it can plug ports in. Raises Unreachable, TryAgain."""
         if self._follow_members() and (recipient := self._recipients.get(host)):
             demanded_at = await self._demand()
+            recipient.wake.set()  # a relay would make it wait for the others
             await self._await_attempt(recipient, demanded_at, math.inf)
             self._require_done(recipient, demanded_at)
 
@@ -178,7 +155,7 @@ class HostFabric(Fabric):
         self._demanded_at = self._wanted.moment()
         return self._demanded_at
 
-    async def _await_attempt(self, recipient: _Recipient, since: int, patience_s: float) -> None:
+    async def _await_attempt(self, recipient: Recipient, since: int, patience_s: float) -> None:
         began_s = trio.current_time()
         while recipient.tried_at < since and not recipient.scope.cancel_called:
             with trio.move_on_at(min(began_s, recipient.calling_since_s) + patience_s) as waiting:
@@ -186,7 +163,7 @@ class HostFabric(Fabric):
             if waiting.cancelled_caught:
                 return
 
-    async def _await_pending(self, recipient: _Recipient, since: int, owner_ids: Collection[str]) -> None:
+    async def _await_pending(self, recipient: Recipient, since: int, owner_ids: Collection[str]) -> None:
         """Wait until a host that has got the plan has finished these routers and load balancers, or stops answering."""
         pause_s = PENDING_POLL_S
         while recipient.done_at >= since and recipient.is_pending(owner_ids) and not recipient.problem:
@@ -197,15 +174,15 @@ class HostFabric(Fabric):
             recipient.wake.set()
             await self._await_attempt(recipient, asked_at, math.inf)
 
-    def _require_finished(self, recipient: _Recipient, owner_ids: Collection[str]) -> None:
+    def _require_finished(self, recipient: Recipient, owner_ids: Collection[str]) -> None:
         if recipient.problem and recipient.is_pending(owner_ids):
             raise Unreachable(recipient.problem)
 
-    def _require_done(self, recipient: _Recipient, since: int) -> None:
+    def _require_done(self, recipient: Recipient, since: int) -> None:
         if recipient.done_at < since:
             raise Unreachable(recipient.problem or f"host {self._name(recipient.uuid)} has left the cluster")
 
-    def _require_no_problem(self, recipient: _Recipient, owner_ids: Collection[str]) -> None:
+    def _require_no_problem(self, recipient: Recipient, owner_ids: Collection[str]) -> None:
         networks = self._wanted.plan.networks
         for key, problem in recipient.status.problems.items() if recipient.status else ():
             if key in owner_ids or (
@@ -219,6 +196,7 @@ class HostFabric(Fabric):
         try:
             async with trio.open_nursery() as nursery:
                 self._running = source, nursery, every_s
+                nursery.start_soon(self._relay_changes)
                 await repeat(lambda: self._compare(every_s), every_s)
         finally:
             self._running = None
@@ -244,7 +222,7 @@ class HostFabric(Fabric):
         for uuid in self._recipients.keys() - members:
             self._recipients.pop(uuid).scope.cancel()
         for uuid in sorted(members - self._recipients.keys()):
-            self._recipients[uuid] = _Recipient(uuid)
+            self._recipients[uuid] = Recipient(uuid)
             nursery.start_soon(self._serve, self._recipients[uuid], every_s)
         return bool(members)
 
@@ -260,34 +238,90 @@ class HostFabric(Fabric):
         """All hosts get the new serial: their leases compare serials to tell which of them has the newer plan."""
         known = (each.status.serial for each in self._recipients.values() if each.status)
         self._wanted.serial = max((self._wanted.serial, *known)) + 1
-        for each in self._recipients.values():
-            each.wake.set()
+        if len(self._recipients) < RELAYED_MIN:
+            self._wake_all_but(())
+            return
+        self._renumbered.set()
+        if self._relayed:
+            self._wake_all_but(self._relayed)
 
-    async def _serve(self, recipient: _Recipient, every_s: float) -> None:
+    def _wake_all_but(self, hosts: Collection[str]) -> None:
+        for each in self._recipients.values():
+            if each.uuid not in hosts:
+                each.wake.set()
+
+    async def _relay_changes(self) -> None:
+        """After each change, send it through a relay to the hosts that are in step. The tasks of the others send it."""
+        while True:
+            await self._renumbered.wait()
+            self._renumbered = trio.Event()
+            usable = (link for link in self._hosts.links.values() if not link.problem)
+            links = {link.report.host.uuid: link for link in usable if link.report}
+            recipients = (each for each in self._recipients.values() if each.uuid in links)
+            group = in_step(recipients, self._wanted, trio.current_time())
+            self._relayed = {each.uuid for each in group} if len(group) >= RELAYED_MIN else ()
+            self._wake_all_but(self._relayed)
+            try:
+                if self._relayed:
+                    await self._relay(group, links)
+            except Exception:  # as in `_serve`
+                log.exception("relaying the network plan failed unforeseen")
+                self._wake_all_but(())
+            finally:
+                self._relayed = ()
+
+    async def _relay(self, group: Sequence[Recipient], links: Mapping[str, Link]) -> None:
+        began_at, plan, first = self._wanted.moment(), self._wanted.plan, group[0]
+        assert first.status is not None
+        call = self._call_after(first.plan, first.status.serial)
+        boots = {key: link.report.boot for key, link in links.items() if link.report}
+        for each in group:
+            each.sending.acquire_nowait()
+            each.offered = call.digest, plan
+        try:
+            statuses = await send_through_relay(call, group, links)
+        finally:
+            for each in group:
+                each.sending.release()
+        now_s = trio.current_time()
+        for each in group:
+            if status := statuses.get(each.uuid):
+                each.status, each.plan, each.boot = status, plan, boots[each.uuid]
+                each.tried_at = each.done_at = began_at
+                each.answered_s = now_s
+            else:
+                each.wake.set()
+        self._announce_attempt()
+
+    async def _serve(self, recipient: Recipient, every_s: float) -> None:
         with recipient.scope:
             while True:
-                recipient.wake, began_at, problem = trio.Event(), self._wanted.moment(), ""
-                try:
-                    await self._bring_up_to_date(recipient)
-                    recipient.done_at = began_at
-                except HypervisorError as error:
-                    problem = str(error)
-                except Exception as error:  # a defect that one host's answer brings out must not end the controller
-                    log.exception("sending the network plan failed unforeseen")
-                    problem = f"host {self._name(recipient.uuid)}: {error!r}"
-                if problem and not recipient.problem:
-                    log.warning("a host lacks the current network plan", reason=problem)
-                recipient.tried_at, recipient.problem = began_at, problem
-                self._announce_attempt()
+                async with recipient.sending:
+                    await self._attempt(recipient)
                 with trio.move_on_after(every_s):
                     await recipient.wake.wait()
+        self._announce_attempt()
+
+    async def _attempt(self, recipient: Recipient) -> None:
+        recipient.wake, began_at, problem = trio.Event(), self._wanted.moment(), ""
+        try:
+            await self._bring_up_to_date(recipient)
+            recipient.done_at = began_at
+        except HypervisorError as error:
+            problem = str(error)
+        except Exception as error:  # a defect that one host's answer brings out must not end the controller
+            log.exception("sending the network plan failed unforeseen")
+            problem = f"host {self._name(recipient.uuid)}: {error!r}"
+        if problem and not recipient.problem:
+            log.warning("a host lacks the current network plan", reason=problem)
+        recipient.tried_at, recipient.problem = began_at, problem
         self._announce_attempt()
 
     def _announce_attempt(self) -> None:
         self._attempt_ended.set()
         self._attempt_ended = trio.Event()
 
-    async def _bring_up_to_date(self, recipient: _Recipient) -> None:
+    async def _bring_up_to_date(self, recipient: Recipient) -> None:
         wanted, link = self._wanted, self._hosts.link(recipient.uuid)
         if link.problem or link.report is None:
             raise Unreachable(link.problem)
@@ -301,6 +335,8 @@ class HostFabric(Fabric):
                 await self._read(recipient.learnt_at)
             if recipient.plan is None and recipient.status.digest == wanted.digest:
                 recipient.plan = wanted.plan
+            elif recipient.plan is None and recipient.offered and recipient.status.digest == recipient.offered[0]:
+                recipient.plan = recipient.offered[1]
             # A host that has stored the plan before its upgrade has the right digest, but lacks these fields.
             must_send |= recipient.status.has_node_filter is False and wanted.plan.cluster.node_filter is not None
             must_send |= recipient.status.has_store_relay is False and wanted.plan.cluster.store_relay is not None
@@ -310,16 +346,17 @@ class HostFabric(Fabric):
                 self._renumber()
             async with self._whole_plan_turn(recipient) if recipient.plan is None else nullcontext():
                 plan, call = wanted.plan, self._call_after(recipient.plan, recipient.status.serial)
+                offered_before, recipient.offered = recipient.offered, (call.digest, plan)
                 status = await self._call(recipient, call)
             if status.accepted:
                 recipient.status, recipient.plan, recipient.boot = status, plan, boot
                 return
-            recipient.status = None
+            recipient.status, recipient.offered = None, offered_before
             self._learn(recipient, status)
         raise TryAgain(f"other controllers keep changing the network plan of host {link.agent.name}")
 
     @asynccontextmanager
-    async def _whole_plan_turn(self, recipient: _Recipient) -> AsyncIterator[None]:
+    async def _whole_plan_turn(self, recipient: Recipient) -> AsyncIterator[None]:
         """Few hosts get the whole plan at once. A hundred would share the network, and all run out of time."""
         while len(turns := self._whole_plan_turns) >= WHOLE_PLANS_MAX:
             if trio.current_time() >= (deadline_s := min(turns.values()) + WHOLE_PLAN_TURN_S):
@@ -344,20 +381,20 @@ class HostFabric(Fabric):
         self._calls.append((plan, wanted.plan, call))
         return call
 
-    def _is_poll_due(self, recipient: _Recipient) -> bool:
+    def _is_poll_due(self, recipient: Recipient) -> bool:
         plan, status = self._wanted.plan, recipient.status
         if recipient.plan is not plan:
             return False  # the change is answered with the status
         is_lively = plan.routers or plan.balancers or (status and status.problems)
         return bool(is_lively) or trio.current_time() >= recipient.answered_s + QUIET_POLL_S
 
-    def _learn(self, recipient: _Recipient, status: NetworkStatus) -> None:
+    def _learn(self, recipient: Recipient, status: NetworkStatus) -> None:
         known = recipient.status
         if known is None or (known.serial, known.digest) != (status.serial, status.digest):
             recipient.plan, recipient.learnt_at = None, self._wanted.moment()
         recipient.status = status
 
-    async def _call(self, recipient: _Recipient, call: ApplyPlan) -> NetworkStatus:
+    async def _call(self, recipient: Recipient, call: ApplyPlan) -> NetworkStatus:
         recipient.calling_since_s = trio.current_time()
         try:
             with trio.move_on_after(CALL_S_MAX):
