@@ -45,6 +45,16 @@ def _state_of(copies: Replication) -> object:
     return _SET_STATE(copies), [*map(_COPY_STATE, copies.copies)], copies.incoming and _COPY_STATE(copies.incoming)
 
 
+def with_known_disks(changes: ReportChanges, known: Mapping[str, Disk]) -> ReportChanges:
+    """Replace each listed disk by the known one, if their state is the same. Three lists would take thrice the memory."""
+
+    def shared(disk: Disk) -> Disk:
+        other = known.get(disk.disk_id)
+        return other if other is not None and is_same_state(other, disk) else disk
+
+    return replace(changes, listed=tuple(map(shared, changes.listed))) if changes.listed else changes
+
+
 @dataclass(frozen=True)
 class Share:
     """Says for which disks on the ring a host answers."""
@@ -186,7 +196,7 @@ class DiskTable:
     """Disks that keep their places while others change, so that `differing` finds a change quickly."""
 
     disks: tuple[Disk, ...] = ()
-    places: Mapping[str, int] = field(default_factory=dict)
+    places: dict[str, int] = field(default_factory=dict)
     """By disk id."""
 
     def get(self, disk_id: str) -> Disk | None:
@@ -197,7 +207,7 @@ class DiskTable:
         """Return the table after these changes. The last disk fills each gap."""
         if not changed and not removed:
             return self
-        disks, places = list(self.disks), dict(self.places)
+        disks, places = list(self.disks), self.places.copy()
         for disk_id in removed:
             if (place := places.pop(disk_id, None)) is not None:
                 last = disks.pop()

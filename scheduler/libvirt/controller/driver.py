@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
+from typing import Final
 
 import trio
 
@@ -52,6 +53,9 @@ from scheduler.libvirt.controller.verbs.task_marks import TaskMarks
 from scheduler.libvirt.controller.verbs.volumes import Volumes
 from scheduler.libvirt.inventory import Inventories
 from scheduler.libvirt.wire import Access
+
+FRESH_FIGURES_MAX: Final = 1000
+"""With more disks, a fresh inventory does not ask how each has grown. That would take seconds."""
 
 
 class LibvirtPool:
@@ -110,7 +114,7 @@ class LibvirtPool:
 
     async def inventory(self, *, fresh: bool = False) -> PoolInventory:
         if fresh or not self.hosts.is_followed:
-            await self.hosts.refresh(wants_figures=True)
+            await self.hosts.refresh(wants_figures=len(self.hosts.view.disks) <= FRESH_FIGURES_MAX)
             await self.hosts.read_failures()
         self.hosts.require_any()
         marks = await self.task_marks.recent(fresh=fresh)

@@ -21,7 +21,7 @@ import zlib
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import lru_cache, partial
 from operator import is_
 from typing import Any, Final, TypeVar
 
@@ -37,7 +37,7 @@ from scheduler.libvirt.controller.listers import COMPLETE, choose_listers, fitne
 from scheduler.libvirt.controller.missed import Missed, caught_up
 from scheduler.libvirt.model import Disk, Report, SrReport, Vm, VmReport
 from scheduler.libvirt.probe import machine_answers
-from scheduler.libvirt.report_changes import DiskTable, Mirror, Reporter
+from scheduler.libvirt.report_changes import DiskTable, Mirror, Reporter, with_known_disks
 from scheduler.libvirt.ring_report import with_last_disks, with_last_listed, without_disk
 from scheduler.libvirt.view import Placed, Seen, View
 from scheduler.libvirt.wire import NO_ANSWER, UNIX, Access, Agent, Call, KeptConnections, is_unknown_call, pack, unpack
@@ -107,6 +107,11 @@ class Link:
     stand_in: Reporter | None = None
     """Makes the changes for an agent of an earlier release, from its whole reports."""
     figures_due_s: float = -math.inf
+    is_staggered: bool = False
+    """Whether its figures are read at moments of their own, as in a large pool."""
+    figures_order: int = 0
+    """The order of the last report that had the figures."""
+    reading: trio.Lock = field(default_factory=trio.Lock)
     awaited: str | None = None
     """The generation whose end the follower is waiting for."""
     order: int = 0
@@ -147,11 +152,12 @@ class Link:
             self._seen = parts, standing, Seen(caught_up(self.report, self.missed), *standing, self.listed)
         return self._seen[2]
 
-    async def read_changes(self, *, wants_figures: bool) -> Mirror:
-        """Return the mirror with the host's changes. Raises HypervisorError."""
+    async def read_changes(self, known: Callable[[], Mapping[str, Disk]], *, wants_figures: bool) -> Mirror:
+        """Return the mirror with the host's changes. `known` gives the pool's disks by id. Raises HypervisorError."""
         mirror = self.mirror
         call = mirror.question(wants_list=self.is_lister or self.listed is not None, wants_figures=wants_figures)
-        return mirror.after(call, await self._answer(call))
+        changes = await self._answer(call)
+        return mirror.after(call, with_known_disks(changes, known()))
 
     async def _answer(self, call: DescribeChanges) -> ReportChanges:
         if (stand_in := self.stand_in) is None:
@@ -164,6 +170,11 @@ class Link:
         report = await self.agent.call(Describe())
         self.stand_in = None if report.knows_changes else stand_in
         return stand_in.answer(call, report)
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether this process has found that it does not answer."""
+        return self.silent_since_s < math.inf
 
     @property
     def is_quiet(self) -> bool:
@@ -341,8 +352,10 @@ class Hosts:
         """False if a verb has read the changed report meanwhile."""
         with suppress(HypervisorError):
             link.awaited = generation
+            left_s = link.figures_due_s - trio.current_time()
+            wait_s = min(REREAD_S, max(RETRY_S, left_s)) if link.is_staggered else REREAD_S
             try:
-                has_changed = await link.agent.call(AwaitChange(generation, REREAD_S))
+                has_changed = await link.agent.call(AwaitChange(generation, wait_s))
             finally:
                 link.awaited = None
             if has_changed:
@@ -351,13 +364,27 @@ class Hosts:
         return True
 
     async def _read(self, link: Link, *, even_if_lost: bool = False, wants_figures: bool = False) -> None:
+        """Get a report that is asked for after now. Callers that wait together share one.
+
+        Reads side by side would each fetch the same changes. Only a silent host is asked at once, since it may be back.
+        """
+        if link.is_silent:
+            await self._read_now(link, even_if_lost, wants_figures)
+            return
+        asked = next(self._orders)
+        async with link.reading:
+            is_read = (link.figures_order if wants_figures else link.order) > asked
+            if not is_read and not link.is_silent:
+                await self._read_now(link, even_if_lost, wants_figures)
+
+    async def _read_now(self, link: Link, even_if_lost: bool, wants_figures: bool) -> None:
         order, name, now_s = next(self._orders), link.agent.name, trio.current_time()
         wants_figures |= now_s >= link.figures_due_s
         mirror, problem, answers = None, f"host {name} did not finish its report in {REPORT_S_MAX:.0f} s", True
         try:
             with trio.move_on_after(REPORT_S_MAX):
                 with nullcontext() if even_if_lost else link.until_lost():
-                    found = await link.read_changes(wants_figures=wants_figures)
+                    found = await link.read_changes(lambda: self._view.disks, wants_figures=wants_figures)
                 if order > link.order and found.report is not None:
                     await self._identify(link, found.report)
                 mirror, problem = found, ""
@@ -372,7 +399,8 @@ class Hosts:
         else:
             self._take(link, mirror, order)
             if wants_figures:
-                link.figures_due_s = now_s + len(self._view.disks) / FIGURES_PER_S
+                link.figures_order = order
+                link.figures_due_s = now_s + _figures_pause_s(link, len(self._view.disks))
         link.problem, link.answers, link.dead = problem, answers, link.dead and not answers
         link.silent_since_s = math.inf if answers else min(link.silent_since_s, trio.current_time())
         link.is_death_checked &= link.dead
@@ -708,6 +736,15 @@ class Hosts:
             raise Unreachable(str(error)) from error
 
 
+def _figures_pause_s(link: Link, disk_count: int) -> float:
+    """Return how long a host's figures are not read again. The first pause differs by host, or all would come at once."""
+    pause_s = disk_count / FIGURES_PER_S
+    if pause_s <= REREAD_S or link.is_staggered:
+        return pause_s
+    link.is_staggered = True
+    return pause_s * zlib.crc32(link.agent.name.encode()) / (1 << 32)
+
+
 def _restored(link: Link, notes: Mapping[str, bytes]) -> Link:
     """The link, given what the notes say of its host."""
     if stored := notes.get(_NOTE + link.agent.name):
@@ -722,7 +759,9 @@ def _missed_by(link: Link, notes: Mapping[str, bytes]) -> dict[str, Missed]:
     return {key[len(prefix) :]: unpack(each, Missed) for key, each in notes.items() if key.startswith(prefix)}
 
 
+@lru_cache(maxsize=128)
 def _noted_state(stored: bytes | None) -> _NotedState:
+    """Decode a note. Those of silent hosts are asked for again and again."""
     state: _NotedState = unpack(zlib.decompress(stored), _NotedState) if stored else _NotedState()
     return state
 

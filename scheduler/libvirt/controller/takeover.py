@@ -76,7 +76,7 @@ log = structlog.get_logger("scheduler.libvirt")
 
 def hosts_without(view: View, server_id: str) -> tuple[str, ...]:
     """The hosts that cannot be writing to a server's disks: the dead, and live ones that have no record of it."""
-    having = {each.host for each in view.records if each.vm.server_id == server_id}
+    having = {each.host for each in view.records_of(server_id)}
     return tuple(host for host, seen in view.hosts.items() if seen.dead or (view.is_live(host) and host not in having))
 
 
@@ -93,7 +93,9 @@ def is_orphan(view: View, placed: Placed) -> bool:
 
 def ring_disks_of(view: View, server_id: str) -> tuple[tuple[str, str, int], ...]:
     """See `TakeOver.ring_disks`."""
-    return tuple((d.disk_id, d.holder, d.epoch) for d in view.copies if (d.sr, d.user) == (RING_SR, server_id))
+    return tuple(
+        (d.disk_id, d.holder, d.epoch) for d in view.disks_of(server_id) if (d.sr, d.user) == (RING_SR, server_id)
+    )
 
 
 def lost_holders(view: View, server_id: str) -> set[str]:
@@ -118,7 +120,7 @@ def next_epoch(view: View, placed: Placed) -> int:
     vm, disks = placed.vm, ring_disks_of(view, placed.vm.server_id)
     unseen = sum(epoch for _, holder, epoch in disks if holder != placed.host)
     epoch = vm.epoch + 1 + (vm.move is not None) + (unseen + 1 if unseen else 0)
-    return max([epoch, *(each.vm.epoch + 1 for each in view.records if each.vm.uuid == vm.uuid)])
+    return max([epoch, *(each.vm.epoch + 1 for each in view.records_of_vm(vm.uuid))])
 
 
 def _discarding_host(view: View, disk: Disk) -> str:
@@ -143,7 +145,7 @@ def _discarding_host(view: View, disk: Disk) -> str:
 
 def _require_majorities(view: View, vm: Vm) -> None:
     """Taking only some of its disks would stop a guest that may still run, and start none. Raises WrongState."""
-    for disk in view.copies:
+    for disk in view.disks_of(vm.server_id):
         if disk.user == vm.server_id and disk.replication is not None and not disk.replication.has_majority:
             raise WrongState(f"too few copies of disk {disk.name} answer; bring one of their hosts back")
 
