@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Sequence
-from itertools import chain, compress, count
+from itertools import chain, compress, count, islice
 from operator import is_not
 from typing import Generic, TypeVar
 
@@ -23,13 +23,33 @@ def differing(old: Sequence[T], new: Sequence[T]) -> tuple[list[T], list[T]]:
     """Return the objects that only `old` has, and those that only `new` has. A changed value is in both lists."""
     if old is new:
         return [], []
-    shared_end = next(compress(count(), map(is_not, reversed(old), reversed(new))), min(len(old), len(new)))
-    old, new = old[: len(old) - shared_end], new[: len(new) - shared_end]
-    places = list(compress(count(), map(is_not, old, new)))
-    gone = [*map(old.__getitem__, places), *old[len(new) :]]
-    come = [*map(new.__getitem__, places), *new[len(old) :]]
+    gone, come = _mismatches(old, new)
     moved = set(map(id, gone)).intersection(map(id, come))
     return [each for each in gone if id(each) not in moved], [each for each in come if id(each) not in moved]
+
+
+def _mismatches(old: Sequence[T], new: Sequence[T]) -> tuple[list[T], list[T]]:
+    """Pass once over both, and return all but the pairs of the same object.
+
+    An insertion shifts what follows. That shows when an object turns up on its second side, and that side then waits.
+    """
+    gone, come = list[T](), list[T]()
+    olds, news = iter(old), iter(new)
+    old_place = new_place = 0
+    old_places, new_places = dict[int, int](), dict[int, int]()
+    while (same_count := next(compress(count(), map(is_not, olds, news)), None)) is not None:
+        old_place += same_count
+        new_place += same_count
+        one, other = old[old_place], new[new_place]
+        old_places[id(one)], new_places[id(other)] = old_place, new_place
+        old_lag = new_place - new_places.get(id(one), new_place)
+        new_lag = 0 if old_lag else old_place - old_places.get(id(other), old_place)
+        gone += one, *islice(olds, old_lag)
+        come += other, *islice(news, new_lag)
+        old_place += 1 + old_lag
+        new_place += 1 + new_lag
+    same_count = max(0, min(len(old) - old_place, len(new) - new_place))
+    return [*gone, *old[old_place + same_count :]], [*come, *new[new_place + same_count :]]
 
 
 class Selection(Generic[T]):

@@ -18,6 +18,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from functools import lru_cache
 from ipaddress import IPv6Address, ip_address, ip_interface
+from itertools import compress, filterfalse
+from operator import is_not
 from typing import Any, Final, Literal, TypeAlias
 
 from ring.messages import short
@@ -536,10 +538,6 @@ class NetworkPlan:
     balancers: Mapping[str, Balancer] = field(default_factory=dict)
     metadata: Mapping[str, Metadata] = field(default_factory=dict)
 
-    def __post_init__(self) -> None:
-        if any(key != part.id for kind in KINDS for key, part in self.parts(kind).items()):
-            raise ValueError("a part of the plan is not under its id")
-
     def parts(self, kind: str) -> Mapping[str, Any]:
         """The plan's parts of one of the KINDS."""
         found: Mapping[str, Any] = getattr(self, kind)
@@ -556,14 +554,20 @@ class Change:
     changed: NetworkPlan
     removed: tuple[tuple[str, str], ...] = ()
 
+    def __post_init__(self) -> None:
+        """Parts reach a host only in a change, so they are checked here, once."""
+        if any(key != part.id for kind in KINDS for key, part in self.changed.parts(kind).items()):
+            raise ValueError("a part of the plan is not under its id")
+
     def applied_to(self, plan: NetworkPlan) -> NetworkPlan:
         """A kind without changes stays the same object."""
         kinds = {kind: plan.parts(kind) for kind in KINDS}
         for kind in KINDS:
             gone = {key for each, key in self.removed if each == kind}
             if gone or self.changed.parts(kind):
-                merged = {**kinds[kind], **self.changed.parts(kind)}
-                kinds[kind] = {key: part for key, part in merged.items() if key not in gone}
+                kinds[kind] = merged = {**kinds[kind], **self.changed.parts(kind)}
+                for key in gone:
+                    merged.pop(key, None)
         return NetworkPlan(self.changed.cluster, **kinds)
 
 
@@ -572,8 +576,9 @@ def difference(old: NetworkPlan, new: NetworkPlan) -> Change:
     removed: list[tuple[str, str]] = []
     for kind in KINDS:
         if (before := old.parts(kind)) is not (after := new.parts(kind)):
-            changed[kind] = {key: p for key, p in after.items() if p is not before.get(key) and p != before.get(key)}
-            removed += [(kind, key) for key in before if key not in after]
+            others = compress(after, map(is_not, after.values(), map(before.get, after)))
+            changed[kind] = {key: after[key] for key in others if after[key] != before.get(key)}
+            removed += [(kind, key) for key in filterfalse(after.__contains__, before)]
     return Change(NetworkPlan(new.cluster, **changed), tuple(removed))
 
 

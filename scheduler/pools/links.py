@@ -22,6 +22,8 @@ from functools import partial
 from types import MappingProxyType
 from typing import Final
 
+import trio
+
 from ring.topology import Device
 from scheduler.disk_ids import cached_image, is_companion
 from scheduler.drivers.access import KnownHosts
@@ -94,6 +96,7 @@ class PoolLink:
     is_upgraded: Callable[[], bool] = field(default=lambda: True, repr=False, compare=False)
     """Whether nodes can no longer go back to release 0.3."""
     judged_ring: JudgedRing | None = field(default=None, init=False, repr=False, compare=False)
+    judging_ring: trio.Lock = field(default_factory=trio.Lock, init=False, repr=False, compare=False)
     vm_sums: dict[int, Tally[VmFacts, tuple[str, str]]] = field(
         default_factory=dict, init=False, repr=False, compare=False
     )

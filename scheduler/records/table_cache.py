@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Generic, TypeVar
 
 from sqlalchemy import Connection
@@ -16,8 +16,10 @@ R = TypeVar("R")
 class TableCache(Generic[R]):
     """Its transactions must write nothing."""
 
-    def __init__(self, kind: type[R]) -> None:
+    def __init__(self, kind: type[R], read_all: Callable[[Connection], list[R]] | None = None) -> None:
+        """`read_all` is a quicker way to all records, for when the changes are not known."""
         self._kind = kind
+        self._read_all = read_all or (lambda connection: store.all_of(connection, kind))
         self._changes = ChangeReader(store.TABLES[kind].c.id)
         self._records: dict[str, R] | None = None
 
@@ -26,7 +28,7 @@ class TableCache(Generic[R]):
         before, self._records = self._records, None  # a read that fails has used the changes up
         changed = self._changes.take(connection)
         if before is None or changed is None:
-            records = _by_id(store.all_of(connection, self._kind))
+            records = _by_id(self._read_all(connection))
         elif ids := set[str]().union(*changed.values()):
             found = _by_id(store.find_all(connection, self._kind, ids))
             records = before | found

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 
 import trio
 from sqlalchemy import Connection, select
@@ -87,15 +88,20 @@ async def ring_without(context: Context, hosts: Collection[str]) -> Loss | None:
 async def _ring(context: Context) -> JudgedRing | None:
     """Judged again only when the inventory or a name has changed: metrics and every node's alerts keep asking."""
     for link in list(context.pools.links.values()):
-        if (pool := link.disks()) and pool.ring:
-            names, known = await context.tools.database.read_cached(_names), link.judged_ring
-            if known is None or known.names != names or not _still_holds(known, pool):
-                disks = ring_disks(pool, names)
-                health = ring_health(pool, disks, names)
-                known = JudgedRing(pool, names, disks, health, lost_data(pool, names), trio.current_time())
-                link.judged_ring = known
-            return known
+        async with link.judging_ring:
+            if (pool := link.disks()) and pool.ring:
+                names, known = await context.tools.database.read_cached(_names), link.judged_ring
+                if known is None or known.names != names or not _still_holds(known, pool):
+                    # Among thousands of servers it would hold the loop for a second.
+                    known = await context.tools.database.block(partial(_judge, pool, names, trio.current_time()))
+                    link.judged_ring = known
+                return known
     return None
+
+
+def _judge(pool: PoolDisks, names: Mapping[str, str], now_s: float) -> JudgedRing:
+    disks = ring_disks(pool, names)
+    return JudgedRing(pool, names, disks, ring_health(pool, disks, names), lost_data(pool, names), now_s)
 
 
 def _still_holds(known: JudgedRing, pool: PoolDisks) -> bool:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import Any
+from typing import Generic, TypeVar
 
 from sqlalchemy import Connection
 
@@ -16,6 +16,8 @@ from scheduler.records.table_cache import TableCache
 from scheduler.records.types import HostRecord, ServerRecord, SnapshotRecord, VolumeRecord
 from scheduler.tasks import tasks
 from scheduler.tasks.tools import Tools
+
+R = TypeVar("R")
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,37 +31,47 @@ class Records:
     busy: frozenset[str]
 
 
+class _SortedTable(Generic[R]):
+    """The records of a table by name. They are sorted again only after a change."""
+
+    def __init__(self, table: TableCache[R]) -> None:
+        self._table = table
+        self._records: Mapping[str, R] = {}
+        self._sorted: tuple[R, ...] = ()
+
+    def read(self, connection: Connection) -> tuple[R, ...]:
+        records = self._table.read(connection)
+        if records is not self._records:
+            self._records, self._sorted = records, _by_name(records.values())
+        return self._sorted
+
+
 class RecordReader:
     """Reads the records again and again. Those that have not changed are the same objects as before."""
 
     def __init__(self, servers: ServerCache) -> None:
-        self._servers = servers
-        self._volumes, self._snapshots = TableCache(VolumeRecord), TableCache(SnapshotRecord)
+        self._servers = _SortedTable(TableCache(ServerRecord, lambda c: [each.record for each in servers.read(c)]))
+        self._volumes = _SortedTable(TableCache(VolumeRecord))
+        self._snapshots = _SortedTable(TableCache(SnapshotRecord))
 
     def read(self, connection: Connection) -> Records:
         """Its transaction must write nothing."""
-        servers = (each.record for each in self._servers.read(connection))
-        volumes, snapshots = self._volumes.read(connection), self._snapshots.read(connection)
-        return _records(connection, servers, volumes.values(), snapshots.values())
+        servers, volumes = self._servers.read(connection), self._volumes.read(connection)
+        return Records(servers, volumes, self._snapshots.read(connection), *_hosts_and_busy(connection))
 
 
 def read_records(connection: Connection, cache: ServerCache | None = None) -> Records:
     servers = [each.record for each in cache.read(connection)] if cache else store.all_of(connection, ServerRecord)
     volumes, snapshots = store.all_of(connection, VolumeRecord), store.all_of(connection, SnapshotRecord)
-    return _records(connection, servers, volumes, snapshots)
+    return Records(_by_name(servers), _by_name(volumes), _by_name(snapshots), *_hosts_and_busy(connection))
 
 
-def _records(
-    connection: Connection, servers: Iterable[Any], volumes: Iterable[Any], snapshots: Iterable[Any]
-) -> Records:
-    by_name = attrgetter("name", "id")
-    return Records(
-        tuple(sorted(servers, key=by_name)),
-        tuple(sorted(volumes, key=by_name)),
-        tuple(sorted(snapshots, key=by_name)),
-        tuple(store.all_of(connection, HostRecord)),
-        tasks.open_subjects(connection),
-    )
+def _by_name(records: Iterable[R]) -> tuple[R, ...]:
+    return tuple(sorted(records, key=attrgetter("name", "id")))
+
+
+def _hosts_and_busy(connection: Connection) -> tuple[tuple[HostRecord, ...], frozenset[str]]:
+    return tuple(store.all_of(connection, HostRecord)), tasks.open_subjects(connection)
 
 
 def identities(tools: Tools, records: Records) -> Identities:

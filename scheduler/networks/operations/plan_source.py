@@ -63,7 +63,7 @@ class RecordedPlan:
             self.link.inventory = await self.link.hypervisor.inventory()
         with _database_errors():
             disabled = await self.database.read_cached(_disabled_hosts)
-            peers = tuple(replace(each, draining=each.id in disabled) for each in hosts)
+            peers = tuple(replace(each, draining=True) if each.id in disabled else each for each in hosts)
             site = Site(replace(self.settings, hosts=peers), bridges_of(self.link))
             records = await self.database.read_cached(self._reader.read)
             site = replace(site, certificates=await self._certificates(records))

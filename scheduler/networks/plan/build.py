@@ -54,10 +54,14 @@ def rebuild_plan(
     metadata_bytes = old.metadata_bytes + _bytes_of(metadata, owners) - _bytes_of(old.plan.metadata, owners)
     if metadata_bytes > guests.METADATA_BYTES_MAX:
         return build_plan(records, site)
+    old_ports = (port for key in network_ids & old.plan.networks.keys() for port in old.plan.networks[key].ports)
+    unchanged = {port.id: port for port in old_ports if port.owner_id not in owners}
     parts = {
-        "networks": _replaced(old.plan.networks, network_ids, network_parts(touched, site, refusals)),
+        "networks": _replaced(old.plan.networks, network_ids, network_parts(touched, site, refusals, unchanged)),
         "metadata": metadata,
     }
+    if records.layout.rules is old_records.layout.rules and records.layout.groups.keys() == old.plan.groups.keys():
+        parts["groups"] = old.plan.groups
     for kind in BUILDERS.keys() - parts.keys():
         parts[kind] = {part.id: part for part in BUILDERS[kind](records, site, refusals)}
     if refusals.problems:
@@ -82,7 +86,10 @@ def _replaced(old: Mapping[str, Any], ids: Collection[str], parts: Iterable[Any]
     new = {part.id: part for part in parts}
     if all(old.get(key) == new.get(key) for key in ids):
         return old
-    return {key: part for key, part in old.items() if key not in ids} | new
+    kept = dict(old)
+    for key in ids:
+        kept.pop(key, None)
+    return kept | new
 
 
 def _bytes_of(metadata: Mapping[str, Metadata], ids: Iterable[str]) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from ipaddress import ip_address
+from types import MappingProxyType
 from typing import Final
 
 from scheduler.drivers.network_plan import Network, Port, Route, Subnet
@@ -27,8 +28,10 @@ def uplink_of(network: NetworkRecord, bridges: Mapping[str, str]) -> tuple[str, 
     return network.device, network.vlan
 
 
-def network_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iterable[Network]:
-    """The networks that libvirt hosts can reach."""
+def network_parts(
+    records: PlanRecords, site: Site, refusals: Refusals, unchanged: Mapping[str, Port] = MappingProxyType({})
+) -> Iterable[Network]:
+    """The networks that libvirt hosts can reach. `unchanged` has earlier ports, by id, whose records are the same."""
     ids = {each.id for each in records.networks}
     wanted = [port for port in records.layout.all_ports() if port.record.network_id in ids] if ids else []
     ports = layout.grouped(wanted, lambda port: port.network.id)
@@ -37,6 +40,12 @@ def network_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Itera
         device, vlan = uplink_of(network, site.bridges)
         subnets = records.subnets.get(network.id, ())
         names = host_names(ports.get(network.id, ()), records.servers)
+
+        def port_part(port: layout.Port) -> Port:
+            known = unchanged.get(port.id)
+            is_same = known is not None and known.hostname == names.get(port.record.server_id, "")
+            return known if known is not None and is_same else _port(records, port, names)
+
         return Network(
             network.id,
             network.mtu or ETHERNET_MTU,
@@ -45,9 +54,7 @@ def network_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Itera
             vlan,
             records.services.settings.domain,
             subnets=refusals.each(network.id, "subnet", subnets, lambda each: subnet_part(records, each)),
-            ports=refusals.each(
-                network.id, "port", ports.get(network.id, ()), lambda each: _port(records, each, names)
-            ),
+            ports=refusals.each(network.id, "port", ports.get(network.id, ()), port_part),
         )
 
     reached = (each for each in records.networks if each.vni or uplink_of(each, site.bridges)[0])

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from scheduler.drivers.differences import Selection, Tally, differing
+from scheduler.drivers.differences import Selection, Tally, _mismatches, differing
 
 OBJECTS = [[] for _ in range(12)]
 SOME = st.lists(st.sampled_from(range(len(OBJECTS))), unique=True)
@@ -15,6 +15,15 @@ def test_only_the_objects_that_one_side_lacks_are_returned(old, new):
     found = differing([OBJECTS[n] for n in old], [OBJECTS[n] for n in new])
     for objects, numbers in zip(found, ({*old} - {*new}, {*new} - {*old}), strict=True):
         assert sorted(map(id, objects)) == sorted(id(OBJECTS[n]) for n in numbers)
+
+
+def test_insertions_and_removals_leave_the_rest_to_the_quick_pass():
+    """What follows them is shifted, and must not be handled item by item."""
+    old = [[] for _ in range(1000)]
+    new = [*old[:100], [], [], [], *old[100:500], *old[505:900], [], *old[900:]]
+    gone, come = _mismatches(old, new)
+    assert len(gone) + len(come) < 40
+    assert [len(each) for each in differing(old, new)] == [5, 4]
 
 
 def test_selections_and_tallies_look_at_each_item_once() -> None:
