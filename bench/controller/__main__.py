@@ -1,6 +1,6 @@
 """What the controller costs among many libvirt hosts, beside the targets of the page on sizing.
 
-    python -m bench.controller [--hosts 100] [--servers 5000] [--rows idle,create] [--seconds 30] [--folder DIR]
+    python -m bench.controller [--hosts 100] [--servers 5000] [--rows idle,create] [--seconds 60] [--folder DIR]
 
 The controller, its standby, the store, the libvirt driver, the wire with TLS and the reports are real. The hosts are models
 without QEMU. Each server has a port, a root disk and a volume on the ring, and its disks keep growing.
@@ -45,7 +45,7 @@ REQUESTS: Final = {
     "port": "changing a port",
 }
 ROWS: Final = ("idle", *REQUESTS, "status", "overview", "dead-host", "standby")
-PAUSES_S: Final = {"create": 3.0, "show": 0.05, "delete": 3.0, "port": 0.5}
+PAUSES_S: Final = {"create": 3.0, "show": 0.02, "delete": 3.0, "port": 0.25}
 """From the beginning of one request to that of the next. Each creation gets its own round of background work."""
 SMALL: Final = (3, 10)
 """The hosts and servers that requests are compared with."""
@@ -81,7 +81,7 @@ class Run:
         self._cloud.start_standby()
         self._cloud.send(new_server(f"{self._prefix}-first"))  # it waits for the hosts' first plan, and loads code
         self._cloud.send(DeleteServer(f"{self._prefix}-first", project_of(0)))
-        wait_s(self._window_s)
+        wait_s(self._window_s / 2)
         began_s, before_s = time.monotonic(), self._cloud.controller_cpu_s()
         wait_s(self._window_s)
         self.idle_share = (self._cloud.controller_cpu_s() - before_s) / (time.monotonic() - began_s)
@@ -188,7 +188,8 @@ def start_run(stack: ExitStack, arguments: argparse.Namespace, host_count: int, 
         servers = store.all_of(connection, ServerRecord)
     engine.dispose()
     say("starting it")
-    run = Run(stack.enter_context(cloud), servers, arguments.seconds)
+    window_s = arguments.seconds / 2 if (host_count, server_count) == SMALL else arguments.seconds
+    run = Run(stack.enter_context(cloud), servers, window_s)
     say(f"measuring it without requests; the controller is process {cloud.pid}")
     run.measure_idle()
     say(f"without requests: {run.idle_share:.1%} of a core")
@@ -220,7 +221,7 @@ def parse(words: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--hosts", type=int, default=100)
     parser.add_argument("--servers", type=int, default=5000)
     parser.add_argument("--rows", type=lambda text: text.split(","), default=ROWS, help=f"some of {','.join(ROWS)}")
-    parser.add_argument("--seconds", type=float, default=30.0, help="of one window; periodic work repeats within 30")
+    parser.add_argument("--seconds", type=float, default=60.0, help="of one window; periodic work repeats within 60")
     parser.add_argument("--lease", type=float, default=12.0, help="the controller's, in seconds; 12 is that of nodes")
     parser.add_argument("--port", type=int, default=0, help="the first of hosts + 4 ports; by default any free ones")
     parser.add_argument("--folder", type=Path, help="keep the filled clouds here, for the next run")
