@@ -23,7 +23,7 @@ from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaita
 from contextlib import aclosing, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 from enum import IntEnum
-from functools import cache, cached_property, partial
+from functools import cached_property, partial
 from typing import Any, ClassVar, Final, Generic, TypeVar, cast, get_args
 
 import msgpack
@@ -78,7 +78,6 @@ class Call(Generic[A]):
         return pack([type(self).__name__, pack(self)])
 
 
-@cache
 def answer_type(kind: type[Call[Any]]) -> Any:
     """The `A` of a call class."""
     return get_args(cast("Any", kind).__orig_bases__[0])[0]
