@@ -60,8 +60,9 @@ class Killer:
         return count
 
 
-async def test_create_resize_restore_and_delete_finish_by_themselves(autojump_clock):
+async def test_create_resize_restore_and_delete_finish_by_themselves(autojump_clock, monkeypatch):
     """Nothing is made twice, and nothing is left."""
+    monkeypatch.setattr("scheduler.leases.attempts.HOLD_AFTER", 1000)  # so many deaths would hold the instance
     async with database_cloud() as cloud:
         killer, users = Killer(cloud), (NewUser("ann", "secret"),)
         assert await killer.carry_out(requests.CreateDatabase("shop", "demo", "small", GIB, "app", users=users)) > 10
