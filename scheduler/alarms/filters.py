@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, TypeVar
 
 import orjson
-import trio
 
 from ring.messages import short
 from scheduler.errors import RequestError
@@ -82,6 +81,8 @@ def parse_filter(
 
 async def passing(test: Callable[[T], bool], items: Iterable[T]) -> list[T]:
     """Return the items that pass a test made of a filter. Other tasks run meanwhile."""
+    import trio  # the command line uses this module too, and must start quickly
+
     found = []
     for count, item in enumerate(items, 1):
         if test(item):
