@@ -119,7 +119,9 @@ class Folder:
 
     async def mark(self, cluster: str) -> None:
         """Leave a file by which the cluster tells this folder from an empty mount point."""
-        await self._in_thread(partial(self._marker(cluster).touch, 0o644))
+        marker = self._marker(cluster)
+        if not await self._in_thread(marker.exists):  # another node's user may own it
+            await self._in_thread(partial(marker.touch, 0o644))
         await self._in_thread(partial(sync_directory, self.path))
 
     async def check_mark(self, cluster: str) -> None:
