@@ -49,7 +49,7 @@ PAUSES_S: Final = {"create": 3.0, "show": 0.02, "delete": 3.0, "port": 0.25}
 """From the beginning of one request to that of the next. Each creation gets its own round of background work."""
 SMALL: Final = (3, 10)
 """The hosts and servers that requests are compared with."""
-PAGE_COUNT: Final = 3
+PAGE_COUNT: Final = 6
 """How often `status` and the overview are asked for."""
 
 
@@ -132,7 +132,7 @@ class Run:
     def status(self) -> Row:
         """The command's own CPU time counts too."""
         before = resource.getrusage(resource.RUSAGE_CHILDREN)
-        cost_s = self._cost_s(lambda _: self._cloud.run_status(), PAGE_COUNT, self._window_s / 2)
+        cost_s = self._cost_s(lambda _: self._cloud.run_status(), PAGE_COUNT, self._window_s)
         after = resource.getrusage(resource.RUSAGE_CHILDREN)
         own_s = (after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime) / PAGE_COUNT
         measured = f"{cost_s + own_s:.2f} s of CPU, {own_s:.2f} s of it in the command"
@@ -140,7 +140,7 @@ class Run:
 
     def overview(self) -> Row:
         """As an administrator sees it."""
-        cost_s = self._cost_s(lambda _: self._user.get("/console/"), PAGE_COUNT, self._window_s / 2)
+        cost_s = self._cost_s(lambda _: self._user.get("/console/"), PAGE_COUNT, self._window_s)
         return Row("the console's overview", f"{cost_s:.2f} s of CPU", "1 s", cost_s <= 1)
 
     def dead_host(self) -> Row:

@@ -116,7 +116,7 @@ class PoolLink:
         """How safe its disks are. The verdicts are kept until the inventory changes; None before the first one."""
         known, inventory = self._disks, self.inventory
         if inventory is not None and (not known or known.inventory is not inventory or known.problem != self.problem):
-            known = self._disks = PoolDisks(inventory, self.problem)
+            known = self._disks = PoolDisks(inventory, self.problem, known)
         return known
 
     @property

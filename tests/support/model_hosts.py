@@ -66,6 +66,7 @@ class ModelHost:
     vms: tuple[VmReport, ...] = ()
     boot: str = "first"
     is_silent: bool = False
+    report_stall_s: float = 0.0
     knows_relay: bool = True
     relay_stall_s: float = 0.0
     relayed: list[RelayPlan] = field(default_factory=list)
@@ -98,6 +99,8 @@ class ModelHost:
             raise Unreachable(f"host {self.name} does not answer", NO_ANSWER)
         match call:
             case DescribeChanges():
+                if self.report_stall_s:
+                    await trio.sleep(self.report_stall_s)
                 return self.reporter.answer(call, self.report())
             case AwaitChange():
                 await trio.sleep(1)

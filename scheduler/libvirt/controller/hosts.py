@@ -111,6 +111,8 @@ class Link:
     """Whether its figures are read at moments of their own, as in a large pool."""
     figures_order: int = 0
     """The order of the last report that had the figures."""
+    failed_order: int = 0
+    """The order of the last read that has failed."""
     reading: trio.Lock = field(default_factory=trio.Lock)
     awaited: str | None = None
     """The generation whose end the follower is waiting for."""
@@ -366,15 +368,15 @@ class Hosts:
     async def _read(self, link: Link, *, even_if_lost: bool = False, wants_figures: bool = False) -> None:
         """Get a report that is asked for after now. Callers that wait together share one.
 
-        Reads side by side would each fetch the same changes. Only a silent host is asked at once, since it may be back.
+        Reads side by side would each fetch the same changes, and the slower a host is, the more of them there would be.
+        Only a silent host is asked at once, since it may be back.
         """
         if link.is_silent:
             await self._read_now(link, even_if_lost, wants_figures)
             return
         asked = next(self._orders)
         async with link.reading:
-            is_read = (link.figures_order if wants_figures else link.order) > asked
-            if not is_read and not link.is_silent:
+            if max(link.figures_order if wants_figures else link.order, link.failed_order) < asked:
                 await self._read_now(link, even_if_lost, wants_figures)
 
     async def _read_now(self, link: Link, even_if_lost: bool, wants_figures: bool) -> None:
@@ -396,6 +398,7 @@ class Hosts:
             log.warning("a host cannot be used", host=name, reason=problem)
         if mirror is None:
             link.was_away = True
+            link.failed_order = max(link.failed_order, order)
         else:
             self._take(link, mirror, order)
             if wants_figures:

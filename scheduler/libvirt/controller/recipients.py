@@ -33,7 +33,7 @@ RELAY_S: Final = 1.5
 RELAY_ANSWER_S: Final = 2.5
 """How long the controller waits for the relay."""
 DIRECT_S: Final = 60.0
-"""How long a host is called directly after a relay has brought no answer from it. So a fault delays only one change."""
+"""How long a host is called directly after a relay has brought no answer from it. A fault delays one change in that time."""
 
 
 @dataclass
@@ -64,6 +64,7 @@ class Recipient:
     """Held during an attempt, by its own task or for a relay."""
     direct_until_s: float = -math.inf
     """Until then it neither is a relay nor gets the plan through one."""
+    failed_as_relay_s: float = -math.inf
 
     def is_pending(self, owner_ids: Collection[str]) -> bool:
         """Whether it last said that one of these routers or load balancers is not finished."""
@@ -85,12 +86,15 @@ def in_step(recipients: Iterable[Recipient], wanted: WantedPlan, now_s: float) -
 async def send_through_relay(
     call: ApplyPlan, group: Collection[Recipient], links: Mapping[str, Link]
 ) -> dict[str, NetworkStatus]:
-    """Send a call through the first of these hosts. Returns the statuses of those that have accepted it, by uuid."""
+    """Send a call through one of these hosts. Returns the statuses of those that have accepted it, by uuid."""
+    relay = min(group, key=lambda each: each.failed_as_relay_s)
     agents = [links[each.uuid].agent for each in group]
     addresses = {agent.name: agent.address for agent in agents}
     answers: Mapping[str, bytes] = {}
     with suppress(HypervisorError), trio.move_on_after(RELAY_ANSWER_S):
-        answers = await agents[0].call(RelayPlan(call.packed, addresses, RELAY_S))
+        answers = await links[relay.uuid].agent.call(RelayPlan(call.packed, addresses, RELAY_S))
+    if 2 * len(answers) < len(group):
+        relay.failed_as_relay_s = trio.current_time()
     statuses = {}
     for each, agent in zip(group, agents, strict=True):
         if agent.name not in answers:

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from dataclasses import replace
-from functools import cache
 
 from scheduler.drivers.replication import COPIES, CopyState, Replication
 from scheduler.libvirt.calls.ring import Store
@@ -63,10 +62,15 @@ def wanted_stores(
     def may_exist(disk: Replication) -> bool:
         return any(copy.state is not CopyState.AWAY or copy.sr in silent for copy in disk.copies)
 
-    @cache
-    def named() -> set[str]:
-        disks = (disk.replication for disk in view.copies if disk.replication)
-        return {sr for disk in disks for sr in disk.stores if sr not in left or may_exist(disk)}
+    disks = (disk.replication for disk in view.copies if disk.replication)
+    unsearched = (sr for disk in disks for sr in disk.stores if sr not in left or may_exist(disk))
+    named = set[str]()
+
+    def is_named(sr: str) -> bool:
+        """Search on until a disk names it. A dead host's store is found at once."""
+        while sr not in named and (found := next(unsearched, None)) is not None:
+            named.add(found)
+        return sr in named
 
     def is_kept_if_empty(store: Store) -> bool:
         if store.sr in removed:
@@ -77,7 +81,7 @@ def wanted_stores(
 
     def is_needed(store: Store) -> bool:
         """The disks are searched only for a store that might be dropped."""
-        return is_kept_if_empty(store) or store.sr in named()
+        return is_kept_if_empty(store) or is_named(store.sr)
 
     def accepts(store: Store) -> bool:
         is_open = store.sr in working and view.hosts[store.host].report.host.enabled and store.host not in closed

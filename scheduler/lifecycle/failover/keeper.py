@@ -95,7 +95,10 @@ class FailoverKeeper:
         tools = self._tools
         waiting = {key: why for key, why in stalled.items() if why}
         due = stalled.keys() - waiting.keys()
-        recorded, at_work = await tools.database.read_cached(_servers_and_tasks) if lost or due else ([], [])
+        vms = (vm for link in tools.pools.links.values() if link.inventory and lost for vm in link.inventory.vms)
+        server_ids = frozenset({*due, *(vm.server_id for vm in vms if vm.home in lost)})
+        read = partial(tools.database.read_cached, _servers_and_tasks, frozenset(lost), server_ids)
+        recorded, at_work = await read() if lost or due else ([], [])
         if any((task.kind, task.stage) == (FAILOVER, "claim") for task in at_work):
             return True  # a plan would give their room away
         pools = [link.inventory for link in tools.pools.links.values() if link.inventory and recorded]
@@ -137,8 +140,13 @@ def _hosts_down(connection: Connection) -> set[str]:
     return {each.id for each in store.all_of(connection, HostFailuresRecord, is_down=True)}
 
 
-def _servers_and_tasks(connection: Connection) -> tuple[list[ServerRecord], list[TaskRecord]]:
-    return store.all_of(connection, ServerRecord), open_tasks(connection)
+def _servers_and_tasks(
+    connection: Connection, host_ids: Collection[str], server_ids: Collection[str]
+) -> tuple[list[ServerRecord], list[TaskRecord]]:
+    """Read the servers that are recorded on these hosts or have these ids, and all open tasks."""
+    on_hosts = (each for host_id in host_ids for each in store.all_of(connection, ServerRecord, host_id=host_id))
+    servers = {each.id: each for each in (*on_hosts, *store.find_all(connection, ServerRecord, server_ids))}
+    return sorted(servers.values(), key=lambda each: (each.name, each.id)), open_tasks(connection)
 
 
 def _submit(servers: Sequence[ServerRecord], found: plan.FailoverPlan, now_s: float, connection: Connection) -> None:

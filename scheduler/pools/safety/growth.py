@@ -9,6 +9,7 @@ Invariant: any other change of a disk, a copy, a VM, a host or a storage gets a 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import fields, replace
 from operator import attrgetter
 from typing import Final
@@ -36,8 +37,21 @@ def keeps_verdict(old: PoolInventory, new: PoolInventory, age_s: float) -> bool:
         return False
     if [replace(sr, used_bytes=0) for sr in old.srs] != [replace(sr, used_bytes=0) for sr in new.srs]:
         return False
-    gone, come = differing(old.disks, new.disks)
-    return len(gone) == len(come) and all(_state(one) == _state(other) for one, other in zip(gone, come, strict=True))
+    return not changed_in_state(old.disks, new.disks)
+
+
+def changed_in_state(old: Sequence[DiskFacts], new: Sequence[DiskFacts]) -> list[DiskFacts]:
+    """Return the disks that have come, gone or done more than grow. One that has changed is there in both states."""
+    gone, come = differing(old, new)
+    left = {(disk.uuid, disk.sr): disk for disk in gone}
+    changed = []
+    for disk in come:
+        before = left.get((disk.uuid, disk.sr))
+        if before is not None and _state(before) == _state(disk):
+            del left[disk.uuid, disk.sr]
+        else:
+            changed.append(disk)
+    return [*left.values(), *changed]
 
 
 def _state(disk: DiskFacts) -> object:

@@ -5,18 +5,22 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property
+from itertools import chain
 
+from scheduler.drivers.differences import differing
 from scheduler.drivers.hypervisor import SYSTEM_SR_TYPES, AttachedDisk, DiskFacts, PoolInventory, VmFacts
 from scheduler.drivers.replication import RING, CopyFacts
 from scheduler.placement.resources import zone_name
 from scheduler.pools.safety.disks import AWAY, CURRENT, NOT_REPORTED, UNKNOWN, Copy, DiskSafety, judge
+from scheduler.pools.safety.growth import changed_in_state
 from scheduler.pools.safety.replica_sets import ReplicaSet, replica_sets
 
 
 class PoolDisks:
     """`problem` says why the pool does not answer now, if so."""
 
-    def __init__(self, inventory: PoolInventory, problem: str = "") -> None:
+    def __init__(self, inventory: PoolInventory, problem: str = "", earlier: PoolDisks | None = None) -> None:
+        """The verdicts of `earlier` are taken over where nothing but growth has changed."""
         self.inventory, self.problem = inventory, problem
         self.hosts = {host.uuid: host for host in inventory.hosts}
         self.ring = next((sr for sr in inventory.srs if sr.type == RING), None)
@@ -32,6 +36,28 @@ class PoolDisks:
         self._alike: dict[object, DiskSafety] = {}
         """Most disks share their placement and state with many others."""
         self._of_servers: dict[str, tuple[DiskSafety, ...]] = {}
+        if earlier is not None and earlier._surroundings() == self._surroundings():
+            self._take_over(earlier)
+
+    def _surroundings(self) -> object:
+        """All that a verdict depends on, beside its own disk and VM."""
+        hosts = [(host.uuid, host.name, host.zone, host.live, host.fenced) for host in self.inventory.hosts]
+        return self.problem, hosts, [(sr.uuid, sr.name, sr.type, sr.shared, sr.hosts) for sr in self.inventory.srs]
+
+    def _take_over(self, earlier: PoolDisks) -> None:
+        disks = changed_in_state(earlier.inventory.disks, self.inventory.disks)
+        vms = [*chain(*differing(earlier.inventory.vms, self.inventory.vms))]
+        if any(not disk.disk_id for disk in disks):
+            return
+        disk_ids = {disk.disk_id for disk in disks} | {each.disk_id for vm in vms for each in vm.disks}
+        self._judged = earlier._judged.copy()
+        for disk_id in disk_ids:
+            self._judged.pop(disk_id, None)
+        # Another thread may be adding to the earlier ones, so they are only copied, never walked.
+        self._of_servers = earlier._of_servers.copy()
+        users = (vm for vm in self._vms.values() for each in vm.disks if each.disk_id in disk_ids) if disk_ids else ()
+        for vm in (*vms, *users):
+            self._of_servers.pop(vm.server_id, None)
 
     def of_disk(self, disk_id: str) -> DiskSafety:
         if disk_id not in self._judged:

@@ -379,18 +379,17 @@ async def test_a_silent_host_delays_only_one_relayed_change(autojump_clock, host
 
 @pytest.mark.parametrize("hosts", [MANY], indirect=True)
 async def test_hosts_of_an_earlier_release_are_called_directly(autojump_clock, hosts, records):
-    """A relay is tried again later, and serves once it is upgraded."""
+    """Another host is tried as the relay later."""
     hosts[0].knows_relay = False
     async with controller(hosts, Source(records)) as pool:
         records.allow(2)
         with trio.fail_after(0.1):
             await pool.fabric.apply(["web"], group_id="g")
         assert [allowed(host) for host in hosts] == [2] * MANY
-        hosts[0].knows_relay = True
         await trio.sleep(DIRECT_S + 0.5)
         records.allow(3)
         await pool.fabric.apply(["web"], group_id="g")
-    assert ([allowed(host) for host in hosts], len(hosts[0].relayed)) == ([3] * MANY, 1)
+    assert ([allowed(host) for host in hosts], sum(len(host.relayed) for host in hosts)) == ([3] * MANY, 1)
 
 
 @pytest.mark.parametrize("hosts", [MANY], indirect=True)

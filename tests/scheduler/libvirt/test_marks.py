@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pytest
@@ -37,6 +38,8 @@ def test_the_newest_mark_is_seen_and_no_replaced_one_comes_back(seed: int) -> No
 
 class Host:
     """A link to a host, and its agent."""
+
+    until_lost = nullcontext
 
     def __init__(self, zone: int) -> None:
         self.agent, self.report = self, SimpleNamespace(host=SimpleNamespace(zone=(1, zone)))

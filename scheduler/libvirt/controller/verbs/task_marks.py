@@ -118,7 +118,8 @@ class TaskMarks:
         async def ask(name: str) -> None:
             try:
                 if link := self._hosts.links.get(name):
-                    seen[name] = await link.agent.call(calls[name])
+                    with link.until_lost():  # the failover of its servers waits for the marks
+                        seen[name] = await link.agent.call(calls[name])
             except HypervisorError as error:
                 errors.append(error)
 
