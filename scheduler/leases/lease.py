@@ -127,3 +127,5 @@ STACK: Final = LeaseKind("stack", StackRecord, "leased_by", "lease_until_s", 30.
 DATABASES: Final = LeaseKind("database", DatabaseLeaseRecord, "leased_by", "lease_until_s", 30.0)
 ALARMS: Final = LeaseKind("alarm", AlarmLeaseRecord, "owner", "until_s", 60.0)
 LEASE_KINDS: Final = (TASK, STACK, DATABASES, ALARMS)
+HEALING: Final = LeaseKind("healing", AlarmLeaseRecord, "owner", "until_s", 60.0)
+"""For the checks of scaling groups. It shares the table of ALARMS, and so ends with that lease."""

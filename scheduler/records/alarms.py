@@ -113,7 +113,7 @@ class AlarmMessageRecord:
 
 @dataclass(frozen=True, slots=True)
 class AlarmLeaseRecord:
-    """The controller that evaluates alarms. There is one row."""
+    """The controller that evaluates alarms. A second row names the one that checks scaling groups."""
 
     id: str
     owner: str

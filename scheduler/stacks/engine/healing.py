@@ -6,7 +6,7 @@ Invariants:
 - A grace period runs on this process's monotonic clock. A restart, an operation or a gap in the data starts it again.
 - The pause between replacements is in the group's data, so it holds across controllers.
 - A member that holds data is never replaced here.
-- A stack that can't be checked holds up no other.
+- A stack that can't be checked holds up no other. One whose check keeps killing controllers is held.
 """
 
 from __future__ import annotations
@@ -15,15 +15,20 @@ from collections.abc import Awaitable, Callable, Mapping, Set
 from functools import partial
 from typing import Final
 
+import structlog
 import trio
 from sqlalchemy import Connection, select
 
 from scheduler.errors import ServiceError
+from scheduler.leases.attempts import CAUSE
+from scheduler.leases.lease import HEALING
+from scheduler.leases.standing import MustBeHeld, NotNow, StandingLease
 from scheduler.loop_turns import in_turns
 from scheduler.records import store
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.stacks import CHECK, COMPLETE, FAILED, SUSPEND, StackRecord, StackResourceRecord
 from scheduler.stacks.engine.members import read_members
+from scheduler.stacks.engine.operations import Operations
 from scheduler.stacks.engine.scopes import Scopes
 from scheduler.stacks.engine.signals import SignalledResource
 from scheduler.stacks.resource_type import MemberState
@@ -36,34 +41,49 @@ EVERY_S: Final = 15.0
 EVERY_S_MAX: Final = 300.0
 BUSY_SHARE_MAX: Final = 0.02
 """A cloud with many members is checked less often."""
+LEASE_KEY: Final = "scaling groups"
 _RESOURCES: Final = store.TABLES[StackResourceRecord]
 _WITH_GROUPS: Final = select(_RESOURCES.c.root_id).where(_RESOURCES.c.kind == AutoScalingGroup.name).distinct()
+
+log = structlog.get_logger("scheduler.stacks")
 
 
 class Healer:
     def __init__(
-        self, tools: Tools, secrets: PoolSecrets, log_in: Callable[[StackRecord, None], Awaitable[Ask]], scopes: Scopes
+        self,
+        controller_name: str,
+        tools: Tools,
+        secrets: PoolSecrets,
+        log_in: Callable[[StackRecord, None], Awaitable[Ask]],
+        scopes: Scopes,
     ) -> None:
+        self._lease = StandingLease(HEALING, LEASE_KEY, controller_name, tools)
+        self._due_s = 0.0
         self._scopes = scopes
         self._tools, self._secrets, self._log_in = tools, secrets, log_in
         self._since_s: dict[tuple[str, int], Mapping[str, float]] = {}
         """By group and the stack's operation: since when each member is unhealthy."""
 
     async def run(self) -> None:
-        await self._tools.jobs.repeat("scaling groups", self._check_all, EVERY_S)
+        await self._tools.jobs.repeat("scaling groups", self._run_once, EVERY_S)
 
-    async def _check_all(self) -> float:
-        began_s, database = trio.current_time(), self._tools.database
+    async def _run_once(self) -> None:
+        """Keep the lease while there are groups, and check them when that is due."""
+        has_groups = await self._tools.database.read_cached(_has_groups)
+        if not has_groups or await self._lease.keep() is None:
+            self._since_s = {}
+        elif (began_s := trio.current_time()) >= self._due_s:
+            await self._check_all()
+            self._due_s = began_s + min((trio.current_time() - began_s) / BUSY_SHARE_MAX, EVERY_S_MAX)
+
+    async def _check_all(self) -> None:
+        database = self._tools.database
         earlier, self._since_s = self._since_s, {}
         root_ids = await database.look_up(lambda connection: sorted(connection.scalars(_WITH_GROUPS)))
         failure = None
         for root_id in root_ids:
             try:
-                tree = await self._read(root_id)
-                async for group in in_turns(tree.nodes.values()):
-                    if group.record.kind == AutoScalingGroup.name and group.is_usable and not group.state.external_id:
-                        key = group.id, tree.stack.operation
-                        self._since_s[key] = await self._check(tree, group, earlier.get(key, {}))
+                await self._attempt(root_id, earlier)
             except (store.NoSuchRecord, ServiceError):
                 continue  # the stack is gone by now, or its user has lost the rights
             except Exception as error:
@@ -71,15 +91,30 @@ class Healer:
                 failure = error
         if failure is not None:
             raise failure
-        return min(max(EVERY_S, (trio.current_time() - began_s) / BUSY_SHARE_MAX), EVERY_S_MAX)
 
-    async def _read(self, root_id: str) -> Tree:
-        """Without resources if they must be left alone. After a failed operation, the records may not fit the cloud."""
-        stack = await self._tools.database.look_up(lambda connection: store.get(connection, StackRecord, root_id))
-        is_settled = stack.status == COMPLETE or (stack.action, stack.status) == (CHECK, FAILED)
-        if not is_settled or stack.action == SUSPEND or stack.halt_cause:
-            return Tree(stack, self._secrets)
-        return await self._scopes.tree(self._secrets, stack)
+    async def _attempt(self, root_id: str, earlier: Mapping[tuple[str, int], Mapping[str, float]]) -> None:
+        """Check the groups of one stack, or hold it if controllers keep dying in that."""
+        database = self._tools.database
+        stack = await database.look_up(lambda connection: store.get(connection, StackRecord, root_id))
+        if not _is_watched(stack):
+            return
+        try:
+            async with self._lease.step(root_id, str(stack.operation), EVERY_S):
+                tree = await self._scopes.tree(self._secrets, stack)
+                async for group in in_turns(tree.nodes.values()):
+                    if group.record.kind == AutoScalingGroup.name and group.is_usable and not group.state.external_id:
+                        key = group.id, tree.stack.operation
+                        self._since_s[key] = await self._check(tree, group, earlier.get(key, {}))
+        except MustBeHeld:
+            await database.transact(partial(self._hold, stack))
+        except NotNow:
+            return
+
+    def _hold(self, seen: StackRecord, connection: Connection) -> None:
+        stack = store.get(connection, StackRecord, seen.id, lock=True)
+        if stack.operation == seen.operation and _is_watched(stack):
+            log.warning("a stack is held", stack=stack.id, reason=CAUSE)
+            Operations(connection, self._secrets, stack, self._tools.now_s()).hold()
 
     async def _check(self, tree: Tree, group: Node, earlier: Mapping[str, float]) -> Mapping[str, float]:
         ask, data = await self._log_in(tree.stack, None), group.data
@@ -106,6 +141,16 @@ class Healer:
         group = SignalledResource(transaction, stack.project, seen.id)
         if not group.is_busy and (group.tree.stack.operation, group.data) == (stack.operation, seen.data):
             group.commit(heal(group, states, down_s, with_data))
+
+
+def _has_groups(connection: Connection) -> bool:
+    return connection.scalar(_WITH_GROUPS.limit(1)) is not None
+
+
+def _is_watched(stack: StackRecord) -> bool:
+    """Whether its groups are checked. After a failed operation, the records may not fit the cloud."""
+    is_settled = stack.status == COMPLETE or (stack.action, stack.status) == (CHECK, FAILED)
+    return is_settled and stack.action != SUSPEND and not stack.halt_cause
 
 
 async def _holds_data(tree: Tree, group: Node, name: str, ask: Ask) -> bool:

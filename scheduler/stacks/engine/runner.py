@@ -92,7 +92,7 @@ class Engine:
                 await trio.sleep(0.1)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(jobs.repeat, "deleted stacks", self._expire, EXPIRY_S)
-            nursery.start_soon(Healer(self.tools, self.secrets, self.log_in, self.scopes).run)
+            nursery.start_soon(Healer(self._name, self.tools, self.secrets, self.log_in, self.scopes).run)
             nursery.start_soon(guest_signals.run, self.tools, self.secrets)
             await jobs.repeat("stacks", partial(self._poll, nursery), POLL_S, wake=lambda: self._woken.wait())
 
