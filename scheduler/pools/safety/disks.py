@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
+from operator import attrgetter
 from typing import Final
 
 from scheduler.drivers.replication import COPIES, CopyState, LostRange
@@ -92,6 +93,8 @@ class DiskSafety:
     @property
     def waits_for_room(self) -> bool:
         """Whether it can be read, but too few of its current copies can take new data."""
+        if not any(map(_IS_FULL, self.copies)):
+            return False
         current = [copy for copy in members(self.copies) if copy.state == CURRENT]
         return sum(not copy.is_full for copy in current) < majority(self.copies) <= len(current)
 
@@ -103,6 +106,7 @@ class DiskSafety:
         return replace(self, copies=copies, damage="")
 
 
+_IS_FULL: Final = attrgetter("is_full")
 NOT_REPORTED: Final = DiskSafety(Safety.UNKNOWN, None, "no host reports it")
 _LOCAL: Final = DiskSafety(Safety.LOCAL, False, "it is on one host's own storage")
 _SHARED: Final = DiskSafety(Safety.SHARED, True, "it is on shared storage")

@@ -19,7 +19,7 @@ from scheduler.drivers.hypervisor import DiskFacts, PoolInventory
 from scheduler.drivers.replication import CopyFacts, Replication
 
 LARGE_DISK_COUNT: Final = 3000
-KEEP_S: Final = 60.0
+KEEP_S: Final = 120.0
 
 
 def _getter(kind: type, *but: str) -> attrgetter[object]:

@@ -82,6 +82,8 @@ class PoolDisks:
         """The ids of the servers with a disk on one host's own storage."""
         srs = {sr.uuid for sr in self._srs.values() if not sr.shared and sr.type not in SYSTEM_SR_TYPES}
         local = {disk.uuid for disk in self.inventory.disks if disk.sr in srs and not disk.replication}
+        if not local:
+            return frozenset()
         return frozenset(key for key, vm in self._vms.items() for each in vm.disks if each.disk in local)
 
     @cached_property

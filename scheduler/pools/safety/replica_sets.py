@@ -50,6 +50,9 @@ def replica_sets(disks: Iterable[DiskFacts]) -> list[ReplicaSet]:
             groups[disk.replication.group].append(disk)
     found = []
     for members in groups.values():
+        if len(members) == 1 and not members[0].snapshot_of:  # most disks, so it is worth the shortcut
+            found.append(ReplicaSet(members[0], (), members[0].used_bytes))
+            continue
         members.sort(key=lambda disk: (bool(disk.snapshot_of), disk.name))
         snapshots = tuple(disk for disk in members if disk.snapshot_of)
         found.append(ReplicaSet(members[0], snapshots, sum(disk.used_bytes for disk in members)))

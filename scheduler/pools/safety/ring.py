@@ -165,19 +165,23 @@ def ring_health(
     )
 
 
-def loss_of(pool: PoolDisks, disks: Iterable[RingDisk], hosts: Collection[str]) -> Loss:
+def loss_of(pool: PoolDisks, disks: Sequence[RingDisk], hosts: Collection[str]) -> Loss:
     """Without the hosts of these names. Copies that are missing already count too."""
     if pool.is_stale:
         return Loss(False, ("the state of the ring disks is unknown",))
     gone: list[RingDisk] = []
     stalled: list[RingDisk] = []
     kept = []
+    outcomes: dict[int, tuple[int, int, bool]] = {}  # many disks share one tuple of copies
     for disk in disks:
         copies = disk.safety.copies
-        left = current_without(copies, hosts)
-        if left < majority(copies):
+        if id(copies) not in outcomes:
+            is_touched = any(copy.host in hosts for copy in members(copies))
+            outcomes[id(copies)] = current_without(copies, hosts), majority(copies), is_touched
+        left, needed, is_touched = outcomes[id(copies)]
+        if left < needed:
             (stalled if left else gone).append(disk)
-        elif any(copy.host in hosts for copy in members(copies)):
+        elif is_touched:
             kept.append(left)
     lines = [
         f"{_disks(len(group))} would have {what}: {_titles(group)}"
@@ -199,9 +203,13 @@ def _stops(pool: PoolDisks, disks: Sequence[RingDisk]) -> dict[str, Loss]:
     addresses = {host.name: host.address for host in pool.hosts.values()}
     held: dict[str, list[RingDisk]] = defaultdict(list)
     guests: dict[str, set[str]] = defaultdict(set)
+    holders: dict[int, set[str]] = {}  # many disks share one tuple of copies
     for disk in disks:
-        working = (copy.host for copy in members(disk.safety.copies) if copy.state in (CURRENT, BEHIND, UNKNOWN))
-        for address in {addresses.get(host, "") for host in working}:
+        copies = disk.safety.copies
+        if id(copies) not in holders:
+            working = (copy.host for copy in members(copies) if copy.state in (CURRENT, BEHIND, UNKNOWN))
+            holders[id(copies)] = {addresses.get(host, "") for host in working}
+        for address in holders[id(copies)]:
             held[address].append(disk)
         if disk.guest:
             guests[addresses[disk.guest_host]].add(disk.guest)

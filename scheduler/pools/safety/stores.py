@@ -58,14 +58,15 @@ class StoreHealth:
 def store_health(pool: PoolDisks) -> dict[str, StoreHealth]:
     """Sum up the copies of each store, by its uuid. A directory that no host reaches is left out."""
     copies: dict[str, list[CopyFacts]] = defaultdict(list)
-    growth, growth_with_snapshots = Counter[str](), Counter[str]()
+    growth, growth_with_snapshots = defaultdict[str, int](int), defaultdict[str, int](int)
     for each in pool.replica_sets:
         assert each.disk.replication is not None
+        growth_bytes = each.growth_bytes
         for copy in filter(None, (*each.disk.replication.copies, each.disk.replication.incoming)):
             copies[copy.sr].append(copy)
-            growth[copy.sr] += each.growth_bytes
+            growth[copy.sr] += growth_bytes
             if each.snapshots:
-                growth_with_snapshots[copy.sr] += each.growth_bytes
+                growth_with_snapshots[copy.sr] += growth_bytes
     found = {}
     for sr in pool.inventory.srs:
         host = pool.hosts.get(min(sr.hosts, default=""))
