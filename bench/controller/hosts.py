@@ -98,6 +98,8 @@ class Ring:
         """By id: each disk as a disk service lists it. Only its holder sees it grow."""
         self.near = defaultdict[str, dict[str, None]](dict)
         """By the uuid of a host: the ids of the disks that it holds, or has a copy of."""
+        self.virtual_bytes = sum(disk.size_bytes for disk in self.disks.values())
+        """The sum of all disks, which every agent reports."""
         self._host_of = {state.sr: state.uuid for state in site.hosts}
         self._began_s = time.monotonic()
         for disk in list(self.disks.values()):
@@ -122,6 +124,8 @@ class Ring:
 
     def put(self, disk: Disk) -> None:
         """Store a disk's record."""
+        old = self.disks.get(disk.disk_id)
+        self.virtual_bytes += disk.size_bytes - (old.size_bytes if old else 0)
         self.disks[disk.disk_id] = disk
         self._list(disk)
         for host in (disk.holder, *map(self._host_of.__getitem__, disk.copies)):
@@ -131,6 +135,7 @@ class Ring:
     def remove(self, disk_id: str) -> None:
         """Delete a disk, if it exists."""
         if disk := self.disks.pop(disk_id, None):
+            self.virtual_bytes -= disk.size_bytes
             self._announce(disk)
             del self.listed[disk_id]
             for ids in self.near.values():
@@ -236,7 +241,7 @@ class Host:
         if state.config is None:
             return (SrReport(directory),)
         listed = tuple(ring_.listed.values() if self.lists_all else map(ring_.listed.__getitem__, near))
-        facts = SrFacts(RING_SR, RING, RING, True, 0, 0, sum(d.size_bytes for d in listed), frozenset(), thin=True)
+        facts = SrFacts(RING_SR, RING, RING, True, 0, 0, ring_.virtual_bytes, frozenset(), thin=True)
         return SrReport(directory), SrReport(facts, listed, is_usable=True)
 
 

@@ -14,17 +14,21 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from proxy.sites.registry import LinkEntry
-from proxy.sites.service import Sites
+from proxy.sites.registry import LinkEntry, Registry
 from proxy.sites.status import LinkStatus, status_of
 from proxy.store.data_format import has_format_3
+from proxy.store.encryption.sealing import Sealer
 from proxy.store.model import StoreError
 from proxy.store.names import RESERVED_ACCOUNT, project_of
 from proxy.store.sites.changes import queue_of
+from proxy.store.store import ObjectStore
+
+if TYPE_CHECKING:
+    from proxy.sites.service import Sites
 
 PARALLEL: Final = 16
 RENEWED_PER_POLL: Final = 100
@@ -110,6 +114,19 @@ class LinkWatch:
                 self._known.pop(entry, None)
             else:
                 self._known[entry] = trio.current_time(), status
+
+
+async def poll_once(store: ObjectStore, sealer: Sealer, timeout_s: float) -> LinkReport:
+    """Report all links. Without any, it does not load the clients of other sites, which takes a tenth of `status`."""
+    deadline_s, has_links = trio.current_time() + timeout_s, None
+    with trio.move_on_at(deadline_s), suppress(StoreError):
+        has_links = has_format_3(store.cluster) and bool((await Registry(store.records, sealer).read()).links)
+    if not has_links:
+        return LinkReport(complete=has_links is not None)
+    left_s = max(0.0, deadline_s - trio.current_time())
+    from proxy.sites.service import Sites
+
+    return await LinkWatch(Sites(store, sealer)).poll(left_s)
 
 
 def source_name(status: LinkStatus) -> str:

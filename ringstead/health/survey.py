@@ -27,8 +27,7 @@ from proxy.monitoring.health.forecast import Forecast
 from proxy.monitoring.health.room_history import RoomHistory
 from proxy.monitoring.health.verdict import HealthVerdict, Level, judge
 from proxy.sites.registry import SEALING_PURPOSE
-from proxy.sites.service import Sites
-from proxy.sites.watch import LinkReport, LinkWatch
+from proxy.sites.watch import LinkReport, poll_once
 from proxy.store.encryption.sealing import Sealer
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.storage_classes.policy_table import PolicyTable
@@ -151,7 +150,7 @@ async def _ask_store(store: ObjectStore, answers: Mapping[int, Statistics | None
         held_up = waits(rings, Conditions(states, layouts_in_use(table, census)))
     if can_read:
         sealer = Sealer(load_cluster_key(machines.settings.cluster_key_file), SEALING_PURPOSE)
-        links = await LinkWatch(Sites(store, sealer)).poll(ASK_S_MAX)
+        links = await poll_once(store, sealer, ASK_S_MAX)
     backups = await read_report(BackupRecords(store), ASK_S_MAX) if can_read and not cluster.is_copy else None
     return StoreFacts(verdict, answers, census, problem, forecast, held_up, links, backups)
 

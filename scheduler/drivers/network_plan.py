@@ -18,11 +18,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from functools import lru_cache
 from ipaddress import IPv6Address, ip_address, ip_interface
-from itertools import compress, filterfalse
-from operator import is_not
 from typing import Any, Final, Literal, TypeAlias
 
 from ring.messages import short
+from scheduler.drivers.differences import differing
 
 ANY: Final = -1
 """Any protocol, ICMP type or ICMP code."""
@@ -565,7 +564,8 @@ class Change:
         for kind in KINDS:
             gone = {key for each, key in self.removed if each == kind}
             if gone or self.changed.parts(kind):
-                kinds[kind] = merged = {**kinds[kind], **self.changed.parts(kind)}
+                kinds[kind] = merged = dict(kinds[kind])
+                merged.update(self.changed.parts(kind))
                 for key in gone:
                     merged.pop(key, None)
         return NetworkPlan(self.changed.cluster, **kinds)
@@ -576,9 +576,9 @@ def difference(old: NetworkPlan, new: NetworkPlan) -> Change:
     removed: list[tuple[str, str]] = []
     for kind in KINDS:
         if (before := old.parts(kind)) is not (after := new.parts(kind)):
-            others = compress(after, map(is_not, after.values(), map(before.get, after)))
-            changed[kind] = {key: after[key] for key in others if after[key] != before.get(key)}
-            removed += [(kind, key) for key in filterfalse(after.__contains__, before)]
+            gone, come = differing(list(before.values()), list(after.values()))
+            changed[kind] = {part.id: part for part in come if part != before.get(part.id)}
+            removed += [(kind, part.id) for part in gone if part.id not in after]
     return Change(NetworkPlan(new.cluster, **changed), tuple(removed))
 
 

@@ -28,13 +28,14 @@ class PlanSize:
     """It measures only the parts that have changed since the last plan."""
 
     def __init__(self) -> None:
-        self._plan = NetworkPlan()
+        self._built = self._plan = NetworkPlan()
+        """The two are equal. `_built` shares its parts with the next plan, and `_plan` with the earlier results."""
         self._sizes: dict[Key, int] = {}
 
     def fit(self, built: BuiltPlan) -> BuiltPlan:
         """Without the parts that there is no room for, and with a problem for each of those."""
-        change = difference(self._plan, built.plan)
-        self._plan = change.applied_to(self._plan)
+        change = difference(self._built, built.plan)
+        self._built, self._plan = built.plan, change.applied_to(self._plan)
         for key in change.removed:
             del self._sizes[key]
         for kind in KINDS:

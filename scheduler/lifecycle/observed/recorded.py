@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from bisect import bisect_left, insort
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from sqlalchemy import Connection
 
+from scheduler.drivers.differences import differing
 from scheduler.lifecycle.observed.adoption import Identities
 from scheduler.records import store
 from scheduler.records.server_cache import ServerCache
@@ -18,6 +20,9 @@ from scheduler.tasks import tasks
 from scheduler.tasks.tools import Tools
 
 R = TypeVar("R")
+SINGLE_MOVES_MAX: Final = 100
+"""With more changes, all records are sorted again."""
+_ORDER: Final = attrgetter("name", "id")
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +37,7 @@ class Records:
 
 
 class _SortedTable(Generic[R]):
-    """The records of a table by name. They are sorted again only after a change."""
+    """The records of a table by name. Only those that have changed are put in their places again."""
 
     def __init__(self, table: TableCache[R]) -> None:
         self._table = table
@@ -42,8 +47,22 @@ class _SortedTable(Generic[R]):
     def read(self, connection: Connection) -> tuple[R, ...]:
         records = self._table.read(connection)
         if records is not self._records:
-            self._records, self._sorted = records, _by_name(records.values())
+            gone, come = differing(list(self._records.values()), list(records.values()))
+            self._records, self._sorted = records, _resorted(self._sorted, gone, come)
         return self._sorted
+
+
+def _resorted(records: tuple[R, ...], gone: Sequence[R], come: Sequence[R]) -> tuple[R, ...]:
+    """Return the sorted records without those that are gone, and with those that have come."""
+    if len(gone) + len(come) > SINGLE_MOVES_MAX:
+        gone_ids = set(map(id, gone))
+        return _by_name([*(each for each in records if id(each) not in gone_ids), *come])
+    result = list(records)
+    for each in gone:
+        del result[bisect_left(result, _ORDER(each), key=_ORDER)]
+    for each in come:
+        insort(result, each, key=_ORDER)
+    return tuple(result)
 
 
 class RecordReader:
@@ -67,7 +86,7 @@ def read_records(connection: Connection, cache: ServerCache | None = None) -> Re
 
 
 def _by_name(records: Iterable[R]) -> tuple[R, ...]:
-    return tuple(sorted(records, key=attrgetter("name", "id")))
+    return tuple(sorted(records, key=_ORDER))
 
 
 def _hosts_and_busy(connection: Connection) -> tuple[tuple[HostRecord, ...], frozenset[str]]:

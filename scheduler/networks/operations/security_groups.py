@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, select
 
 from scheduler import quotas, references
 from scheduler.errors import RequestError
@@ -87,7 +87,10 @@ def members(connection: Connection, group: SecurityGroupRecord) -> list[PortReco
 
 
 def servers_in(connection: Connection, group_id: str) -> set[str]:
-    return {port.server_id for port in members(connection, store.get(connection, SecurityGroupRecord, group_id))}
+    """Return the ids of the servers with a port in a group. It reads two columns, because a project has many ports."""
+    project, columns = store.get(connection, SecurityGroupRecord, group_id).project, store.TABLES[PortRecord].c
+    rows = connection.execute(select(columns.server_id, columns.group_ids).where(columns.project == project))
+    return {server_id for server_id, group_ids in rows if group_id in group_ids}
 
 
 def referring_servers(connection: Connection, group_ids: Iterable[str]) -> set[str]:

@@ -15,7 +15,7 @@ from operator import attrgetter
 from typing import Final
 
 from scheduler.drivers.differences import differing
-from scheduler.drivers.hypervisor import DiskFacts, PoolInventory
+from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, SrFacts
 from scheduler.drivers.replication import CopyFacts, Replication
 
 LARGE_DISK_COUNT: Final = 3000
@@ -35,9 +35,14 @@ def keeps_verdict(old: PoolInventory, new: PoolInventory, age_s: float) -> bool:
     """Whether a verdict of this age on the old inventory may stand for the new one."""
     if len(new.disks) < LARGE_DISK_COUNT or age_s >= KEEP_S or (old.hosts, old.vms) != (new.hosts, new.vms):
         return False
-    if [replace(sr, used_bytes=0) for sr in old.srs] != [replace(sr, used_bytes=0) for sr in new.srs]:
+    if [*map(_without_sums, old.srs)] != [*map(_without_sums, new.srs)]:
         return False
     return not changed_in_state(old.disks, new.disks)
+
+
+def _without_sums(sr: SrFacts) -> SrFacts:
+    """The sum of the ring's disks comes from the host that spoke last. Hosts may disagree, and no verdict needs it."""
+    return replace(sr, used_bytes=0, virtual_bytes=0)
 
 
 def changed_in_state(old: Sequence[DiskFacts], new: Sequence[DiskFacts]) -> list[DiskFacts]:

@@ -31,6 +31,22 @@ async def test_links_are_renewed_in_turn(here, links, monkeypatch):
     assert here.requests == []
 
 
+async def test_one_poll_tells_no_links_from_unknown_ones(here, peer, monkeypatch):
+    """It reports the links once there are any."""
+    store, sealer = here.sites.store, here.sites.registry._sealer
+    assert await watch.poll_once(store, sealer, math.inf) == watch.LinkReport()
+    await here.create()
+    await here.sites.add_remote("b", peer.server)
+    await here.sites.set_links(*here.place, [Link("b", "one")], admin=True, create=True)
+    assert [one.link.bucket for one in (await watch.poll_once(store, sealer, math.inf)).statuses] == ["one"]
+
+    async def unavailable(self):
+        raise Unavailable("too few devices answer")
+
+    monkeypatch.setattr(watch.Registry, "read", unavailable)
+    assert await watch.poll_once(store, sealer, math.inf) == watch.LinkReport(complete=False)
+
+
 @pytest.mark.parametrize("hangs", [False, True])
 async def test_an_unreadable_link_hides_no_other(links, monkeypatch, hangs):
     """The report has the link that was read, and says that it is incomplete."""

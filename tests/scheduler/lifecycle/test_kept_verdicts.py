@@ -33,6 +33,14 @@ def test_growth_keeps_a_large_ring_s_verdict_for_a_while() -> None:
     assert not keeps_verdict(replace(POOL, disks=DISKS[:9]), replace(POOL, disks=grown.disks[:9]), 0.0)
 
 
+def test_hosts_may_disagree_about_the_sum_of_the_disks() -> None:
+    """Each report would otherwise void the verdict. A storage's problem does."""
+    ring = SrFacts("ring", "ring", RING, True, 9, 0, 5, frozenset())
+    before = replace(POOL, srs=(ring,))
+    assert keeps_verdict(before, replace(POOL, srs=(replace(ring, virtual_bytes=6),)), 0.0)
+    assert not keeps_verdict(before, replace(POOL, srs=(replace(ring, problems=("away",)),)), 0.0)
+
+
 def test_any_other_change_is_judged_at_once() -> None:
     """Also a copy that has become full by its growth."""
     assert not keeps_verdict(POOL, with_copy(state=CopyState.AWAY), 0.0)

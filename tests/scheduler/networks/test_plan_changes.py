@@ -12,6 +12,7 @@ from sqlalchemy import Connection, Engine
 
 from scheduler.drivers.differences import differing
 from scheduler.drivers.network_plan import Cluster
+from scheduler.lifecycle.observed import recorded
 from scheduler.networks.guest_services import store_settings
 from scheduler.networks.plan.build import build_plan, rebuild_plan
 from scheduler.networks.plan.reader import PlanReader
@@ -32,6 +33,7 @@ from scheduler.records.networks import (
     SubnetRecord,
 )
 from scheduler.records.schema import open_database, sqlite_url
+from scheduler.records.server_cache import ServerCache
 from scheduler.records.types import ServerRecord, ServerState
 
 SITE = Site(Cluster(), {})
@@ -82,6 +84,7 @@ class Writer:
             lambda: self.add_port(connection),
             lambda: self.add_network(connection),
             lambda: store.change(connection, PortRecord, port.id, group_ids=(group.id,), name=name),
+            lambda: store.change(connection, PortRecord, port.id, group_ids=()),
             lambda: store.change(connection, PortRecord, port.id, server_id=server.id, up=not port.up),
             lambda: store.change(connection, AddressRecord, port.id, address=f"10.0.200.{int(key[:2], 16)}"),
             lambda: store.remove(connection, PortRecord, port.id),
@@ -128,6 +131,40 @@ def test_the_plan_follows_random_changes(engine: Engine, seed: int) -> None:
         assert records == whole
         assert built == build_plan(whole, SITE)
         assert not built.problems
+
+
+def test_a_group_leaves_the_plan_with_its_last_port(engine: Engine) -> None:
+    """It stays while a port on another network is in it."""
+    reader = PlanReader()
+    with engine.begin() as connection:
+        store.add(connection, SecurityGroupRecord("shared", "shared", "demo"))
+        one, other, *_ = {port.network_id: port.id for port in store.all_of(connection, PortRecord)}.values()
+    with engine.begin() as connection:
+        records = reader.read(connection)
+    built, is_in_plan = build_plan(records, SITE), []
+    for port_id, group_ids in ((one, ("shared",)), (other, ("shared",)), (one, ()), (other, ())):
+        with engine.begin() as connection:
+            store.change(connection, PortRecord, port_id, group_ids=group_ids)
+        with engine.begin() as connection:
+            old_records, records = records, reader.read(connection)
+        built = rebuild_plan(records, SITE, old_records, SITE, built)
+        assert built == build_plan(records, SITE)
+        is_in_plan.append("shared" in built.plan.groups)
+    assert is_in_plan == [True, True, True, False]
+
+
+@pytest.mark.parametrize("burst_count", [1, 110])
+def test_the_watcher_s_records_follow_random_changes(engine: Engine, burst_count: int) -> None:
+    """They stay in the order of their names, after single changes and after many."""
+    writer, reader = Writer(7), recorded.RecordReader(ServerCache())
+    for step in range(30):
+        with engine.begin() as connection:
+            for _ in range(burst_count if step == 9 else 1):
+                writer.add_server(connection)
+            store.change(connection, ServerRecord, writer.some(connection, ServerRecord).id, name=writer.new_id())
+            store.remove(connection, ServerRecord, writer.some(connection, ServerRecord).id)
+        with engine.begin() as connection:
+            assert reader.read(connection) == recorded.read_records(connection)
 
 
 def test_a_changed_port_costs_its_network_and_its_server(engine: Engine) -> None:
