@@ -1,6 +1,6 @@
 """What the controller costs among many libvirt hosts, beside the targets of the page on sizing.
 
-    python -m bench.controller [--hosts 100] [--servers 5000] [--rows idle,create] [--seconds 60] [--folder DIR]
+    python -m bench.controller [--hosts 100] [--servers 5000] [--rows idle,create] [--seconds 120] [--folder DIR]
 
 The controller, its standby, the store, the libvirt driver, the wire with TLS and the reports are real. The hosts are models
 without QEMU. Each server has a port, a root disk and a volume on the ring, and its disks keep growing.
@@ -221,7 +221,7 @@ def parse(words: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--hosts", type=int, default=100)
     parser.add_argument("--servers", type=int, default=5000)
     parser.add_argument("--rows", type=lambda text: text.split(","), default=ROWS, help=f"some of {','.join(ROWS)}")
-    parser.add_argument("--seconds", type=float, default=60.0, help="of one window; periodic work repeats within 60")
+    parser.add_argument("--seconds", type=float, default=120.0, help="of one window; periodic work repeats within 120")
     parser.add_argument("--lease", type=float, default=12.0, help="the controller's, in seconds; 12 is that of nodes")
     parser.add_argument("--port", type=int, default=0, help="the first of hosts + 4 ports; by default any free ones")
     parser.add_argument("--folder", type=Path, help="keep the filled clouds here, for the next run")
