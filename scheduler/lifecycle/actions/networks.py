@@ -124,15 +124,16 @@ async def _pool_of(job: Job) -> str:
 
 
 async def add_nic(job: Job) -> Outcome:
-    """Create the NIC of a new port, and plug it in if the server runs."""
-    await put_nics(job.tools, job.task.subject, await _pool_of(job))
+    """Create the NIC of a new port, and plug it in if the server runs. A server without a pool has no VM."""
+    if pool_id := await _pool_of(job):
+        await put_nics(job.tools, job.task.subject, pool_id)
     return Outcome()
 
 
 async def remove_nic(job: Job) -> Outcome:
     """Remove a NIC, then release its port if it has one."""
     mac, pool_id = job.data(NicData).mac, await _pool_of(job)
-    vm = await job.tools.pools.hypervisor(pool_id).find_server(job.task.subject)
+    vm = await job.tools.pools.hypervisor(pool_id).find_server(job.task.subject) if pool_id else None
     if vm is not None and not await _can_stay(job, vm, pool_id, mac):
         await put_nics(job.tools, job.task.subject, pool_id, remove=mac)
 

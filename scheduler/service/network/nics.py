@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ring.messages import short
+from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.first_boot.devices import tag_devices
 from scheduler.networks import ports
@@ -46,7 +47,12 @@ def require_fit(server: ServerRecord, unfit: dict[str, str]) -> None:
 
 
 def _plain_server(transaction: TransactionContext, name: str, project: str) -> ServerRecord:
-    server = pluggable_server(transaction, name, project)
+    """A server whose build has failed counts too. It has no VM, and a stack must be able to change its ports."""
+    server = references.owned(transaction.connection, ServerRecord, name, project, lock=True)
+    if server.state is ServerState.ERROR and not server.pool_id:
+        server = idle_server(transaction, server.id, project, [ServerState.ERROR])
+    else:
+        server = pluggable_server(transaction, name, project)
     if store.find(transaction.connection, RouterRecord, server.id) is not None:
         raise RequestError(f"{server.name} is a router: use `ringstead router add-subnet` and `remove-subnet`")
     return server

@@ -105,7 +105,18 @@ class Change:
         if decision.action == "replace":
             return await self._replace()
         await self._go_on_with(node)
-        return await (self._create() if node.state.phase != "created" else self._update(decision.changed))
+        return await (self._finish_creation() if node.state.phase != "created" else self._update(decision.changed))
+
+    async def _finish_creation(self) -> None:
+        """What an earlier operation has begun may have been changed outside since. A converging update repairs that."""
+        run, node = self.run, self.node
+        await self._create()
+        if run.has_created(node) or node.is_nested or not run.tree.stack.converges or run.is_unattended:
+            return
+        await inspect(run, node)
+        chosen = choose(self._type, [node], self.wanted.properties, self._external_id)
+        if chosen and chosen[1].action == "update":
+            await self._update(self._permitted(*chosen).changed)
 
     def _take_over_renamed(self) -> None:
         """An equal link that has left the template is this one. Deleting it at the end would undo both."""

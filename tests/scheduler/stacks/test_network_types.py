@@ -198,6 +198,16 @@ async def test_what_others_have_added_is_reported_and_stays(stacks, autojump_clo
     assert "still has subnet mine" in (await stacks.delete("web", "DELETE_FAILED")).reason
 
 
+async def test_an_interrupted_creation_is_repaired_too(stacks, autojump_clock):
+    """The network exists and is changed outside, before a converging update finishes its creation."""
+    hooks = {"resource_registry": {"resources": {"net": {"hooks": "post-create"}}}}
+    await stacks.create("web", template("net"), environment=hooks, expect=None)
+    await trio.sleep(60)
+    await stacks.ask(networks.UpdateNetwork((await stacks.ids("web"))["net"], "demo", mtu=1300))
+    await stacks.update("web", template("net"), converge=True)
+    assert (await stacks.attributes("web", "net"))["mtu"] == 1400
+
+
 async def test_a_member_is_faulty_only_when_down_and_is_drained(stacks, hosts, autojump_clock):
     """Its deletion waits for a silent host, and then gives open requests their time."""
     await stacks.create("web", template(f"{BALANCED} member"))

@@ -5,7 +5,7 @@ An operation is either quiet, and must follow its plan, or is disturbed after a 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any
 
@@ -20,6 +20,7 @@ from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.requests import networks, ports, routers, servers, stacks, tasks, volumes
 from scheduler.requests.base import Request
 from scheduler.requests.stack_plans import PlanStack
+from scheduler.stacks.state import Node
 from tests.sim.areas.stacks import designs
 from tests.sim.areas.stacks.checks import Checks
 from tests.sim.areas.stacks.cloud import LOG_IN, OPERATOR, Cloud, model_cloud
@@ -28,6 +29,7 @@ from tests.sim.world import Violation, World
 
 STACK = ("app", "demo")
 ALL_DATA = ("data", "group")
+POOL_FAILURE = "made to fail"
 REST_S_MAX = 400.0
 """And as much again for each controller that a step kills: suspects wait for their turns."""
 
@@ -51,7 +53,7 @@ class Story:
         self._external_id = (await self.cloud.ask(volumes.CreateVolume("foreign", "demo", 1 << 30))).volume.record.id
         await self._rest()
 
-    async def quiet_round(self) -> None:
+    async def quiet_round(self, *, is_repeated: bool = False) -> None:
         before, source = self.checks.nodes(), designs.source_of(self.design, self._external_id)
         plan = await self.cloud.ask(PlanStack(*STACK, source, converge=self.good is None))
         # If the port stays, its MAC is known, and the plan foresees the mistake that the design has on purpose.
@@ -61,6 +63,9 @@ class Story:
         consent = tuple(each.path for each in plan.resources if each.data_at_risk)
         await self._apply(consent, rolls_back=self.design["broken"], converge=self.good is None)
         await self._rest()
+        if not is_repeated and self._reports_earlier_failure(before):
+            await self.quiet_round(is_repeated=True)
+            return
         if not self.design["broken"]:
             self._require_complete()
             self.checks.follows(plan, before)
@@ -117,6 +122,14 @@ class Story:
             for key, each in self.knobs.items()
         }
         self.design = designs.vary(self.design, self.random) | fixed
+
+    def _reports_earlier_failure(self, before: Mapping[str, Node]) -> bool:
+        """Whether the update has resumed an interrupted creation, whose task the pool had made fail meanwhile.
+
+        It must not replace that resource, because its plan did not say so. The next update does.
+        """
+        was_interrupted = any(each.state.phase == "creating" and not each.state.fault for each in before.values())
+        return was_interrupted and POOL_FAILURE in self.checks.stack().reason
 
     def _require_complete(self) -> None:
         if (stack := self.checks.stack()).status != "COMPLETE":
@@ -244,7 +257,7 @@ class Story:
         return end()
 
     def _fail_pool(self) -> None:
-        self.cloud.pool_errors += [self.random.choice((Refused, Unreachable))("made to fail") for _ in range(2)]
+        self.cloud.pool_errors += [self.random.choice((Refused, Unreachable))(POOL_FAILURE) for _ in range(2)]
 
     async def _revoke(self) -> None:
         """Requests that are under way may still arrive."""

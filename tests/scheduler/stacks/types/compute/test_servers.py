@@ -8,6 +8,7 @@ import pytest
 import trio.testing
 
 from scheduler import references
+from scheduler.drivers.hypervisor import Refused
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.servers.labels import Labels
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
@@ -129,6 +130,29 @@ async def test_a_replacement_takes_over_and_gives_back(
     await stacks.update("s", version("two"), destroy_data=("x",))
     after = await state()
     assert (after[0] != before[0], after[1:]) == (True, before[1:])
+    await delete_all(stacks, cloud)
+
+
+async def test_a_failed_server_lets_its_port_change(
+    cloud: ServedCloud, stacks: Stacks, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The port is updated before the server is replaced, so a refusal would fail every such update."""
+
+    def version(address: str) -> dict:
+        port = resource("Neutron::Port", network="private", fixed_ips=[{"ip_address": address}])
+        return template(p=port, x=server(name="x", networks=[{"port": ref("p")}]))
+
+    async def refuse(*arguments: object) -> None:
+        raise Refused("made to fail")
+
+    with monkeypatch.context() as patch:
+        for link in cloud.controller.tools.pools.links.values():
+            patch.setattr(link.hypervisor, "create_server", refuse)
+        await stacks.create("s", version("10.7.0.50"), expect="CREATE_FAILED")
+    assert (await cloud.server("x")).record.state is ServerState.ERROR
+    await stacks.update("s", version("10.7.0.51"))
+    assert (await cloud.server("x")).record.state is ServerState.ACTIVE
+    assert (await stacks.attributes("s", "x"))["networks"]["private"] == ["10.7.0.51"]
     await delete_all(stacks, cloud)
 
 
