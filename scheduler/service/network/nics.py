@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from ring.messages import short
 from scheduler import references
+from scheduler.drivers.hypervisor import PoolInventory
 from scheduler.errors import RequestError
 from scheduler.first_boot.devices import tag_devices
 from scheduler.networks import ports
@@ -46,10 +49,24 @@ def require_fit(server: ServerRecord, unfit: dict[str, str]) -> None:
         raise Unenforceable(f"server {server.name} cannot join that network where it is: {unfit[server.host_id]}")
 
 
-def _plain_server(transaction: TransactionContext, name: str, project: str) -> ServerRecord:
-    """A server whose build has failed counts too. It has no VM, and a stack must be able to change its ports."""
+def _has_no_vm(server: ServerRecord, pools: Sequence[PoolInventory | None]) -> bool:
+    """Whether its build has failed, and all pools show that. A dropped build can have left a VM that no record knows."""
+    if server.state is not ServerState.ERROR or server.pool_id:
+        return False
+    return all(pool is not None and all(vm.server_id != server.id for vm in pool.vms) for pool in pools)
+
+
+def _inventories(context: Context) -> list[PoolInventory | None]:
+    """Return the last inventory of each pool; None for one that does not answer."""
+    return [None if link.problem else link.inventory for link in context.pools.links.values()]
+
+
+def _plain_server(
+    transaction: TransactionContext, name: str, project: str, pools: Sequence[PoolInventory | None]
+) -> ServerRecord:
+    """A server whose build has failed counts too, because a stack must be able to change its ports."""
     server = references.owned(transaction.connection, ServerRecord, name, project, lock=True)
-    if server.state is ServerState.ERROR and not server.pool_id:
+    if _has_no_vm(server, pools):
         server = idle_server(transaction, server.id, project, [ServerState.ERROR])
     else:
         server = pluggable_server(transaction, name, project)
@@ -69,9 +86,10 @@ async def add_nic(request: AddCard, context: Context) -> NicWork:
     controller = context.controller
     network = await controller.read(lambda c: ports.network_of(c, request.card, request.project))
     unfit = await hosts.unfit_hosts(controller.tools.pools, [network])
+    pools = _inventories(context)
 
     def add(transaction: TransactionContext) -> NicWork:
-        server = _plain_server(transaction, request.name, request.project)
+        server = _plain_server(transaction, request.name, request.project, pools)
         require_fit(server, unfit)
         context.check_addresses(transaction.connection, network.id, request.project, *request.card.addresses)
         [port] = ports.add_nics(
@@ -85,10 +103,10 @@ async def add_nic(request: AddCard, context: Context) -> NicWork:
 
 @handles(RemoveCard)
 async def remove_nic(request: RemoveCard, context: Context) -> NicWork:
-    guests = guests_of(context.pools)
+    guests, pools = guests_of(context.pools), _inventories(context)
 
     def remove(transaction: TransactionContext) -> NicWork:
-        server = _plain_server(transaction, request.name, request.project)
+        server = _plain_server(transaction, request.name, request.project, pools)
         nics = status_of(
             read_own_layout(transaction.connection, server.id), server.id, guests.get(server.id), None
         ).cards

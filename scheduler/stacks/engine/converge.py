@@ -116,6 +116,7 @@ class Change:
         await inspect(run, node)
         chosen = choose(self._type, [node], self.wanted.properties, self._external_id)
         if chosen and chosen[1].action == "update":
+            await run.pause_at(node, "pre-update")
             await self._update(self._permitted(*chosen).changed)
 
     def _take_over_renamed(self) -> None:

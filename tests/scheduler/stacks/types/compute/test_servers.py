@@ -12,7 +12,8 @@ from scheduler.drivers.hypervisor import Refused
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.servers.labels import Labels
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
-from scheduler.records.types import ServerState
+from scheduler.records import store
+from scheduler.records.types import ServerRecord, ServerState
 from scheduler.requests.guests import ListKeyPairs, ShowUserData
 from scheduler.requests.networks import CreateNetwork, RemoveCard, ShowNetwork
 from scheduler.requests.ports import ListPorts
@@ -154,6 +155,17 @@ async def test_a_failed_server_lets_its_port_change(
     assert (await cloud.server("x")).record.state is ServerState.ACTIVE
     assert (await stacks.attributes("s", "x"))["networks"]["private"] == ["10.7.0.51"]
     await delete_all(stacks, cloud)
+
+
+async def test_a_failed_server_keeps_the_port_of_its_vm(cloud: ServedCloud, stacks: Stacks) -> None:
+    """A dropped build leaves such a record. The guest still uses its address."""
+    await stacks.create("s", template(x=server(name="x")))
+    (port,) = await cloud.ask(ListPorts())
+    key, failed = port.record.server_id, {"state": ServerState.ERROR, "pool_id": "", "host_id": ""}
+    await cloud.controller.refresher.poll(fresh=True)
+    await cloud.controller.tools.database.transact(lambda c: store.change(c, ServerRecord, key, **failed))
+    with pytest.raises(ServiceError, match="server x is error"):
+        await cloud.ask(RemoveCard("x", "demo", port.record.id))
 
 
 async def test_a_rolled_back_server_spares_a_volume_that_it_found(cloud: ServedCloud, stacks: Stacks) -> None:
