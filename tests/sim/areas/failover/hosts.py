@@ -198,6 +198,11 @@ class Host:
         are_up = self.has_service and other.has_service and not (self.is_frozen or other.is_frozen)
         return self.reaches(other) and is_linked and are_up
 
+    def hears_store(self, other: Host) -> bool:
+        """Whether the other's object store, which holds the controller's lease, answers. It needs no disk service."""
+        lacks_only_service = other.has_agent and not other.has_service and not other.is_frozen
+        return self.hears(other) or (self.hears(self) and self.reaches(other) and lacks_only_service)
+
     # ------------------------------------------------------------------------------------------------------ background
 
     def tick(self, now_s: float) -> None:

@@ -79,7 +79,7 @@ class Episodes:
         async def take_over() -> None:
             await trio.sleep(self.random.uniform(15, 22))
             hosts = self.site.hosts
-            while not (able := [host for host in hosts if 2 * sum(map(host.hears, hosts)) > len(hosts)]):
+            while not (able := [host for host in hosts if 2 * sum(map(host.hears_store, hosts)) > len(hosts)]):
                 await trio.sleep(1)
             self._has_controller = True
             await self.cloud.start_controller(self.random.choice(able))
