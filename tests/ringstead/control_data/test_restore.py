@@ -167,9 +167,10 @@ def test_one_command_finishes_the_restore_of_one_machine(make_cluster: ClusterFa
     source.start()
     assert "The next step is: Restore them?" in run(data, "finish-restore", file, "--dry-run")
     said = run(data, "finish-restore", file, "--yes")
-    assert [line.split()[:2] for line in said.splitlines() if line.startswith(("bucket", "server"))] == [
-        ["bucket", "notes"]
-    ]
+    (plain,) = (one for one in archive.loads(file.read_bytes()).records if one.name.endswith("/plain"))
+    had_inventory = json.loads(plain.data)["objects"] > 0  # the daemon may have written its first report there
+    listed = [line.split()[:2] for line in said.splitlines() if line.startswith(("bucket", "server"))]
+    assert listed == [["bucket", "notes"]] + [["bucket", "plain"]] * had_inventory
     assert "Nothing is missing" in run(data, "restore", file)
 
 
