@@ -1,6 +1,6 @@
 """Creating, restoring and loading a managed PostgreSQL, beside the same work by hand.
 
-    python -m bench.databases [--rounds 3] [--seconds 70] [--storage ring] [--folder DIR]
+    python -m bench.databases [--rounds 3] [--seconds 70] [--storage ring] [--folder DIR] [--only-import]
 
 Needs root, pgbench, `build/postgresql.qcow2`, and the packages of `ringstead up --hypervisor libvirt`. Exits with 1 if a
 target is missed.
@@ -10,6 +10,8 @@ beforehand, and it gets no certificate, user or repository. Only database guests
 pgbench, the hand-made guest is a second instance whose daemon is stopped, and whose PostgreSQL is made anew by hand with
 the same settings. While one guest is measured, the other is paused. A run of pgbench spans a minute, so that it includes
 an archived segment and a restorable moment.
+
+An import is compared with `pg_restore` of the same file into the same instance, in turns, each after the log is archived.
 """
 
 from __future__ import annotations
@@ -44,6 +46,9 @@ from scheduler.drivers.capabilities import GUEST_PROGRAM
 
 TIME_RATIO_MAX: Final = 1.3
 RATE_RATIO_MIN: Final = 0.9
+IMPORT_RATIO_MIN: Final = 0.8
+IMPORT_SCALES: Final = (1, 10)
+"""pgbench's tables have 100,000 rows for each."""
 SCALE, CLIENTS = 5, 4
 POLL_S: Final = 0.25
 WAIT_S_MAX: Final = 900.0
@@ -139,6 +144,27 @@ class Bench:
         enter = ("nsenter", f"--target={noted_pid(self._hosts.switch)}", "--net")
         return self.domain(made["record"]["server_id"]), lambda *words: _run(*enter, *words, url)
 
+    def import_dumps(self, rounds: int, folder: Path) -> None:
+        """Load dumps of pgbench's tables, with the command and by hand."""
+        _, client = self.instance("moved")
+        for scale in IMPORT_SCALES:
+            rows, dump = f"{scale * 100_000:,} rows", folder / f"{scale}.dump"
+            client("pgbench", "-iq", "--foreign-keys", f"-s{scale}")
+            client("pg_dump", "--format=custom", f"--file={dump}")
+            for _ in range(rounds):
+                self._empty_and_archive("moved")
+                with self.timed(f"database import of {rows}"):
+                    self.ringstead(f"database import moved {dump}")
+                self._empty_and_archive("moved")
+                with self.timed(f"pg_restore of {rows} by hand"):
+                    client("pg_restore", "--exit-on-error", "--no-owner", "--no-acl", str(dump), "--dbname")
+        self.ringstead("database delete moved --force --wait")
+
+    def _empty_and_archive(self, name: str) -> None:
+        for line in (f"db delete {name} {name} --yes", f"db add {name} {name}", f"user grant {name} {name} {name}"):
+            self.ringstead(f"database {line}")
+        self.ringstead(f"database backup create {name} --name b{time.time_ns()} --wait")
+
     def restore_and_load(self, rounds: int, seconds: int) -> None:
         """Each restore has a full backup of pgbench's tables, and the log of 1,000 of its transactions."""
         say("preparing two guests with data and backups; this takes minutes")
@@ -230,6 +256,13 @@ def report(figures: dict[str, list[float]]) -> bool:
     median = {name: statistics.median(each) for name, each in figures.items()}
     for name, each in figures.items():
         print(f"{name}: {median[name]:.1f} ({min(each):.1f} to {max(each):.1f}) {'tps' if 'pgbench' in name else 's'}")
+    is_import_fast = True
+    for rows in (f"{scale * 100_000:,} rows" for scale in IMPORT_SCALES):
+        ratio = median[f"pg_restore of {rows} by hand"] / median[f"database import of {rows}"]
+        print(f"an import of {rows} runs at {ratio:.0%} of pg_restore")
+        is_import_fast &= ratio >= IMPORT_RATIO_MIN
+    if "pgbench" not in median:
+        return is_import_fast
     boot_s = median["boot and initdb by hand"]
     create, restore = (
         median["database create"] / boot_s,
@@ -237,7 +270,7 @@ def report(figures: dict[str, list[float]]) -> bool:
     )
     rate = median["pgbench"] / median["pgbench by hand"]
     print(f"beside the work by hand: create {create:.2f} x, restore {restore:.2f} x, pgbench {rate:.0%}")
-    return max(create, restore) <= TIME_RATIO_MAX and rate >= RATE_RATIO_MIN
+    return max(create, restore) <= TIME_RATIO_MAX and rate >= RATE_RATIO_MIN and is_import_fast
 
 
 def main() -> int:
@@ -249,6 +282,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=int, default=70, choices=range(1, 3601), metavar="N", help="of each pgbench")
     parser.add_argument("--storage", default="ring", choices=("ring", "local"))
     parser.add_argument("--folder", type=Path, help="where the data goes")
+    parser.add_argument("--only-import", action="store_true", help="measure only imports")
     arguments = parser.parse_args()
     if os.geteuid() != 0 or not IMAGE.exists():
         parser.error("the hosts need root, and the guests `make build/postgresql.qcow2`")
@@ -266,11 +300,14 @@ def main() -> int:
             bench.ringstead(line)
         bench.ringstead(f"server create cache --flavor db --image postgresql-15.0 --storage {arguments.storage} --wait")
         bench.ringstead("server delete cache --wait")  # the hosts have the image now
-        for number in range(arguments.rounds):
-            bench.create(number)
-        bench.restore_and_load(arguments.rounds, arguments.seconds)
+        bench.import_dumps(arguments.rounds, Path(folder))
+        if not arguments.only_import:
+            for number in range(arguments.rounds):
+                bench.create(number)
+            bench.restore_and_load(arguments.rounds, arguments.seconds)
     is_met = report(bench.figures)
-    print(f"targets {'met' if is_met else 'MISSED'}: {TIME_RATIO_MAX} x the time, {RATE_RATIO_MIN:.0%} of the rate")
+    targets = f"{TIME_RATIO_MAX} x the time, {RATE_RATIO_MIN:.0%} of the rate, {IMPORT_RATIO_MIN:.0%} for imports"
+    print(f"targets {'met' if is_met else 'MISSED'}: {targets}")
     return 0 if is_met else 1
 
 

@@ -32,6 +32,14 @@ MOMENT_OBJECT: Final = "moment"
 then had a base backup from before that moment, and the log up to a commit after it."""
 EXPORTS_PATH: Final = "exports"
 """Below the repository's path: the pieces of an export, under the id of its job."""
+TRANSFER_PIECE_BYTES: Final = 8 << 20
+"""The length of each piece of a user's import or export but the last, which is shorter."""
+PACKED_PIECE_BYTES_MAX: Final = TRANSFER_PIECE_BYTES + (1 << 20)
+
+
+def piece_path(name: str, index: int) -> str:
+    """Return the path of a piece below the repository's. It is a gzip file of a line that names the dump, and the data."""
+    return f"{EXPORTS_PATH}/{name}.{index:06}.gz"
 
 
 class GuestCall(Generic[A]):
@@ -122,10 +130,42 @@ class StartJob(GuestCall[None]):
 
 
 @dataclass(frozen=True)
+class StartImport(GuestCall[None]):
+    """Start a job that loads the SQL in the pieces named `id`. It waits for pieces that have not arrived yet.
+
+    database       the name that the dump's one database gets
+    locale         replaces the dump's
+    keeps_owners   otherwise the dump's roles, owners and grants are left out
+    """
+
+    id: str
+    database: str = ""
+    locale: str = ""
+    keeps_owners: bool = True
+
+
+@dataclass(frozen=True)
+class StartExport(GuestCall[None]):
+    """Start a job that stores a dump in pieces named `id`: of one database, or as SQL of all databases and roles."""
+
+    id: str
+    database: str = ""
+    format: str = "plain"
+
+
+@dataclass(frozen=True)
+class CancelTransfer(GuestCall[None]):
+    """Make the import or export of this id fail, if it still runs."""
+
+    id: str
+
+
+@dataclass(frozen=True)
 class Job:
-    """`state` is `running`, `done` or `failed`. `text` is the error, or a result in words.
+    """`state` is `running`, `done` or `failed`. `text` is the error, or its progress or result in words.
 
     A job that archives has the `moment_s` that it wrote, which is later than its start.
+    An import or export has the `done_bytes` of the dump, and an import the `notes` that its user should read.
     """
 
     id: str
@@ -133,6 +173,16 @@ class Job:
     text: str = ""
     moment_s: float = 0.0
     stored_bytes: int = 0
+    done_bytes: int = 0
+    notes: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
+class AwaitJob(GuestCall[Job]):
+    """Waits up to `wait_s` while the job runs. The state is `unknown` if there is no such job."""
+
+    id: str
+    wait_s: float = 0.0
 
 
 @dataclass(frozen=True)
@@ -140,6 +190,15 @@ class Backup:
     is_full: bool
     ended_s: float
     stored_bytes: int = 0
+
+
+@dataclass(frozen=True)
+class Hole:
+    """Moments that can't be restored, although earlier and later ones can."""
+
+    first_s: float
+    last_s: float
+    reason: str = ""
 
 
 @dataclass(frozen=True)
@@ -175,6 +234,7 @@ class Status:
     backup_error: str = ""
     backups: tuple[Backup, ...] = ()
     jobs: tuple[Job, ...] = ()
+    holes: tuple[Hole, ...] = ()
 
 
 @dataclass(frozen=True)

@@ -5,6 +5,7 @@ The archive is judged by what the store has, not by what the guest says.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from typing import Final
 
@@ -20,6 +21,8 @@ STUCK_AFTER_S: Final = 900.0
 ARCHIVE_LAG_S_MAX: Final = 300.0
 """The guest archives every minute, and the controller looks as often."""
 FIRST_BACKUP_S_MAX: Final = 6 * 3600.0
+HOLE_NEWS_S: Final = 86400.0
+"""A hole in the restorable range is a problem for so long. Nothing mends it, so afterwards it is only shown."""
 FULL_SHARE: Final = 0.85
 
 
@@ -77,10 +80,18 @@ def _backup_problems(record: DatabaseRecord, latest_s: float, now_s: float) -> I
         yield DatabaseProblem(
             "archive", f"the last {_span(now_s - latest_s)} are not archived, and fill its disk: {reason}"
         )
+    if report.holes and now_s - (hole := report.holes[-1]).last_s < HOLE_NEWS_S:
+        span = f"from {_time(hole.first_s)} to {_time(hole.last_s)}"
+        advice = "a new base backup has repaired the later ones; check who or what has changed its bucket or clock"
+        yield DatabaseProblem("backup", f"the moments {span} can't be restored, because {hole.reason}; {advice}")
     age_s = now_s - max((each.ended_s for each in report.base_backups), default=report.since_s)
     if age_s > (2 * record.backup_every_hours + 1) * 3600:
         reason = report.backup_error or "try `ringstead database backup create`"
         yield DatabaseProblem("backup", f"it has had no base backup for {_span(age_s)}: {reason}")
+
+
+def _time(time_s: float) -> str:
+    return time.strftime("%F %T UTC", time.gmtime(time_s))
 
 
 def _span(seconds: float) -> str:

@@ -57,6 +57,18 @@ class Repositories(Protocol):
         """
         ...
 
+    async def put_piece(self, repository: RepositoryRecord, path: str, content: bytes) -> None:
+        """Store a piece of a user's import, below the repository's path. It counts towards the project's quota."""
+        ...
+
+    async def read_piece(self, repository: RepositoryRecord, path: str) -> bytes:
+        """Return a piece of a user's export. NOT_FOUND if it is missing, or too large to be one."""
+        ...
+
+    async def delete_pieces(self, repository: RepositoryRecord, name: str) -> bool:
+        """Delete some pieces of the import or export of this name, for good. Returns whether none is left."""
+        ...
+
     async def purge(self, repository: RepositoryRecord, check_lease: CheckLease) -> bool:
         """Delete some of the bucket, if the description in it says that the instance was deleted and the retention has
         ended by the time of a majority. Returns whether the bucket is gone. CONFLICT if it has to stay."""

@@ -53,6 +53,15 @@ class BaseBackup(JsonFields):
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
+class RangeHole(JsonFields):
+    """Moments within the restorable range that the guest has found to be lost."""
+
+    first_s: float = 0.0
+    last_s: float = 0.0
+    reason: str = ""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
 class DatabaseReport(JsonFields):
     """What the guest said last. It is bounded and printable, but it can be a lie.
 
@@ -75,6 +84,7 @@ class DatabaseReport(JsonFields):
     archive_error: str = ""
     backup_error: str = ""
     base_backups: tuple[BaseBackup, ...] = ()
+    holes: tuple[RangeHole, ...] = ()
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -43,16 +43,30 @@ from scheduler.managed_databases.guest_protocol import (
     Status,
     Store,
 )
+from scheduler.managed_databases.postgresql import verifier
 from tests.support.cluster import TestCluster, free_port
-from tests.support.guest import READY
+from tests.support.guest import READY, built
 from tests.support.waiting import until
 
 TIMEOUT_S = 800
+SECRET = verifier("secret", b"salt")
+Make = Callable[..., "LocalDaemon"]
 PROGRAMS = max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
 needs_postgresql = pytest.mark.skipif(
     not (PROGRAMS and shutil.which("pgbackrest")),
     reason="needs PostgreSQL and pgbackrest",
 )
+
+
+@contextmanager
+def next_version() -> Iterator[Path]:
+    """The programs of PostgreSQL 17, in a place that its account can read."""
+    if not (installed := built("postgresql-17")).is_dir():
+        pytest.skip("PostgreSQL 17 is missing: run .ci/install")
+    with tempfile.TemporaryDirectory(prefix="ringstead-postgresql-") as folder:
+        os.chmod(folder, 0o755)
+        subprocess.run(["cp", "-a", f"{installed}/.", f"{folder}/17"], check=True)
+        yield Path(folder, "17/bin")
 
 
 @dataclass(frozen=True)
@@ -148,7 +162,8 @@ class _Folder(Volume):
 
 
 class LocalDaemon(Daemon):
-    def __init__(self, store: SecureStore, source: Source) -> None:
+    def __init__(self, store: SecureStore, source: Source, programs: Path | None = None) -> None:
+        self.programs = programs or PROGRAMS
         self.wanted = store.configuration("localhost", store.cluster.port, source)
         self.port = free_port()
         self.folder = Path(tempfile.mkdtemp(prefix="ringstead-daemon-"))  # PostgreSQL's account can't enter tmp_path
@@ -158,7 +173,7 @@ class LocalDaemon(Daemon):
     def start(self) -> None:
         account = pwd.getpwuid(os.getuid()) if os.getuid() else pwd.getpwnam("postgres")
         owner = (account.pw_uid, account.pw_gid)
-        self.machine = Machine(self.folder, self.folder / "run", PROGRAMS, owner, self.port, None)
+        self.machine = Machine(self.folder, self.folder / "run", self.programs, owner, self.port, None)
         self.instance = Instance(self.machine, _Folder(self.machine))
         self.instance.start()
 

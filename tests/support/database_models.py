@@ -5,6 +5,7 @@ The guests speak the real protocol as JSON. They have no task of their own: what
 
 from __future__ import annotations
 
+import gzip
 import json
 from collections.abc import Callable
 from copy import deepcopy
@@ -15,7 +16,8 @@ import trio
 from scheduler.drivers.fabric import FabricStatus
 from scheduler.drivers.hypervisor import NetworkFacts, PowerState, TryAgain, WrongState
 from scheduler.errors import ErrorKind, ServiceError
-from scheduler.managed_databases.guest_protocol import Backup, Job, Phase, Status
+from scheduler.managed_databases import guest_protocol
+from scheduler.managed_databases.guest_protocol import Backup, Job, Phase, Status, piece_path
 from scheduler.managed_databases.repositories import AccessKey
 from scheduler.records.databases import RepositoryDescription
 from scheduler.testing.hypervisor_memory import MemoryHypervisor, no_fault
@@ -42,6 +44,7 @@ class Bucket:
     description: RepositoryDescription
     moments: list[tuple[float, Data]] = field(default_factory=list)
     exports: dict[str, Data] = field(default_factory=dict)
+    pieces: dict[str, bytes] = field(default_factory=dict)
 
 
 class ModelRepositories:
@@ -92,6 +95,22 @@ class ModelRepositories:
         moments = self.buckets[repository.bucket].moments
         return f"as-of/{next(index for index, each in enumerate(moments) if each[0] >= moment_s)}/repo"
 
+    async def put_piece(self, repository, path, content) -> None:
+        await self._reach()
+        self.buckets[repository.bucket].pieces[path] = content
+
+    async def read_piece(self, repository, path) -> bytes:
+        await self._reach()
+        if path not in (pieces := self.buckets[repository.bucket].pieces):
+            raise ServiceError(ErrorKind.NOT_FOUND, "a piece is missing")
+        return pieces[path]
+
+    async def delete_pieces(self, repository, name) -> bool:
+        await self._reach()
+        bucket = self.buckets[repository.bucket]
+        bucket.pieces = {path: data for path, data in bucket.pieces.items() if not path.startswith(f"exports/{name}.")}
+        return True
+
     async def purge(self, repository, check_lease) -> bool:
         await check_lease()
         await self._reach()
@@ -126,6 +145,8 @@ class ModelGuest:
     archived_s: float = 0.0
     creation_count: int = 0
     restart_count: int = 0
+    dump: bytes = b""
+    import_options: dict | None = None
     is_silent: bool = False
     error: str = ""
     """Why PostgreSQL does not start."""
@@ -218,6 +239,8 @@ class ModelGuest:
         elif verb == "StartJob":
             if call["id"] not in self.jobs or self.jobs[call["id"]].state == "failed":
                 self.jobs[call["id"]] = self._run_job(call["id"], call["kind"])
+        elif verb in ("StartImport", "StartExport", "AwaitJob", "CancelTransfer"):
+            return self._answer_about_transfers(verb, call)
         elif verb == "ReadLog":
             return "LOG:  starting PostgreSQL 15.18\nLOG:  database system is ready to accept connections\n"
         elif self.phase is not Phase.RUNNING:
@@ -225,6 +248,23 @@ class ModelGuest:
         else:
             return self._answer_about_contents(verb, call)
         return None
+
+    def _answer_about_transfers(self, verb: str, call: dict):
+        """An import keeps its script in `dump`, and an export writes that."""
+        name, pieces, length = call["id"], self._bucket.pieces, guest_protocol.TRANSFER_PIECE_BYTES
+        if verb == "StartImport":
+            self.jobs[name], self.import_options = Job(name, "running"), call
+        elif verb == "StartExport":
+            for index in range(len(self.dump) // length + 1):
+                pieces[piece_path(name, index)] = gzip.compress(b"--\n" + self.dump[index * length :][:length])
+            self.jobs[name] = Job(name, "done", call["format"], done_bytes=len(self.dump))
+        elif name in self.jobs and self.jobs[name].state == "running":
+            own = [gzip.decompress(data).partition(b"\n")[2] for path, data in pieces.items() if name in path]
+            if verb == "CancelTransfer":
+                self.jobs[name] = Job(name, "failed", "it was cancelled")
+            elif len(own[-1]) < length:
+                self.dump, self.jobs[name] = b"".join(own), Job(name, "done", "imported", notes=("mind this",))
+        return asdict(self.jobs.get(name, Job(name, "unknown"))) if verb == "AwaitJob" else None
 
     def _run_job(self, job_id: str, kind: str) -> Job:
         if kind == "restart":

@@ -42,14 +42,14 @@ CHANGING: Final = frozenset({
     "volume ring recover", "volume ring repair", "volume ring scrub", "zone drain", "zone rehearse", "server clone",
     "node maintenance off", "node maintenance on", "volume storage replace",
     "server hardware", "server insert", "stack apply", "stack cancel", "stack check", "stack resume", "stack suspend",
-    "node restore", "finish-restore", "database image", "database purge", "database recover",
+    "node restore", "finish-restore", "database image", "database import", "database purge", "database recover",
     "database resize", "database restart", "database restore", "database test", "database upgrade",
     "database user grant", "database user password", "database user rename", "database user revoke",
     "machine abort", "machine approve", "machine deploy", "machine inspect", "machine join", "machine undeploy",
     "machine image", "machine netboot off", "machine netboot on",
     "backup control resume", "backup control run",
     # These hand out keys or access.
-    "backup cluster", "key backup", "node token", "server console",
+    "backup cluster", "database export", "key backup", "node token", "server console",
 })  # fmt: skip
 ON_THIS_NODE: Final = ("node ", "machine image", "machine netboot ")
 """How the commands begin that take no `--data`, because they are about this machine's node."""

@@ -15,6 +15,15 @@ class GuestError(Exception):
         self.kind = kind
 
 
+class SqlError(GuestError):
+    """PostgreSQL has refused a statement. `code` is the SQLSTATE, and `context` says where the error arose."""
+
+    def __init__(self, text: str, kind: Kind, code: str, context: str) -> None:
+        super().__init__(text, kind)
+        self.code = code
+        self.context = context
+
+
 class ProgramError(GuestError):
     """A program has ended with this exit code."""
 

@@ -30,8 +30,11 @@ from scheduler.managed_databases.daemon.postgresql import dumps, preparation
 from scheduler.managed_databases.daemon.postgresql.backups import Backups
 from scheduler.managed_databases.daemon.postgresql.contents import Contents
 from scheduler.managed_databases.daemon.postgresql.server import Server, check_configuration
+from scheduler.managed_databases.daemon.postgresql.transfers import Transfers
 from scheduler.managed_databases.daemon.volume import Volume
 from scheduler.managed_databases.guest_protocol import (
+    AwaitJob,
+    CancelTransfer,
     Configure,
     GuestCall,
     Job,
@@ -40,6 +43,8 @@ from scheduler.managed_databases.guest_protocol import (
     ReadLog,
     ReadStatus,
     Source,
+    StartExport,
+    StartImport,
     StartJob,
     Status,
 )
@@ -62,6 +67,7 @@ class Instance:
         self._contents, self._clock = Contents(machine), Clock()
         self._changed = Condition()
         self._jobs = Jobs(self._changed)
+        self._transfers = Transfers(self._backups.repository, self._jobs, self._log)
         self._status = Status(Phase.STARTING)
         self._is_mounted = False
         self._wanted: Configure | None = None
@@ -79,6 +85,7 @@ class Instance:
             (self._back_up, self._wake_backups),
             (self._write_moment, Event()),
             (self._maintain_volume, Event()),
+            (self._tidy, Event()),
         ):
             Thread(target=self._repeat, args=(step, wake), daemon=True).start()
 
@@ -100,6 +107,16 @@ class Instance:
                 return self._log.last_lines(call.line_count)
             case StartJob():
                 self._jobs.start(call.id, lambda: self._run_job(call))
+            case AwaitJob():
+                return self._jobs.wait(call.id, min(call.wait_s, WAIT_S_MAX))
+            case StartImport():
+                self._check_transferable()
+                self._transfers.start_import(call)
+            case StartExport():
+                self._check_transferable()
+                self._transfers.start_export(call)
+            case CancelTransfer():
+                self._transfers.cancel(call.id)
             case _:
                 self._check_up()
                 return self._contents.answer(call)
@@ -147,6 +164,7 @@ class Instance:
             archive_error=self._backups.archive_error,
             backup_error=self._backups.backup_error,
             backups=self._backups.known[-BACKUP_COUNT_MAX:],
+            holes=self._backups.holes.closed() if self._is_mounted else (),
         )
 
     def _token(self) -> str:
@@ -156,6 +174,11 @@ class Instance:
     def _check_up(self) -> None:
         if (status := self._status).phase not in _UP:
             raise GuestError(f"the database is not running: {status.error or status.activity or status.phase}")
+
+    def _check_transferable(self) -> None:
+        self._check_up()
+        if not (self._applied and self._applied.bucket):
+            raise GuestError("this instance has no repository")
 
     def _check_identity(self, wanted: Configure) -> None:
         if (saved := self._saved) and (saved.instance_id, saved.volume_id) != (wanted.instance_id, wanted.volume_id):
@@ -262,7 +285,9 @@ class Instance:
             if machine.scratch.exists():
                 shutil.rmtree(machine.scratch)
             machine.make_folder(machine.scratch)
-            preparation.prepare(machine, self._server, source, lambda words: self._set(activity=words, error=""))
+            preparation.prepare(
+                machine, self._server, source, lambda words: self._set(activity=words, error=""), self._log
+            )
             machine.run("sync", "-f", machine.scratch)
         except (GuestError, OSError) as error:
             self._log.say(str(error))
@@ -291,6 +316,11 @@ class Instance:
             if self._volume.size_bytes != self._status.disk_bytes:
                 self._set(disk_bytes=self._volume.size_bytes)
                 self._wake_engine.set()  # it may have failed for lack of space
+
+    def _tidy(self) -> None:
+        if self._status.phase is Phase.RUNNING:
+            self._transfers.clean_up_if_due()
+            self._contents.share_the_rest()
 
     def _back_up(self) -> None:
         if self._status.phase is Phase.RUNNING and (applied := self._applied) and applied.bucket:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from dataclasses import replace
 from threading import Condition, Thread
 from typing import Final
 
@@ -18,10 +19,28 @@ class Jobs:
     def __init__(self, changed: Condition) -> None:
         self._changed = changed
         self._jobs: dict[str, Job] = {}
+        self._progress: dict[str, tuple[str, Callable[[], int]]] = {}
 
     def latest(self) -> tuple[Job, ...]:
         with self._changed:
-            return tuple(self._jobs.values())
+            return tuple(self._with_progress(job) for job in self._jobs.values())
+
+    def wait(self, job_id: str, wait_s: float) -> Job:
+        """Return a job once it has ended, or after that time."""
+        unknown = Job(job_id, "unknown")
+        with self._changed:
+            self._changed.wait_for(lambda: self._jobs.get(job_id, unknown).state != "running", wait_s)
+            return self._with_progress(self._jobs.get(job_id, unknown))
+
+    def show_progress(self, job_id: str, text: str, done_bytes: Callable[[], int]) -> None:
+        """Note what a running job does. That is cheap, and wakes nobody."""
+        self._progress[job_id] = (text, done_bytes)
+
+    def _with_progress(self, job: Job) -> Job:
+        if job.id not in self._progress:
+            return job
+        text, done_bytes = self._progress[job.id]
+        return replace(job, text=text, done_bytes=done_bytes())
 
     def start(self, job_id: str, work: Callable[[], Job]) -> None:
         if not re.fullmatch(r"\w[\w.:-]{0,127}", job_id, re.ASCII):
@@ -43,6 +62,7 @@ class Jobs:
     def _put(self, job: Job) -> None:
         with self._changed:
             self._jobs.pop(job.id, None)
+            self._progress.pop(job.id, None)
             self._jobs[job.id] = job
             for old in [each for each in self._jobs.values() if each.state != "running"][:-ENDED_COUNT_MAX]:
                 del self._jobs[old.id]

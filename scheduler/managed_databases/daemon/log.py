@@ -46,7 +46,9 @@ class Log:
 
     def say(self, text: str) -> None:
         with suppress(OSError), self.open() as file:
-            file.write(time.strftime("%F %T UTC ringstead: ", time.gmtime()).encode() + f"{text}\n".encode())
+            file.write(
+                time.strftime("%F %T UTC ringstead: ", time.gmtime()).encode() + f"{text}\n".encode(errors="replace")
+            )
 
     def size_bytes(self) -> int:
         return self._path.stat().st_size if self._path.exists() else 0

@@ -27,7 +27,7 @@ from scheduler.managed_databases.guest_protocol import ReadStatus, Status
 from scheduler.managed_databases.instances import ask_for, find_instance
 from scheduler.managed_databases.problems import is_held, used_share
 from scheduler.records import store
-from scheduler.records.databases import BaseBackup, DatabaseRecord, DatabaseReport, DatabaseState
+from scheduler.records.databases import BaseBackup, DatabaseRecord, DatabaseReport, DatabaseState, RangeHole
 from scheduler.records.types import ServerState
 from scheduler.requests.tasks import WaitForTask
 from scheduler.tasks.periodic import describe
@@ -43,6 +43,7 @@ SILENT_QUESTION_COUNT: Final = 10
 GROW_AT_SHARE: Final = 0.8
 GROW_RETRY_S: Final = 600.0
 BASE_BACKUPS_MAX: Final = 50
+HOLES_MAX: Final = 20
 GIB: Final = 1 << 30
 OnStatus = Callable[[DatabaseRecord, Status, float | None], None]
 """Gets each answer of a guest that has data, with the archive's lag in seconds; None before the first backup."""
@@ -71,12 +72,16 @@ def report_of(before: DatabaseReport, status: Status | None, error: str, now_s: 
         base_backups=tuple(
             BaseBackup(is_full=b.is_full, ended_s=b.ended_s, stored_bytes=b.stored_bytes) for b in newest
         ),
+        holes=tuple(
+            RangeHole(first_s=each.first_s, last_s=each.last_s, reason=each.reason)
+            for each in status.holes[-HOLES_MAX:]
+        ),
         **{name: getattr(status, name) for name in (*copied, "archive_error", "backup_error")},
     )
 
 
 def _essence(report: DatabaseReport) -> tuple[object, ...]:
-    return report.phase, report.version, report.needs_restart, report.has_root, report.capacity_bytes
+    return report.phase, report.version, report.needs_restart, report.has_root, report.capacity_bytes, report.holes
 
 
 class Worker:

@@ -62,6 +62,21 @@ class DatabaseDetails:
 
 
 @dataclass(frozen=True, slots=True)
+class DatabaseTransfer:
+    """An import or export.
+
+    text         what it is doing, its result, or why it has failed
+    done_bytes   how much of the dump it has loaded or stored
+    notes        what its user should know of a finished import
+    """
+
+    state: Literal["running", "done", "failed"]
+    text: str = ""
+    done_bytes: int = 0
+    notes: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class Setting:
     """A setting that users may change. `unit` is what a bare number means; `low` and `high` are in that unit."""
 

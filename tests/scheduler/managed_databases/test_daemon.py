@@ -8,7 +8,6 @@ import socket
 import struct
 import time
 import tracemalloc
-from collections.abc import Callable, Iterator
 from dataclasses import replace
 from unittest.mock import Mock
 
@@ -32,38 +31,12 @@ from scheduler.managed_databases.guest_protocol import (
     SetRoot,
     Source,
 )
-from scheduler.managed_databases.postgresql import verifier
 from scheduler.requests.answers.databases import LogicalDatabase
-from tests.support.database_daemon import LocalDaemon, SecureStore, needs_postgresql, secure_store
+from tests.support.database_daemon import SECRET, LocalDaemon, Make, SecureStore, needs_postgresql
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_postgresql]
 
-SECRET = verifier("secret", b"salt")
 ODD = "o'dd\"; \\ é"
-Make = Callable[[Source], LocalDaemon]
-
-
-@pytest.fixture(scope="module")
-def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecureStore]:
-    with secure_store(tmp_path_factory.mktemp("store")) as made:
-        yield made
-
-
-@pytest.fixture
-def make(store: SecureStore) -> Iterator[Make]:
-    made: list[LocalDaemon] = []
-    yield lambda source: made.append(LocalDaemon(store, source)) or made[-1]
-    for daemon in made:
-        daemon.close()
-
-
-@pytest.fixture
-def shop(make: Make) -> LocalDaemon:
-    daemon = make(Source("empty"))
-    daemon.configure(settings={"max_connections": "200"})
-    daemon.call(Add((LogicalDatabase("shop"),), (Login("ann", SECRET, ("shop",)),)))
-    daemon.sql("ann", "shop", "CREATE TABLE t (n serial); INSERT INTO t DEFAULT VALUES")
-    return daemon
 
 
 def refuses(daemon: LocalDaemon, user: str, database: str, why: str, **options: str) -> None:
@@ -183,6 +156,37 @@ def test_any_moment_is_restored(shop: LocalDaemon, make: Make, store: SecureStor
     assert "no base backup before that moment" in early.configure(Phase.FAILED).error
 
 
+@pytest.mark.parametrize("by", ["command", "superuser"])
+def test_a_moment_before_a_drop_has_the_database(shop: LocalDaemon, make: Make, by: str) -> None:
+    """Nobody commits between the moment and the drop, and the log goes on in another segment."""
+    shop.call(SetRoot(SECRET))
+    shop.job(JobKind.ARCHIVE)
+    shop.sql("ann", "shop", "INSERT INTO t DEFAULT VALUES")
+    before_s = time.time()
+    if by == "command":
+        shop.call(DeleteDatabase("shop"))
+    else:
+        shop.sql("postgres", "postgres", "SELECT pg_switch_wal()")
+        shop.sql("postgres", "postgres", "DROP DATABASE shop")
+    after_s = shop.job(JobKind.ARCHIVE).moment_s
+
+    copy = make(Source("restore", shop.wanted.bucket, "repo", before_s))
+    copy.configure(bucket="")
+    assert copy.sql("ann", "shop", "SELECT count(*) FROM t") == 2
+    later = make(Source("restore", shop.wanted.bucket, "repo", after_s))
+    later.configure(bucket="")
+    assert later.call(ListDatabases()) == []
+
+
+def test_a_restore_that_lacks_a_table_fails(shop: LocalDaemon, make: Make) -> None:
+    shop.job(JobKind.ARCHIVE)
+    with connect(shop.machine, "shop") as inside:
+        inside.query("CHECKPOINT")
+        (shop.machine.data / inside.column("SELECT pg_relation_filepath('public.t')")[0]).unlink()
+    copy = make(Source("restore", shop.wanted.bucket, "repo", shop.job(JobKind.FULL_BACKUP).moment_s))
+    assert "database shop lacks the file of public.t" in copy.configure(Phase.FAILED).error
+
+
 def test_a_damaged_repository_is_begun_anew(shop: LocalDaemon, store: SecureStore) -> None:
     """No moment is written without a backup, and two full backups are kept."""
     shop.job(JobKind.ARCHIVE)
@@ -199,7 +203,7 @@ def test_a_damaged_repository_is_begun_anew(shop: LocalDaemon, store: SecureStor
 
 def test_no_moment_rests_on_a_broken_log(shop: LocalDaemon, store: SecureStore) -> None:
     """A lost segment and a clock that has stepped back each bring a full backup first, also without clients."""
-    shop.job(JobKind.ARCHIVE)
+    sound_s = shop.job(JobKind.ARCHIVE).moment_s
     listed = store.s3.list_objects_v2(Bucket=shop.wanted.bucket, Prefix="repo/archive/db/")["Contents"]
     store.s3.delete_object(
         Bucket=shop.wanted.bucket, Key=max(each["Key"] for each in listed if each["Key"].endswith(".zst"))
@@ -207,6 +211,8 @@ def test_no_moment_rests_on_a_broken_log(shop: LocalDaemon, store: SecureStore) 
     shop.job(JobKind.FINISH)
     before = shop.wait(bool).backups
     assert [each.is_full for each in before] == [True, True]
+    (hole,) = shop.wait(bool).holes
+    assert (hole.first_s, hole.last_s) == (sound_s, before[-1].ended_s + 1)
 
     shop.instance._backups.note_step_back()
     shop.instance.stop()
@@ -214,6 +220,20 @@ def test_no_moment_rests_on_a_broken_log(shop: LocalDaemon, store: SecureStore) 
     shop.job(JobKind.FINISH)
     (backup,) = shop.wait(bool).backups
     assert backup.ended_s > before[-1].ended_s
+    assert [each.reason for each in shop.wait(bool).holes] == [hole.reason, "the guest's clock stepped back"]
+
+
+def test_a_lost_segment_is_noticed_before_the_next_moment(shop: LocalDaemon, store: SecureStore, monkeypatch) -> None:
+    shop.job(JobKind.ARCHIVE)
+    archive = shop.instance._backups
+    assert archive._check_due_s < time.monotonic() + backups.MOMENT_EVERY_S
+    listed = store.s3.list_objects_v2(Bucket=shop.wanted.bucket, Prefix="repo/archive/db/")["Contents"]
+    store.s3.delete_object(
+        Bucket=shop.wanted.bucket, Key=max(each["Key"] for each in listed if each["Key"].endswith(".zst"))
+    )
+    a_minute_later = Mock(wraps=time, monotonic=lambda: time.monotonic() + backups.MOMENT_EVERY_S)
+    monkeypatch.setattr(backups, "time", a_minute_later)
+    assert "lost a part of the log" in shop.wait(lambda status: status.holes).holes[0].reason
 
 
 def test_an_engine_that_cannot_start_gets_room(shop: LocalDaemon, store: SecureStore) -> None:
@@ -291,7 +311,9 @@ def test_an_export_uploads_only_what_it_has(shop: LocalDaemon, monkeypatch: pyte
     with connect(shop.machine, "shop") as holder, monkeypatch.context() as briefly:
         holder.query("BEGIN; LOCK public.t")
         briefly.setattr(dumps, "LOCK_WAIT_MS", 100)
-        assert "pg_dumpall failed" in shop.job(JobKind.EXPORT, "failed").text
+        failure = shop.job(JobKind.EXPORT, "failed").text
+        assert "pg_dumpall failed in database shop: a table stayed locked" in failure
+        assert '"public"."t"' in failure
     assert "repo-put" in errors
     assert b"CREATE TABLE" in b"".join(dumps._pieces(repository, shop.job(JobKind.EXPORT).id))
     assert not errors

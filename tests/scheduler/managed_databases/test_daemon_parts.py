@@ -14,7 +14,7 @@ from scheduler.managed_databases.daemon.clock import Clock
 from scheduler.managed_databases.daemon.errors import GuestError
 from scheduler.managed_databases.daemon.postgresql.backups import is_full_due
 from scheduler.managed_databases.daemon.postgresql.pgbackrest import usable_backups
-from scheduler.managed_databases.daemon.postgresql.preparation import time_text
+from scheduler.managed_databases.daemon.postgresql.recovery import time_text
 from scheduler.managed_databases.daemon.postgresql.server import access_file, settings_file
 from scheduler.managed_databases.guest_protocol import Backup
 from scheduler.managed_databases.image import build

@@ -30,7 +30,7 @@ from ringstead.settings.sizes import short_size_text
 from scheduler.pools.safety.words import ANSWERS
 from scheduler.requests.databases import ListDatabaseRepositories, ListDatabases, ShowDatabase, ShowDatabaseLog
 
-_MODULES: Final = ("creation", "changes", "contents", "backups", "replicate", "image")
+_MODULES: Final = ("creation", "changes", "contents", "transfers", "backups", "replicate", "image")
 """The modules of this folder that have further commands, each in its `COMMANDS`. `list` and `show` start without them."""
 _SECTIONS: Final = {
     "Instances": "create list show set restart resize upgrade delete",

@@ -73,6 +73,18 @@ def range_text(repository: Fields | None) -> str:
     return f"{moment_text(first_s)} to {moment_text(last_s)}"
 
 
+def holes_of(details: Fields) -> list[Fields]:
+    """Return the holes in an instance's restorable range that have not expired."""
+    earliest_s = details["repository"]["earliest_s"] if details["repository"] else 0
+    return [hole for hole in details["record"]["report"].get("holes", ()) if hole.get("last_s", 0) > earliest_s]
+
+
+def hole_text(hole: Fields) -> str:
+    first_s = math.floor(hole.get("first_s", 0))
+    last_s = math.ceil(hole.get("last_s", 0))
+    return f"{moment_text(first_s)} to {moment_text(last_s)}, because {hole.get('reason', '')}"
+
+
 def kept_text(repository: Fields) -> str:
     """Until when the backups stay that have no instance here."""
     description = repository["description"]
@@ -157,6 +169,7 @@ def _backup_pairs(details: Fields) -> Pairs:
     is_testing = record["test_asked_s"] > record["last_test"].get("at_s", 0)
     return [
         ("restorable", range_text(details["repository"])),
+        *(("not restorable", hole_text(hole)) for hole in holes_of(details)),
         ("retention", count_text(record["retention_days"], "day")),
         ("base backups", f"every {every}" + f"; the last at {when_text(ended_s)}" * bool(ended_s)),
         ("test restores", tested + "; one is running" * is_testing),

@@ -26,9 +26,12 @@ from proxy.store.bucket_settings.lifecycle import LIFECYCLE, pack, unpack
 from proxy.store.bucket_settings.settings import ENABLED, REPOSITORY, VERSIONING
 from proxy.store.bucket_settings.site_rules import REPLICATION
 from proxy.store.cache import remember
+from proxy.store.listings.version_listing import ListedVersion, list_versions
 from proxy.store.listings.views import TIME_US_MAX
-from proxy.store.model import Metadata, NoSuchContainer
+from proxy.store.model import NO_CONDITIONS, ListQuery, Metadata, NoSuchContainer, NoSuchObject, PutObjectRequest
+from proxy.store.names import ObjectName
 from proxy.store.replica_marks import bucket_id
+from proxy.store.streams import BytesBody
 from ringstead.services.controller.buckets import lifetime
 from ringstead.services.controller.buckets.client import Client, refusals
 from ringstead.services.controller.buckets.service import StoreBuckets
@@ -41,17 +44,19 @@ from ringstead.services.controller.repositories.description import (
     merged,
     read_arrived_us,
     read_description,
+    read_small,
     write_description,
 )
 from ringstead.services.controller.repositories.moments import Moments, StillSearching
 from scheduler.errors import ErrorKind, ServiceError
-from scheduler.managed_databases.guest_protocol import REPOSITORY_PATH
+from scheduler.managed_databases.guest_protocol import EXPORTS_PATH, PACKED_PIECE_BYTES_MAX, REPOSITORY_PATH
 from scheduler.managed_databases.repositories import AccessKey, CheckLease, bucket_of
 from scheduler.records.databases import RepositoryRecord
 from scheduler.requests.buckets import DeleteBucket, PutBucket
 
 GRACE_S: Final = 3600.0
 """A moment that was shown as the earliest can be restored for so long."""
+PIECES_DELETED_AT_ONCE: Final = 100
 
 
 class StoreRepositories:
@@ -118,6 +123,30 @@ class StoreRepositories:
                 ):
                     return f"{view_path(time_us)}/{REPOSITORY_PATH}"
         raise ServiceError(ErrorKind.NOT_FOUND, f"the backups of {repository.name} do not have that moment")
+
+    async def put_piece(self, repository: RepositoryRecord, path: str, content: bytes) -> None:
+        with self._client(repository.project) as client:
+            name = await _piece_name(client, repository, path)
+            await client.store.put_object(*name, BytesBody(content), PutObjectRequest("application/gzip"))
+
+    async def read_piece(self, repository: RepositoryRecord, path: str) -> bytes:
+        with self._client(repository.project) as client:
+            name = await _piece_name(client, repository, path)
+            content, _ = await read_small(client.store, name, PACKED_PIECE_BYTES_MAX)
+        if not content:
+            raise ServiceError(ErrorKind.NOT_FOUND, f"the bucket {repository.bucket} lacks a piece of the export")
+        return content
+
+    async def delete_pieces(self, repository: RepositoryRecord, name: str) -> bool:
+        with self._client(repository.project) as client:
+            account, bucket, prefix = await _piece_name(client, repository, f"{EXPORTS_PATH}/{name}.")
+            query = ListQuery(prefix=prefix, limit=PIECES_DELETED_AT_ONCE)
+            listing = await list_versions(client.store.containers, account, bucket, query, "")
+            versions = [each for each in listing.items if isinstance(each, ListedVersion)]
+            for each in versions:
+                with suppress(NoSuchObject):
+                    await client.store.delete_object(account, bucket, each.name, NO_CONDITIONS, each.version)
+        return len(versions) < PIECES_DELETED_AT_ONCE
 
     async def _range(self, client: Client, repository: RepositoryRecord) -> tuple[float, float]:
         if not (opened := await _open(client, repository)):
@@ -194,6 +223,13 @@ class StoreRepositories:
 
 def _is_own(repository: RepositoryRecord, metadata: Metadata) -> bool:
     return metadata.get(REPOSITORY) == repository.id
+
+
+async def _piece_name(client: Client, repository: RepositoryRecord, path: str) -> ObjectName:
+    """Return the name of an object below the repository's path, after checking that the bucket is the instance's own."""
+    if not _is_own(repository, await lifetime.find(client, repository.bucket) or {}):
+        raise ServiceError(ErrorKind.CONFLICT, f"the bucket {repository.bucket} is not this database's")
+    return ObjectName(client.account, repository.bucket.encode(), f"{REPOSITORY_PATH}/{path}".encode())
 
 
 async def _open(client: Client, repository: RepositoryRecord) -> tuple[Metadata, Described, int] | None:

@@ -17,10 +17,12 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from threading import RLock
 from typing import Final
 
 from scheduler.managed_databases.daemon.errors import GuestError, ProgramError
+from scheduler.managed_databases.daemon.holes import Holes
 from scheduler.managed_databases.daemon.log import Log
 from scheduler.managed_databases.daemon.machine import Machine, replace_file
 from scheduler.managed_databases.daemon.postgresql.connection import Connection, connect
@@ -28,8 +30,9 @@ from scheduler.managed_databases.daemon.postgresql.pgbackrest import Repository
 from scheduler.managed_databases.guest_protocol import MOMENT_OBJECT, REPOSITORY_PATH, Backup, Configure
 
 MOMENT_EVERY_S: Final = 60.0
-CHECK_EVERY_S: Final = 3600.0
-"""How often the whole archive is listed, to find a lost segment."""
+CHECK_SHARE_MAX: Final = 0.05
+"""The archive is searched for a lost segment before each moment, unless that would take more than this share of the time."""
+CHECK_EVERY_S_MAX: Final = 300.0
 STALL_S_MAX: Final = 600.0
 FULL_EVERY_S: Final = 7 * 86400
 DAMAGE_CODES: Final = (26, 28, 29, 40, 44, 51, 55)
@@ -51,6 +54,8 @@ class Backups:
         self._awaited_segment = self._failed_backup_segment = ""
         self._moment_due_s = self._check_due_s = 0.0
         self._needs_full = self._is_doubted = False
+        self._sound_s = 0.0
+        self.holes = Holes(machine.volume / "holes.json")
         self.known: tuple[Backup, ...] = ()
         self.archive_error = self.backup_error = ""
 
@@ -140,6 +145,7 @@ class Backups:
             self._is_doubted = True
             raise
         if not self.known:
+            self._open_hole("the repository lost its base backups")
             raise GuestError("the repository has lost its base backups; a new one is being taken")
         # pgBackRest compares whole seconds, and wants a backup that ended before the target's.
         self._machine.pause(min(2, max(0, self.known[-1].ended_s + 1 - time.time())))
@@ -154,14 +160,31 @@ class Backups:
             (self._awaited_segment,) = connection.column("SELECT pg_walfile_name(pg_switch_wal() - 1)")
             self._await_archive(connection)
         if time.monotonic() >= self._check_due_s:
-            if not self.repository.has_log_until(self._awaited_segment):
-                self._needs_full = True
-                raise GuestError("the archive has lost a part of the log; a new base backup is being taken")
-            self._check_due_s = time.monotonic() + CHECK_EVERY_S
+            self._check_log(float(moment))
         if self._has_stepped_back():
             raise GuestError("the clock has stepped back; a new base backup is being taken")
         self.repository.run("repo-put", MOMENT_OBJECT, given=moment.encode())
+        self.holes.close(self.known[-1].ended_s + 1)
         return float(moment)
+
+    def _check_log(self, moment_s: float) -> None:
+        """Raise GuestError unless the archive has all the log that this moment needs."""
+        began_s = time.monotonic()
+        if not self.repository.has_log_until(self._awaited_segment):
+            self._needs_full = True
+            self._open_hole("the archive lost a part of the log")
+            raise GuestError("the archive has lost a part of the log; a new base backup is being taken")
+        pause_s = (time.monotonic() - began_s) / CHECK_SHARE_MAX
+        self._check_due_s = began_s + min(pause_s, CHECK_EVERY_S_MAX)
+        self._sound_s = moment_s
+
+    def _open_hole(self, reason: str) -> None:
+        """Note that the moments since the last sound one are lost. After a reboot, the repository tells that moment."""
+        if not self._sound_s:
+            with suppress(GuestError, ValueError):
+                self._sound_s = float(self.repository.run("repo-get", MOMENT_OBJECT))
+        if self._sound_s:
+            self.holes.open(self._sound_s, reason)
 
     def _has_stepped_back(self) -> bool:
         return self._stepped_file.exists() or any(each.ended_s > time.time() + 1 for each in self.known)
@@ -200,10 +223,14 @@ class Backups:
         except ProgramError as error:
             if error.code not in DAMAGE_CODES:
                 raise
+            self._open_hole("the repository was damaged")
             self._begin_anew(f"it is damaged: {error}")
         self.known, self._is_doubted = self.repository.backups(), False
         if self._has_stepped_back():
+            self._open_hole("the guest's clock stepped back")
             self._begin_anew("the clock has stepped back")
+        elif not self.known:
+            self._open_hole("the repository lost its base backups")
 
     def _begin_anew(self, reason: str) -> None:
         self._log.say(f"the repository is begun anew, because {reason}")

@@ -1,20 +1,24 @@
 """Users and databases.
 
 Each database belongs to a role of its own that can't log in, and only that role's members may connect. A user with access
-is a member, and what it creates there is granted to that role. All of this is in PostgreSQL's catalog, so backups have it.
+is a member, and `sharing` gives that role what is made there. All of this is in PostgreSQL's catalog, so backups have it.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import re
+import time
 from collections.abc import Collection, Iterable
 from threading import Lock
 from typing import Any, Final
 
 from scheduler.managed_databases.daemon.errors import GuestError
 from scheduler.managed_databases.daemon.machine import Machine
+from scheduler.managed_databases.daemon.postgresql import sharing
 from scheduler.managed_databases.daemon.postgresql.connection import SUPERUSER, Connection, connect, identifier, literal
+from scheduler.managed_databases.daemon.postgresql.sharing import OWNER_PREFIX
 from scheduler.managed_databases.guest_protocol import (
     Add,
     ChangeUser,
@@ -29,12 +33,16 @@ from scheduler.requests.answers.database_contents import DatabaseUser, LogicalDa
 
 ROOT: Final = "root"
 """A second name of the superuser, which Trove's clients use."""
-OWNER_PREFIX: Final = "ringstead_owner_"
+IMPORT_PREFIX: Final = "ringstead_import_"
+_HIDDEN_NAME: Final = IMPORT_PREFIX + "[0-9a-f]{16}"
+IS_BEING_IMPORTED: Final = f"datname ~ '^{_HIDDEN_NAME}$'"
+SHARE_S_MAX: Final = 15.0
+"""How long a call hands objects over. It has to be answered within a minute."""
 NAME_BYTES_MAX: Final = 63
-_RESERVED_USER: Final = re.compile(rf"(?s){SUPERUSER}|{ROOT}|public|none|(pg_|{OWNER_PREFIX}).*")
-_RESERVED_DATABASE: Final = re.compile("postgres|template[01]")
+RESERVED_USER: Final = re.compile(rf"(?s){SUPERUSER}|{ROOT}|public|none|(pg_|{OWNER_PREFIX}).*")
+RESERVED_DATABASE: Final = re.compile(f"postgres|template[01]|{_HIDDEN_NAME}")
 _VERIFIER: Final = re.compile(r"SCRAM-SHA-256\$\d+:[A-Za-z0-9+/=]+\$[A-Za-z0-9+/]{43}=:[A-Za-z0-9+/]{43}=")
-_LISTED: Final = "NOT datistemplate AND datname <> 'postgres'"
+_LISTED: Final = f"NOT datistemplate AND datname <> 'postgres' AND NOT {IS_BEING_IMPORTED}"
 _OWN_SCHEMA: Final = "nspname !~ '^pg_' AND nspname <> 'information_schema'"
 _READ_OTHER_PAGES: Final = """
     CREATE FUNCTION pg_temp.read(regclass, text, text, int8, int8) RETURNS int8 AS 'pg_prewarm', 'pg_prewarm' LANGUAGE C;
@@ -47,6 +55,8 @@ class Contents:
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
         self._changing = Lock()
+        self._share_until_s = 0.0
+        self._unshared: set[str] = set()
 
     def close_system_databases(self) -> None:
         """Once for each new cluster."""
@@ -57,10 +67,11 @@ class Contents:
     def answer(self, call: GuestCall[Any]) -> object:
         with connect(self._machine) as connection:
             if isinstance(call, ListUsers):
-                return tuple(DatabaseUser(name, tuple(granted)) for name, granted in _users(connection).items())
+                return tuple(DatabaseUser(name, tuple(granted)) for name, granted in users_of(connection).items())
             if isinstance(call, ListDatabases):
-                return _databases(connection)
+                return databases_of(connection)
             with self._changing:
+                self._share_until_s = time.monotonic() + SHARE_S_MAX
                 match call:
                     case Add():
                         self._add(connection, call)
@@ -69,7 +80,7 @@ class Contents:
                     case DeleteUser():
                         self._delete_user(connection, call.name)
                     case DeleteDatabase():
-                        _delete_database(connection, call.name)
+                        delete_database(connection, call.name)
                     case SetRoot():
                         _set_root(connection, call.verifier)
         return None
@@ -94,8 +105,8 @@ class Contents:
     def _add(self, connection: Connection, call: Add) -> None:
         existing, roles = _owners(connection), connection.column("SELECT rolname FROM pg_roles")
         databases = [each.name for each in call.databases]
-        _check_new("database", databases, _RESERVED_DATABASE, () if call.exist_ok else existing)
-        _check_new("user", [each.name for each in call.users], _RESERVED_USER, () if call.exist_ok else roles)
+        check_new("database", databases, RESERVED_DATABASE, () if call.exist_ok else existing)
+        check_new("user", [each.name for each in call.users], RESERVED_USER, () if call.exist_ok else roles)
         available = {*existing, *databases}
         if not call.exist_ok:
             _check_present("database", (name for user in call.users for name in user.databases), available)
@@ -103,7 +114,7 @@ class Contents:
             f"{'ALTER' if user.name in roles else 'CREATE'} ROLE {identifier(user.name)} LOGIN {_password(user.verifier)}"
             for user in call.users
         ]
-        creations = {each.name: _creation(connection, each) for each in call.databases if each.name not in existing}
+        creations = {each.name: creation(connection, each) for each in call.databases if each.name not in existing}
         created = []
         try:
             for name, statement in creations.items():
@@ -111,7 +122,7 @@ class Contents:
                 created.append(name)
         except GuestError:
             for name in created:
-                _delete_database(connection, name)
+                delete_database(connection, name)
             raise
         for name in databases:
             self._own(connection, name)
@@ -121,46 +132,62 @@ class Contents:
                 self._grant(connection, user.name, name)
 
     def _own(self, connection: Connection, database: str) -> str:
-        """The database's role. A database that the superuser has made gets one now, with rights to what is in it."""
-        if (owner := _owners(connection)[database]).startswith(OWNER_PREFIX):
-            return owner
-        owner, name = OWNER_PREFIX + os.urandom(6).hex(), identifier(database)
-        with connect(self._machine, database) as inside:
-            statements = [f"CREATE ROLE {owner}", f"ALTER DATABASE {name} OWNER TO {owner}"]
-            statements.append(f"REVOKE ALL ON DATABASE {name} FROM PUBLIC")
-            for schema in inside.column(f"SELECT nspname FROM pg_namespace WHERE {_OWN_SCHEMA}"):
-                for what in ("SCHEMA", "ALL TABLES IN SCHEMA", "ALL SEQUENCES IN SCHEMA"):
-                    statements.append(f"GRANT ALL ON {what} {identifier(schema)} TO {owner}")  # noqa: PERF401
-            inside.query("; ".join(statements))
-        return owner
+        """Return the database's role. One that was made with SQL gets a role now, and its owner becomes a member."""
+        if (former := _owners(connection)[database]).startswith(OWNER_PREFIX):
+            return former
+        role = OWNER_PREFIX + os.urandom(6).hex()
+        name = identifier(database)
+        statements = [f"CREATE ROLE {role}", f"ALTER DATABASE {name} OWNER TO {role}"]
+        statements.append(f"REVOKE ALL ON DATABASE {name} FROM PUBLIC")
+        if connection.query(f"SELECT FROM pg_authid WHERE rolname = {literal(former)} AND NOT rolsuper"):
+            statements.append(f"GRANT {role} TO {identifier(former)}")
+        connection.query("; ".join(statements))
+        return role
 
     def _grant(self, connection: Connection, user: str, database: str) -> None:
-        owner, member = identifier(self._own(connection, database)), identifier(user)
-        shared = (
-            f"ALTER DEFAULT PRIVILEGES FOR ROLE {member} GRANT ALL ON {what} TO {owner}"
-            for what in ("TABLES", "SEQUENCES", "SCHEMAS")
-        )
+        """Give a user all rights in a database. Objects that are in use, or too many for one call, follow later."""
+        role = self._own(connection, database)
         with connect(self._machine, database) as inside:
-            inside.query("; ".join((f"GRANT {owner} TO {member}", *shared)))
+            inside.query(sharing.membership(role, user))
+            sharing.install_trigger(inside)
+            if not sharing.share(inside, self._share_until_s):
+                self._unshared.add(database)
+
+    def _revoke(self, connection: Connection, user: str, database: str) -> None:
+        """Shut a user out of a database. Its objects go to the other users, unless they are in use."""
+        role = self._own(connection, database)
+        connection.query(f"REVOKE {identifier(role)} FROM {identifier(user)}")
+        connection.query(f"REVOKE ALL ON DATABASE {identifier(database)} FROM {identifier(user)}")
+        connection.end_sessions(f"usename = {literal(user)} AND datname = {literal(database)}")
+        with connect(self._machine, database) as inside:
+            sharing.hand_over_objects_of(inside, user, role, self._share_until_s)
+
+    def share_the_rest(self) -> None:
+        """Go on with what a grant could not hand over. Raises GuestError while some of it is still in use."""
+        for database in sorted(self._unshared):
+            self._unshared.discard(database)
+            with connect(self._machine, database) as inside:
+                if not sharing.share(inside, math.inf):
+                    self._unshared.add(database)
+        if self._unshared:
+            raise GuestError(f"tables of {min(self._unshared)} are in use, so not all of its users can alter them yet")
 
     def _change_user(self, connection: Connection, call: ChangeUser) -> None:
         owners, user = _owners(connection), identifier(call.name)
-        _check_present("user", [call.name], _users(connection))
+        _check_present("user", [call.name], users_of(connection))
         _check_present("database", (*call.granted, *call.revoked), owners)
         statements = [f"ALTER ROLE {user} {_password(call.verifier)}"] if call.verifier else []
         if call.new_name not in ("", call.name):
-            _check_new("user", [call.new_name], _RESERVED_USER, connection.column("SELECT rolname FROM pg_roles"))
+            check_new("user", [call.new_name], RESERVED_USER, connection.column("SELECT rolname FROM pg_roles"))
             statements.append(f"ALTER ROLE {user} RENAME TO {identifier(call.new_name)}")
         for name in call.granted:
             self._grant(connection, call.name, name)
         for name in call.revoked:
-            connection.query(f"REVOKE {identifier(self._own(connection, name))} FROM {user}")
-            connection.query(f"REVOKE ALL ON DATABASE {identifier(name)} FROM {user}")
-            connection.end_sessions(f"usename = {literal(call.name)} AND datname = {literal(name)}")
+            self._revoke(connection, call.name, name)
         connection.query("; ".join(statements))
 
     def _delete_user(self, connection: Connection, name: str) -> None:
-        _check_present("user", [name], _users(connection))
+        _check_present("user", [name], users_of(connection))
         user = identifier(name)
         # The user stays listed until it is dropped, so that an interrupted deletion can be repeated.
         connection.query(f"ALTER ROLE {user} PASSWORD NULL")
@@ -177,7 +204,7 @@ class Contents:
         connection.query(f"DROP ROLE {user}")
 
 
-def _check_new(noun: str, names: list[str], reserved: re.Pattern[str], existing: Collection[str]) -> None:
+def check_new(noun: str, names: list[str], reserved: re.Pattern[str], existing: Collection[str]) -> None:
     for name in names:
         if not 0 < len(name.encode()) <= NAME_BYTES_MAX or re.search(r"[\x00-\x1f]", name):
             raise GuestError(f"a {noun}'s name has 1 to {NAME_BYTES_MAX} bytes and no control character", "invalid")
@@ -206,20 +233,21 @@ def _owners(connection: Connection) -> dict[str, str]:
 
 
 def _connectable(connection: Connection) -> list[str]:
-    return connection.column("SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate")
+    condition = f"datallowconn AND NOT datistemplate AND NOT {IS_BEING_IMPORTED}"
+    return connection.column(f"SELECT datname FROM pg_database WHERE {condition}")
 
 
-def _users(connection: Connection) -> dict[str, list[str]]:
+def users_of(connection: Connection) -> dict[str, list[str]]:
     users: dict[str, list[str]] = {}
     for name, database in connection.query(
         f"SELECT rolname, datname FROM pg_roles r LEFT JOIN pg_database ON {_LISTED} AND pg_has_role(r.oid, datdba, 'USAGE')"
-        f" WHERE rolcanlogin AND rolname NOT IN ('{SUPERUSER}', '{ROOT}') ORDER BY 1, 2"
+        f" WHERE rolcanlogin AND rolname NOT IN ('{SUPERUSER}', '{ROOT}') AND rolname !~ '^{OWNER_PREFIX}' ORDER BY 1, 2"
     ):
         users.setdefault(name, []).extend([database] if database else [])
     return users
 
 
-def _databases(connection: Connection) -> tuple[LogicalDatabase, ...]:
+def databases_of(connection: Connection) -> tuple[LogicalDatabase, ...]:
     # PostgreSQL 17 has renamed the column of the ICU locale.
     rows = connection.query(
         "SELECT datname, pg_encoding_to_char(encoding),"
@@ -229,8 +257,8 @@ def _databases(connection: Connection) -> tuple[LogicalDatabase, ...]:
     return tuple(LogicalDatabase(name, encoding, collation, int(size or 0)) for name, encoding, collation, size in rows)
 
 
-def _creation(connection: Connection, database: LogicalDatabase) -> str:
-    """The image has no locales of the C library but C and C.UTF-8. A language's collation comes from ICU."""
+def creation(connection: Connection, database: LogicalDatabase) -> str:
+    """Return the statement that creates a database. A language's collation comes from ICU."""
     encoding, collation = database.encoding or "UTF8", database.collation
     statement = f"CREATE DATABASE {identifier(database.name)} TEMPLATE template0 ENCODING {literal(encoding)}"
     if collation in ("C", "POSIX") or encoding.upper().replace("-", "") not in ("UTF8", "UNICODE"):
@@ -242,7 +270,7 @@ def _creation(connection: Connection, database: LogicalDatabase) -> str:
     return f"{statement} LOCALE_PROVIDER icu ICU_LOCALE {literal(language)}"
 
 
-def _delete_database(connection: Connection, name: str) -> None:
+def delete_database(connection: Connection, name: str) -> None:
     owners = _owners(connection)
     _check_present("database", [name], owners)
     connection.query(f"DROP DATABASE {identifier(name)} WITH (FORCE)")

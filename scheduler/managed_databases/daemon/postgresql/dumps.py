@@ -1,64 +1,108 @@
-"""The whole cluster as SQL, through the repository: the way to another major version.
+"""Dumps on their way through the repository: to another major version, to a user, or from a user.
 
 Problem: a dump pauses for locks, and an import for hours while it builds an index. No transfer stays open for so long.
 
-Idea: the SQL is cut into pieces of equal length, and each is a numbered gzip file. A shorter piece is the last.
+Idea: the dump is cut into pieces of equal length, and each is a numbered gzip file. A shorter piece is the last.
 
 Rejected: a file on the volume, which may have no room for it.
 
-Invariant: an import fails unless it has read all pieces of one dump that succeeded.
+Invariant: a load fails unless it has read all pieces of one dump that succeeded.
 """
 
 from __future__ import annotations
 
 import itertools
 import os
+import re
 import subprocess
 import tempfile
+import time
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import IO, Final
 
 from scheduler.managed_databases.daemon.errors import GuestError
 from scheduler.managed_databases.daemon.machine import Machine, check_exit
 from scheduler.managed_databases.daemon.postgresql.connection import SESSION, SUPERUSER
+from scheduler.managed_databases.daemon.postgresql.loading.cluster import Report, copy_cluster
+from scheduler.managed_databases.daemon.postgresql.loading.script import Script
 from scheduler.managed_databases.daemon.postgresql.pgbackrest import Repository
-from scheduler.managed_databases.guest_protocol import EXPORTS_PATH
+from scheduler.managed_databases.guest_protocol import TRANSFER_PIECE_BYTES, StartExport, piece_path
 
-EXISTING_ROLE: Final = f'\nCREATE ROLE "{SUPERUSER}";\n'.encode()
 PIECE_BYTES: Final = 16 << 20
+"""For a new major version. The two images may be of different releases, so it never changes."""
 LOCK_WAIT_MS: Final = 120_000
 TRY_COUNT: Final = 20
 RETRY_S: Final = 5.0
+ARRIVAL_S_MAX: Final = 900.0
+"""How long an import waits for its next piece."""
+_HEADING_BYTES_MAX: Final = 256
 _GZIP: Final = 16 + zlib.MAX_WBITS
 _OPTIONS: Final = " ".join(f"--{k}={v}".replace(" ", r"\ ") for k, v in SESSION.items() if k != "client_encoding")
 """Each database is dumped in its own encoding."""
 
 
 def export(repository: Repository, name: str) -> None:
-    """Each piece begins with a line that names this dump, because a repeated export overwrites the pieces."""
-    heading, paths = f"-- {os.urandom(16).hex()}\n".encode(), _paths(name)
-    options = ("--quote-all-identifiers", f"--lock-wait-timeout={LOCK_WAIT_MS}")
-    with _client(repository.machine, "pg_dumpall", *options) as (_, dump):
-        while len(piece := dump.read(PIECE_BYTES)) == PIECE_BYTES:
-            _put(repository, next(paths), heading + piece)
-    _put(repository, next(paths), heading + piece)
+    """Store all databases and roles for a new major version. Quoted names are safe from its new keywords."""
+    with _dump(repository.machine, "pg_dumpall", "--quote-all-identifiers") as dump:
+        _store(repository, name, dump, PIECE_BYTES, lambda done_bytes: None)
 
 
-def load(repository: Repository, name: str) -> None:
-    """Into the running cluster, which is new. The first error ends it."""
-    options = ("-Xq", "--set=ON_ERROR_STOP=1", "--set=VERBOSITY=terse", "--output", os.devnull)
-    with _client(repository.machine, "psql", *options) as (script, _):
-        pieces = _pieces(repository, name)
-        script.write(next(pieces).replace(EXISTING_ROLE, b"\n", 1))
-        script.writelines(pieces)
-    with _client(repository.machine, "vacuumdb", "--all", "--analyze-only", "--quiet"):
-        pass
+def export_for_user(repository: Repository, call: StartExport, report: Callable[[int], None]) -> int:
+    """Store a dump, and return its length. `report` is told the length so far."""
+    if call.format not in ("plain", "custom", "tar"):
+        raise GuestError(f"this image knows no format {call.format!r}", "invalid")
+    if call.database:
+        command = ["pg_dump", f"--format={call.format}", "--create"]
+        if call.format == "custom":
+            command.append("--compress=1")
+    else:
+        command = ["pg_dumpall", "--exclude-database=ringstead_import_*"]
+    with _dump(repository.machine, *command, database=call.database) as dump:
+        return _store(repository, call.id, dump, TRANSFER_PIECE_BYTES, report)
 
 
-def _paths(name: str) -> Iterator[str]:
-    return (f"{EXPORTS_PATH}/{name}.{index:06}.gz" for index in itertools.count())
+def load(repository: Repository, name: str, report: Report = lambda text: None) -> str:
+    """Load an export into the running cluster, which is new. Returns what was compared, in words."""
+    return copy_cluster(repository.machine, Script(_pieces(repository, name)), report)
+
+
+def arriving_pieces(repository: Repository, name: str, check_running: Callable[[], None]) -> Iterator[bytes]:
+    """Yield the pieces of an import while its user is still sending them. `check_running` raises to end a wait."""
+
+    def fetch(path: str) -> bytes:
+        give_up_s = time.monotonic() + ARRIVAL_S_MAX
+        pause_s = 0.1
+        while True:
+            check_running()
+            process = repository.machine.start(*repository.command("repo-get", path))
+            output, _ = process.communicate()
+            if process.returncode == 0:
+                return output
+            if time.monotonic() > give_up_s:
+                raise GuestError(f"no more of the dump has arrived for {ARRIVAL_S_MAX / 60:.0f} minutes")
+            repository.machine.pause(pause_s)
+            pause_s = min(2 * pause_s, RETRY_S)
+
+    return _unpacked(name, fetch, TRANSFER_PIECE_BYTES)
+
+
+def _store(
+    repository: Repository, name: str, dump: Callable[[int], bytes], piece_bytes: int, report: Callable[[int], None]
+) -> int:
+    """Store pieces, and return their length. Each names this dump in its first line: a repeated one overwrites them."""
+    heading = f"-- {os.urandom(16).hex()}\n".encode()
+    done_bytes = 0
+    for index in itertools.count():
+        piece = dump(piece_bytes)
+        _put(repository, piece_path(name, index), heading + piece)
+        done_bytes += len(piece)
+        report(done_bytes)
+        if len(piece) < piece_bytes:
+            break
+    return done_bytes
 
 
 def _transfer(repository: Repository, command: str, path: str, given: bytes = b"") -> bytes:
@@ -78,39 +122,74 @@ def _put(repository: Repository, path: str, content: bytes) -> None:
 
 
 def _pieces(repository: Repository, name: str) -> Iterator[bytes]:
-    headings = set()
-    for path in _paths(name):
+    return _unpacked(name, lambda path: _transfer(repository, "repo-get", path), PIECE_BYTES)
+
+
+def _unpacked(name: str, fetch: Callable[[str], bytes], piece_bytes: int) -> Iterator[bytes]:
+    """Yield the data of a dump's pieces. The next one is fetched while the caller loads this one."""
+
+    def read(index: int) -> tuple[bytes, bytes]:
+        unpacker = zlib.decompressobj(_GZIP)
         try:
-            heading, _, piece = zlib.decompress(_transfer(repository, "repo-get", path), _GZIP).partition(b"\n")
+            content = unpacker.decompress(fetch(piece_path(name, index)), piece_bytes + _HEADING_BYTES_MAX)
         except zlib.error as error:
-            raise GuestError(f"the export is damaged: {error}") from None
-        headings.add(heading)
-        if len(headings) > 1:
-            raise GuestError("the export was replaced while it was read")
+            raise GuestError(f"the dump is damaged: {error}") from None
+        if not unpacker.eof:
+            raise GuestError("the dump is damaged: a piece has no end")
+        heading, _, piece = content.partition(b"\n")
+        return heading, piece
+
+    pool = ThreadPoolExecutor(1)
+    try:
+        first_heading, piece = read(0)
+        for index in itertools.count(1):
+            if len(piece) < piece_bytes:
+                break
+            following = pool.submit(read, index)
+            yield piece
+            heading, piece = following.result()
+            if heading != first_heading:
+                raise GuestError("the dump was replaced while it was read")
         yield piece
-        if len(piece) < PIECE_BYTES:
-            return
+    finally:
+        pool.shutdown(wait=False)
 
 
 @contextmanager
-def _client(machine: Machine, program: str, *options: str) -> Iterator[tuple[IO[bytes], IO[bytes]]]:
-    """Gives the input and output of a client of PostgreSQL, and then waits for its success. An error kills it."""
+def _dump(machine: Machine, program: str, *options: str, database: str = "") -> Iterator[Callable[[int], bytes]]:
+    """Run a dump program, and give a function that reads its output. That returns less only after a success."""
     login = (f"--host={machine.runtime}", f"--port={machine.port}", f"--username={SUPERUSER}")
+    # The database is named in a variable, because an argument with `=` would be read as a connection string.
+    variables = {"PGOPTIONS": _OPTIONS, "PGDATABASE": database or "postgres", "TMPDIR": str(machine.home)}
+    arguments = (*login, f"--lock-wait-timeout={LOCK_WAIT_MS}", *options)
     with tempfile.TemporaryFile(dir=machine.home) as errors:
-        variables = {"PGOPTIONS": _OPTIONS}
-        process = machine.start(program, *login, *options, stdin=subprocess.PIPE, stderr=errors, variables=variables)
-        assert process.stdin
-        assert process.stdout
-        has_ended_early = False
+        process = machine.start(program, *arguments, stderr=errors, variables=variables)
+        output: IO[bytes] | None = process.stdout
+        assert output
+
+        def read(length: int) -> bytes:
+            piece = output.read(length)
+            if len(piece) < length and process.wait():
+                errors.seek(max(0, errors.seek(0, os.SEEK_END) - 4096))
+                raise _dump_failure(program, process.returncode, errors.read().decode(errors="replace"))
+            return piece
+
         try:
-            yield process.stdin, process.stdout
-        except BrokenPipeError:  # its own message says more
-            has_ended_early = True
-        except BaseException:
-            process.kill()
-            process.stdout.close()  # ends its children, whose output would fill the memory
-            raise
+            yield read
         finally:
-            process.communicate()
-        errors.seek(max(0, errors.seek(0, os.SEEK_END) - 4096))
-        check_exit(program, process.returncode or has_ended_early, errors.read())
+            process.kill()
+            output.close()  # ends its children, whose output would fill the memory
+            process.wait()
+
+
+def _dump_failure(program: str, code: int, messages: str) -> GuestError:
+    """Return an error with the database, the cause and the statement, which the programs print on lines of their own."""
+    database = re.search(r'failed on database "(.*)"', messages)
+    cause = re.search(r"ERROR: +(.+)", messages) or re.search(r"error: +(.+)", messages)
+    statement = re.search(r"(?:[Qq]uery|[Cc]ommand) was: +(.+)", messages)
+    place = f" in database {database[1]}" if database else ""
+    reason = cause[1] if cause else f"exit code {code}"
+    if statement and statement[1].startswith("LOCK TABLE"):
+        reason = f"a table stayed locked for {LOCK_WAIT_MS // 1000} s"
+    detail = f" ({statement[1][:150]})" if statement else ""
+    return GuestError(f"{program} failed{place}: {reason[:200]}{detail}")

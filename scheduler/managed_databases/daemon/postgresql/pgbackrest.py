@@ -109,9 +109,16 @@ class Repository:
 
     def has_log_until(self, segment: str) -> bool:
         """Whether the archive has every segment from the newest backup's start to this one."""
-        first = max((_segment_number(each["archive"]["start"]) for each in self._info()["backup"]), default=0)
-        names = re.findall(r"/([0-9A-F]{24})-", self.run("repo-ls", "--recurse", f"archive/{STANZA}"))
-        return set(map(_segment_number, names)).issuperset(range(first, _segment_number(segment) + 1))
+        stanza = self._info()
+        first = max((_segment_number(each["archive"]["start"]) for each in stanza["backup"]), default=0)
+        last = _segment_number(segment)
+        found: set[int] = set()
+        # Each folder has 256 segments. Those before the newest backup are not listed, because they can be many.
+        for folder in range(first // 256, last // 256 + 1):
+            for archive in stanza["archive"]:
+                listing = self.run("repo-ls", f"archive/{STANZA}/{archive['id']}/{segment[:8]}{folder:08X}")
+                found.update(map(_segment_number, re.findall(r"^([0-9A-F]{24})-", listing, re.MULTILINE)))
+        return found.issuperset(range(first, last + 1))
 
     def _info(self) -> dict[str, Any]:
         stanza: dict[str, Any]

@@ -70,7 +70,7 @@ def access_file(allowed: Sequence[str]) -> str:
         networks = [ipaddress.ip_network(each.partition("%")[0], strict=False) for each in allowed]
     except ValueError as error:
         raise GuestError(str(error), "invalid") from None
-    return f"local all {SUPERUSER} trust\n" + "".join(f"hostssl all all {each} scram-sha-256\n" for each in networks)
+    return "local all all trust\n" + "".join(f"hostssl all all {each} scram-sha-256\n" for each in networks)
 
 
 def check_configuration(wanted: Configure) -> None:

@@ -1,0 +1,461 @@
+"""Loads the part of a dump that is inside one database, and compares the counts of its rows.
+
+Problem: loading a table runs its checks, generated columns and functions, which any user of the old database has written.
+Run by the superuser, they can do anything. `SET ROLE` is no protection, because a function can reset it.
+
+Idea: an ordinary role logs in for the purpose, and makes and owns everything. The superuser runs only what evaluates no
+expression, and what was a superuser's own. Owners and grants follow at the end, and the role is dropped.
+
+Invariants:
+- An error alone never makes the superuser run a statement, because a function can raise any error.
+- The loading role never owns a schema, so it can't swap what the superuser has made.
+- Nothing that the loading role has made goes to a superuser.
+"""
+
+from __future__ import annotations
+
+import math
+import pickle
+import re
+import tempfile
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from typing import IO, Final
+
+from scheduler.managed_databases.daemon.errors import GuestError, SqlError
+from scheduler.managed_databases.daemon.machine import Machine
+from scheduler.managed_databases.daemon.postgresql import sharing
+from scheduler.managed_databases.daemon.postgresql.connection import Connection, connect, identifier, literal
+from scheduler.managed_databases.daemon.postgresql.loading.script import Script, Statement, name_of
+
+LOADER: Final = f"{sharing.OWNER_PREFIX}loader"
+DATABASE_ROLE: Final = re.compile(rf"{sharing.OWNER_PREFIX}[0-9a-f]{{12}}")
+_DENIED: Final = "42501"
+_UNKNOWN_OBJECT: Final = "42704"
+_NOT_SUPPORTED: Final = "0A000"
+_NOT_IN_THE_PATH: Final = ("42883", "42P01", _UNKNOWN_OBJECT)
+
+_WITHOUT_EXPRESSIONS: Final = (
+    "COMMENT ON|SECURITY LABEL|CREATE SCHEMA|CREATE (OR REPLACE )?(TRUSTED )?(PROCEDURAL )?LANGUAGE"
+    "|(CREATE|ALTER) (FOREIGN DATA WRAPPER|SERVER|USER MAPPING|ACCESS METHOD|TRANSFORM|CAST|PUBLICATION|SUBSCRIPTION"
+    "|OPERATOR (CLASS|FAMILY)|TEXT SEARCH (PARSER|TEMPLATE))"
+    r"|CREATE TYPE \S+(?= $| \()|ALTER TABLE \S+ (DISABLE|ENABLE) TRIGGER ALL"
+)
+"""The superuser runs these. `CREATE TYPE` without `AS` makes a base type."""
+_RIGHTS: Final = "GRANT|REVOKE|ALTER DEFAULT PRIVILEGES|(SET|RESET) SESSION AUTHORIZATION"
+_AFTER_RIGHTS: Final = "(CREATE|ALTER|COMMENT ON) EVENT TRIGGER|REFRESH MATERIALIZED VIEW"
+"""A refresh runs as the view's owner, who needs the grants."""
+_CLEANING: Final = r"DROP|ALTER (FOREIGN )?(TABLE|DOMAIN) .* DROP (CONSTRAINT|DEFAULT)"
+"""`pg_dump --clean` begins with these, and a new database needs none."""
+_SKIPPED_SETTINGS: Final = "SET (DEFAULT_TABLESPACE|DEFAULT_WITH_OIDS)"
+_USER_SCHEMAS: Final = "FROM pg_namespace WHERE nspname !~ '^pg_' AND nspname <> 'information_schema'"
+_SEARCH_EVERYWHERE: Final = (
+    "SELECT pg_catalog.set_config('search_path', pg_catalog.string_agg(pg_catalog.quote_ident(nspname), ','"
+    f" ORDER BY nspname <> 'public', nspname), false) {_USER_SCHEMAS}"
+)
+_OPEN_TO_THE_LOADER: Final = f"""
+    SELECT format('GRANT ALL ON SCHEMA %I TO {LOADER}', nspname) {_USER_SCHEMAS}
+    UNION ALL SELECT format('GRANT USAGE ON FOREIGN SERVER %I TO {LOADER}', srvname) FROM pg_foreign_server
+    UNION ALL SELECT format('GRANT REFERENCES ON %s TO {LOADER}', oid::regclass) FROM pg_class
+    WHERE oid >= {sharing.FIRST_USER_OID} AND relkind IN ('r', 'p') AND relowner <> '{LOADER}'::regrole"""
+
+
+@dataclass(frozen=True)
+class Plan:
+    """How one database is loaded.
+
+    name, title   its name now, and in messages
+    superusers    the roles that were superusers where the dump was made
+    heir          gets what belonged to a superuser or to nobody; empty in an exact copy
+    add_role      makes a role that the dump uses but lacks, and tells whether it could
+    """
+
+    name: str
+    title: str
+    superusers: Collection[str]
+    heir: str = ""
+    keeps_owners: bool = True
+    add_role: Callable[[str], bool] = lambda name: False
+
+
+@dataclass(frozen=True)
+class Loaded:
+    """`forced_tables` had row security and were a superuser's. Their policies now bind their new owner too."""
+
+    table_count: int
+    row_count: int
+    forced_tables: tuple[str, ...]
+
+
+def is_setting(statement: Statement) -> bool:
+    """Tell whether a statement changes a setting of the session."""
+    if statement.begins("SET SESSION AUTHORIZATION"):
+        return False
+    return statement.begins("SET") or _called(statement) == "set_config"
+
+
+def failure(place: str, statement: Statement, error: GuestError) -> GuestError:
+    """Return an error that names the database and the object. It quotes no string of the statement."""
+    head = statement.tokens[:6]
+    subject = statement.subject or " ".join(token for token in head if "'" not in token and "$" not in token)
+    context = error.context.partition("\n")[0] if isinstance(error, SqlError) else ""
+    text = f"{place}: {subject[:100]}: {error}"
+    return GuestError(f"{text} ({context[:120]})" if context else text, error.kind)
+
+
+def _called(statement: Statement) -> str:
+    """Return the name of the function in a statement such as `SELECT pg_catalog.setval(...)`."""
+    is_call = statement.begins(r"SELECT \S+ \(")
+    return statement.tokens[1].removeprefix("pg_catalog.") if is_call else ""
+
+
+def _changed_relation(statement: Statement) -> str:
+    """Return the table or index that the statement fills or alters, as it is written."""
+    if statement.begins("COPY"):
+        return statement.tokens[1]
+    if statement.begins(r"ALTER TABLE ONLY \S+"):
+        return statement.tokens[3]
+    return statement.tokens[2] if statement.begins(r"(INSERT INTO|ALTER TABLE|ALTER INDEX) \S+") else ""
+
+
+def _needs_superuser(statement: Statement) -> bool:
+    """Tell whether it is a function that only a superuser can have made, or that an event trigger will run."""
+    if not statement.begins("CREATE (OR REPLACE )?(FUNCTION|PROCEDURE)"):
+        return False
+    if statement.begins(r"CREATE FUNCTION \S+ \( \) RETURNS") and "event_trigger" in statement.tokens[6]:
+        return name_of(statement.tokens[6]) == "event_trigger"
+    if "LANGUAGE" not in statement.words:
+        return False
+    at = statement.tokens.index("LANGUAGE") if "LANGUAGE" in statement.tokens else statement.words.index("LANGUAGE")
+    language = name_of(statement.tokens[at + 1].strip("'"))
+    return language in ("c", "internal") or "LEAKPROOF" in statement.tokens[at : at + 8]
+
+
+class _Postponed:
+    """Statements for later, in a file: a dump can have millions."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self._file = file
+
+    def add(self, statement: Statement) -> None:
+        pickle.dump((statement.text, statement.subject), self._file)
+
+    def __iter__(self) -> Iterator[Statement]:
+        self._file.seek(0)
+        with suppress(EOFError):
+            while True:
+                yield Statement(*pickle.load(self._file))
+
+
+@contextmanager
+def open_loader(machine: Machine, plan: Plan, script: Script) -> Iterator[Loader]:
+    """Make the loading role and its sessions. `Loader.finish` drops the role."""
+    with ExitStack() as stack:
+        admin = stack.enter_context(connect(machine, plan.name, timeout_s=None))
+        admin.query(f"CREATE ROLE {LOADER} LOGIN; GRANT ALL ON DATABASE {identifier(plan.name)} TO {LOADER}")
+        admin.query(
+            f"ALTER ROLE {LOADER} SET log_statement = none; ALTER ROLE {LOADER} SET log_min_duration_statement = -1"
+        )
+        ordinary = stack.enter_context(connect(machine, plan.name, timeout_s=None, user=LOADER))
+        owners = _Postponed(stack.enter_context(tempfile.TemporaryFile(dir=machine.home)))
+        rights = _Postponed(stack.enter_context(tempfile.TemporaryFile(dir=machine.home)))
+        yield Loader(plan, script, admin, ordinary, owners, rights)
+
+
+class Loader:
+    def __init__(
+        self,
+        plan: Plan,
+        script: Script,
+        admin: Connection,
+        ordinary: Connection,
+        owners: _Postponed,
+        rights: _Postponed,
+    ) -> None:
+        self.plan = plan
+        self._script = script
+        self._admin = admin
+        self._ordinary = ordinary
+        self._owners = owners
+        self._rights = rights
+        self._expected_rows: Counter[str] = Counter()
+        self._superuser_tables: list[str] = []
+        self._has_begun = False
+        self._is_authorized_as_other = False
+        (self._loader_pid,) = ordinary.column("SELECT pg_backend_pid()")
+        self._open_up()
+        # The last commit of the load waits for all earlier ones.
+        for setting in ("synchronous_commit = off", "transaction_timeout = 0"):
+            self.run(Statement(f"SET {setting}"))
+
+    def run(self, statement: Statement) -> None:
+        """Run or postpone the dump's next statement. Raises GuestError, which names the database and the object."""
+        with self._naming(statement):
+            if is_setting(statement):
+                self._set(statement)
+            elif statement.begins("BEGIN|COMMIT"):
+                pass  # two sessions can't share a transaction
+            elif statement.begins(_CLEANING) and not self._has_begun:
+                pass
+            elif statement.begins("ALTER") and statement.words[-3:-1] == ["OWNER", "TO"]:
+                self._postpone_owner(statement)
+            elif statement.begins(_RIGHTS):
+                self._postpone_right(statement)
+            elif statement.begins(_AFTER_RIGHTS):
+                self._rights.add(statement)
+            else:
+                self._has_begun |= not statement.begins("SELECT")
+                self._run_now(statement)
+
+    def finish(self, report: Callable[[str], None]) -> Loaded:
+        """Compare the rows' counts, then apply owners and grants."""
+        for table, row_count in self._expected_rows.items():
+            report(f"counting the rows of {table}")
+            with self._naming(Statement("", f"table {table}")):
+                self._compare(table, row_count)
+        report("applying owners and grants")
+        self._admin.query(f"SELECT pg_catalog.pg_terminate_backend({self._loader_pid}, 60000)")
+        forced_tables = self._force_row_security()
+        for statement in self._owners:
+            with self._naming(statement):
+                self._change_owner(statement)
+        with self._naming(Statement("", "its remaining objects")):
+            self._drop_loader()
+        for statement in self._rights:
+            if statement.begins("REFRESH"):
+                report(statement.subject)
+            with self._naming(statement):
+                self._apply_right(statement)
+        return Loaded(len(self._expected_rows), sum(self._expected_rows.values()), forced_tables)
+
+    @contextmanager
+    def _naming(self, statement: Statement) -> Iterator[None]:
+        try:
+            yield
+        except GuestError as error:
+            raise failure(f"database {self.plan.title}", statement, error) from None
+
+    def _set(self, statement: Statement) -> None:
+        """Apply a setting to both sessions. The dump may be from a version that has other settings."""
+        if statement.begins(_SKIPPED_SETTINGS):
+            return
+        for session in (self._admin, self._ordinary):
+            try:
+                session.query(statement.text)
+            except SqlError as error:
+                if error.code not in (_UNKNOWN_OBJECT, _DENIED):
+                    raise
+        if statement.begins("SET SEARCH_PATH"):  # before version 10, names were not qualified
+            self._owners.add(statement)
+            self._rights.add(statement)
+
+    def _postpone_owner(self, statement: Statement) -> None:
+        owner = name_of(statement.tokens[-1])
+        if not self.plan.keeps_owners:
+            return
+        if statement.begins(_AFTER_RIGHTS):
+            self._rights.add(statement)
+        elif owner not in self.plan.superusers:
+            self._owners.add(statement)
+        elif statement.owner == owner and not self.plan.heir:  # the superuser has just made it
+            self._change_owner(statement)
+        elif statement.begins("ALTER TABLE"):
+            self._superuser_tables.append(statement.tokens[2])
+
+    def _postpone_right(self, statement: Statement) -> None:
+        if not self.plan.keeps_owners:
+            return
+        if statement.begins("(SET|RESET) SESSION AUTHORIZATION"):
+            self._is_authorized_as_other = statement.begins("SET")
+        self._rights.add(statement)
+
+    def _run_now(self, statement: Statement) -> None:
+        if self._is_authorized_as_other:
+            raise GuestError(
+                "the dump was made with --use-set-session-authorization; make it without, or import it with --no-owner",
+                "invalid",
+            )
+        is_superusers_own = statement.owner in self.plan.superusers
+        called = _called(statement)
+        is_harmless = statement.begins(_WITHOUT_EXPRESSIONS) or called == "setval"
+        if statement.begins("CREATE SCHEMA"):
+            self._create_schema(statement)
+        elif called in ("lo_open", "lowrite", "lo_close"):
+            self._write_large_object(statement, called)
+        elif is_harmless or _needs_superuser(statement) or (is_superusers_own and not self.plan.heir):
+            self._execute(self._admin, statement)
+        else:
+            self._run_as_loader(statement, is_superusers_own)
+
+    def _create_schema(self, statement: Statement) -> None:
+        schema = statement.tokens[5 if statement.begins("CREATE SCHEMA IF NOT EXISTS") else 2]
+        if name_of(schema) == "public":
+            self._admin.query("CREATE SCHEMA IF NOT EXISTS public")
+        else:
+            self._execute(self._admin, statement)
+            if self.plan.heir:  # the dump's own owner follows, if it names one
+                self._owners.add(Statement(f"ALTER SCHEMA {schema} OWNER TO {self.plan.heir}", statement.subject))
+        self._admin.query(f"GRANT ALL ON SCHEMA {schema} TO {LOADER}")
+
+    def _write_large_object(self, statement: Statement, called: str) -> None:
+        """Write as the superuser, who may write any of them. That runs no code of a user."""
+        if called == "lo_open":
+            self._admin.query("BEGIN")
+        self._admin.query(statement.text)
+        if called == "lo_close":
+            self._admin.query("COMMIT")
+
+    def _run_as_loader(self, statement: Statement, is_superusers_own: bool) -> None:
+        if statement.begins("COPY"):  # its data can't be sent twice, so it gets the wide path at once
+            if self._belongs_to_superuser(statement.tokens[1]):
+                self._execute(self._admin, statement)
+                return
+            with _searching_everywhere(self._ordinary):
+                self._execute(self._ordinary, statement)
+            return
+        try:
+            self._execute(self._ordinary, statement)
+        except SqlError as error:
+            if error.code in _NOT_IN_THE_PATH:  # the body of a function has a name without a schema
+                with _searching_everywhere(self._ordinary):
+                    self._execute(self._ordinary, statement)
+            elif error.code == _DENIED:
+                self._run_denied(statement, is_superusers_own)
+            else:
+                raise
+
+    def _run_denied(self, statement: Statement, is_superusers_own: bool) -> None:
+        """Run a statement for which the loading role has lacked a right."""
+        self._open_up()
+        try:
+            self._execute(self._ordinary, statement)
+        except SqlError as error:
+            is_for_superuser = (
+                statement.begins("CREATE EXTENSION")
+                or (is_superusers_own and statement.begins("CREATE (FUNCTION|PROCEDURE)"))
+                or self._belongs_to_superuser(_changed_relation(statement))
+            )
+            if error.code != _DENIED or not is_for_superuser:
+                raise
+            self._execute(self._admin, statement)
+
+    def _open_up(self) -> None:
+        """Let the loading role use the schemas and servers that exist, and refer to the superuser's tables."""
+        for grant in self._admin.column(_OPEN_TO_THE_LOADER):
+            self._admin.query(grant)
+
+    def _belongs_to_superuser(self, relation: str) -> bool:
+        return bool(relation) and bool(
+            self._admin.query(
+                "SELECT FROM pg_catalog.pg_class JOIN pg_catalog.pg_authid a ON a.oid = relowner"
+                f" WHERE pg_class.oid = pg_catalog.to_regclass({literal(relation)}) AND rolsuper"
+            )
+        )
+
+    def _execute(self, session: Connection, statement: Statement) -> None:
+        """Run a statement, and note the rows that it brings. A role that it names is made if it is missing."""
+        if statement.begins("COPY"):
+            if not statement.begins(r"COPY \S+ (\( .* \) )?FROM STDIN(?= $)"):
+                raise GuestError("only COPY FROM stdin without options is loaded, as pg_dump writes it", "invalid")
+            session.query(statement.text, self._script.copy_data())
+            self._expected_rows[statement.tokens[1]] += self._script.copied_row_count
+            return
+        while True:
+            try:
+                session.query(self._with_own_role(statement))
+                break
+            except SqlError as error:
+                missing = re.fullmatch('role "(.*)" does not exist', str(error))
+                if not (missing and self.plan.add_role(missing[1])):
+                    raise
+        if statement.begins("INSERT INTO"):
+            self._expected_rows[statement.tokens[2]] += session.row_count
+
+    def _with_own_role(self, statement: Statement) -> str:
+        """Return the statement's text. In a dump of another instance, the role of that database stands for this one's."""
+        if self.plan.heir and statement.begins(f"ALTER|CREATE POLICY|{_RIGHTS}"):
+            return DATABASE_ROLE.sub(self.plan.heir, statement.text)
+        return statement.text
+
+    def _compare(self, table: str, expected_count: int) -> None:
+        ((kind, is_counted_by_copy, is_of_extension),) = self._admin.query(
+            f"SELECT relkind, relforcerowsecurity OR relowner <> '{LOADER}'::regrole, EXISTS ("
+            " SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e'))"
+            f" FROM pg_class c WHERE oid = {literal(table)}::regclass"
+        )
+        if kind == "p":  # its rows were loaded through the parent
+            leaves = f"SELECT relid FROM pg_partition_tree({literal(table)}) WHERE isleaf"
+            found_count = sum(self._count_by_copy(leaf) for leaf in self._admin.column(leaves))
+        elif is_counted_by_copy == "t":
+            found_count = self._count_by_copy(table)
+        else:
+            with _searching_everywhere(self._ordinary):
+                found_count = int(self._ordinary.column(f"SELECT pg_catalog.count(*) FROM ONLY {table}")[0])
+        may_have_more = kind == "p" or is_of_extension == "t"
+        if found_count < expected_count or (found_count > expected_count and not may_have_more):
+            raise GuestError(f"the count of rows is {expected_count:,} in the dump, but {found_count:,} here")
+
+    def _count_by_copy(self, table: str) -> int:
+        """Count as the superuser. Planning a SELECT could call a user's function."""
+        self._admin.query(f"COPY {table} TO '/dev/null'")
+        return self._admin.row_count
+
+    def _force_row_security(self) -> tuple[str, ...]:
+        """Keep policies in force for the users who come to own a superuser's table."""
+        forced = []
+        for table in self._superuser_tables:
+            condition = "relrowsecurity AND NOT relforcerowsecurity"
+            if self._admin.query(f"SELECT FROM pg_class WHERE oid = to_regclass({literal(table)}) AND {condition}"):
+                self._admin.query(f"ALTER TABLE {table} FORCE ROW LEVEL SECURITY")
+                forced.append(table)
+        return tuple(forced)
+
+    def _change_owner(self, statement: Statement) -> None:
+        """Apply an owner. A column's sequence follows its table, and some objects can only be a superuser's."""
+        try:
+            self._execute(self._admin, statement)
+        except SqlError as error:
+            if error.code not in (_NOT_SUPPORTED, _DENIED):
+                raise
+
+    def _drop_loader(self) -> None:
+        admin = self._admin
+        heir = self.plan.heir or self._ordinary_owner()
+        sharing.hand_over_objects_of(admin, LOADER, heir, math.inf)
+        admin.query(f"REASSIGN OWNED BY {LOADER} TO {identifier(heir)}; DROP OWNED BY {LOADER}; DROP ROLE {LOADER}")
+
+    def _ordinary_owner(self) -> str:
+        """Return the database's owner, or a role without rights in place of a superuser."""
+        owners = self._admin.column(
+            "SELECT rolname FROM pg_database JOIN pg_authid a ON a.oid = datdba"
+            " WHERE datname = current_database() AND NOT rolsuper"
+        )
+        if owners:
+            return owners[0]
+        nobody = f"{sharing.OWNER_PREFIX}nobody"
+        is_needed = self._admin.query(f"SELECT FROM pg_shdepend WHERE refobjid = '{LOADER}'::regrole AND deptype = 'o'")
+        if not is_needed:
+            return LOADER
+        if not self._admin.query(f"SELECT FROM pg_authid WHERE rolname = '{nobody}'"):
+            self._admin.query(f"CREATE ROLE {nobody}")
+        return nobody
+
+    def _apply_right(self, statement: Statement) -> None:
+        if statement.begins("REFRESH"):
+            with _searching_everywhere(self._admin):
+                self._execute(self._admin, statement)
+        elif statement.begins("ALTER EVENT TRIGGER"):
+            self._change_owner(statement)
+        else:
+            self._execute(self._admin, statement)
+
+
+@contextmanager
+def _searching_everywhere(session: Connection) -> Iterator[None]:
+    """Let functions find names without a schema. Dumps are loaded with an empty search path, which many don't expect."""
+    (before,) = session.column("SHOW search_path")
+    session.query(_SEARCH_EVERYWHERE)
+    yield
+    session.query(f"SELECT pg_catalog.set_config('search_path', {literal(before)}, false)")

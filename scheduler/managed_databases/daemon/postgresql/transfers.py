@@ -1,0 +1,106 @@
+"""Users' imports and exports, as jobs that show their progress and can be cancelled."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from threading import Lock
+from typing import Final
+
+from scheduler.managed_databases.daemon.errors import GuestError
+from scheduler.managed_databases.daemon.jobs import Jobs
+from scheduler.managed_databases.daemon.log import Log
+from scheduler.managed_databases.daemon.postgresql import contents, dumps
+from scheduler.managed_databases.daemon.postgresql.connection import connect
+from scheduler.managed_databases.daemon.postgresql.loading import imports
+from scheduler.managed_databases.daemon.postgresql.loading.script import Script
+from scheduler.managed_databases.daemon.postgresql.pgbackrest import Repository
+from scheduler.managed_databases.guest_protocol import Job, StartExport, StartImport
+
+NOTE_COUNT_MAX: Final = 30
+CANCELLED_COUNT_MAX: Final = 64
+
+
+class Transfers:
+    def __init__(self, repository: Repository, jobs: Jobs, log: Log) -> None:
+        self._repository = repository
+        self._machine = repository.machine
+        self._jobs = jobs
+        self._log = log
+        self._importing = Lock()
+        self._import_id = ""
+        self._cancelled: list[str] = []
+        self._may_have_leftovers = True
+
+    def start_import(self, call: StartImport) -> None:
+        self._jobs.start(call.id, lambda: self._run(call.id, lambda: self._import(call)))
+
+    def start_export(self, call: StartExport) -> None:
+        if call.database:
+            with connect(self._machine) as connection:
+                names = [each.name for each in contents.databases_of(connection)]
+            if call.database not in names:
+                raise GuestError(f"there is no database {call.database!r}", "missing")
+        self._jobs.start(call.id, lambda: self._run(call.id, lambda: self._export(call)))
+
+    def cancel(self, job_id: str) -> None:
+        self._cancelled = [*self._cancelled[-CANCELLED_COUNT_MAX:], job_id]
+        if job_id == self._import_id:
+            imports.interrupt(self._machine)
+
+    def clean_up_if_due(self) -> None:
+        """Drop what an import has left that a crash has ended, here or in the instance that this was restored from."""
+        if self._may_have_leftovers and not self._import_id:
+            with self._importing:
+                imports.clean_up(self._machine)
+                self._may_have_leftovers = False
+
+    def _run(self, job_id: str, work: Callable[[], Job]) -> Job:
+        try:
+            return work()
+        except GuestError:
+            self._check_wanted(job_id)
+            raise
+
+    def _check_wanted(self, job_id: str) -> None:
+        if job_id in self._cancelled:
+            raise GuestError("it was cancelled")
+
+    def _import(self, call: StartImport) -> Job:
+        if self._import_id:
+            raise GuestError("another import is running in this instance; wait for it")
+        with self._importing:
+            self._import_id = call.id
+            try:
+                result = self._load(call)
+            except Exception as error:
+                self._log.say(f"an import has failed: {error}")
+                self._may_have_leftovers = True
+                with suppress(GuestError):
+                    imports.clean_up(self._machine)
+                raise
+            finally:
+                self._import_id = ""
+        for line in (result.text, *result.notes):
+            self._log.say(line)
+        return Job(call.id, "done", result.text, notes=result.notes[:NOTE_COUNT_MAX])
+
+    def _load(self, call: StartImport) -> imports.Result:
+        def check_running() -> None:
+            self._check_wanted(call.id)
+            if self._import_id != call.id:
+                raise GuestError("the import has ended")
+
+        def report(text: str) -> None:
+            self._check_wanted(call.id)
+            self._jobs.show_progress(call.id, text, lambda: script.read_bytes)
+
+        script = Script(dumps.arriving_pieces(self._repository, call.id, check_running))
+        return imports.import_script(self._machine, script, call, report)
+
+    def _export(self, call: StartExport) -> Job:
+        def report(done_bytes: int) -> None:
+            self._check_wanted(call.id)
+            self._jobs.show_progress(call.id, "", lambda: done_bytes)
+
+        return Job(call.id, "done", done_bytes=dumps.export_for_user(self._repository, call, report))

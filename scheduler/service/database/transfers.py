@@ -1,0 +1,136 @@
+"""Imports and exports. The controller passes pieces to and from the instance's bucket, and never unpacks one."""
+
+from __future__ import annotations
+
+import re
+import uuid
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final
+
+from sqlalchemy import Connection
+
+from scheduler.errors import ErrorKind, RequestError, ServiceError
+from scheduler.managed_databases import guest_protocol as guest
+from scheduler.managed_databases.datastores import ENGINES
+from scheduler.managed_databases.guest import call_guest
+from scheduler.managed_databases.guest_protocol import A
+from scheduler.records import store
+from scheduler.records.databases import DatabaseRecord, RepositoryRecord
+from scheduler.records.types import ServerRecord
+from scheduler.requests import database_transfers as requests
+from scheduler.requests.answers.databases import DatabaseTransfer
+from scheduler.requests.base import InProject
+from scheduler.service.database.changes import built_instance
+from scheduler.service.database.checks import repositories_of
+from scheduler.service.service import Context, handles
+from scheduler.transactions.operations import WrongStateForThis
+
+PIECE_COUNT_MAX: Final = 1_000_000
+"""That is 7.6 TiB of SQL."""
+WAIT_S_MAX: Final = 10.0
+FORMATS: Final = ("plain", "custom", "tar")
+_LOCALE: Final = re.compile(r"[\w.@-]{1,64}", re.ASCII)
+
+
+@dataclass(frozen=True)
+class _Transfer:
+    """`job_id` names the guest's job and the pieces. No job or export of the controller's own has such a name."""
+
+    job_id: str
+    record: DatabaseRecord
+    server: ServerRecord | None
+    repository: RepositoryRecord
+
+
+async def _find(request: InProject[Any], transfer_id: str, context: Context) -> _Transfer:
+    def read(connection: Connection) -> _Transfer:
+        record = built_instance(connection, request.name, request.project)
+        try:
+            job_id = f"transfer-{uuid.UUID(transfer_id)}"
+        except ValueError:
+            raise RequestError("the id of an import or export is a UUID") from None
+        repository = store.find(connection, RepositoryRecord, record.id)
+        if repository is None:
+            raise WrongStateForThis(f"{record.name} has no bucket yet, through which dumps travel")
+        return _Transfer(job_id, record, store.find(connection, ServerRecord, record.server_id), repository)
+
+    return await context.read(read)
+
+
+async def _call(context: Context, transfer: _Transfer, call: guest.GuestCall[A]) -> A:
+    try:
+        return await call_guest(context.pools, transfer.server, call)
+    except ServiceError as error:
+        if "does not understand the call" not in str(error):
+            raise
+        raise WrongStateForThis(
+            f"the image of {transfer.record.name} is too old for this; "
+            "run `ringstead database image`, and then `ringstead database upgrade`"
+        ) from error
+
+
+def _path(transfer: _Transfer, index: int) -> str:
+    if not 0 <= index < PIECE_COUNT_MAX:
+        raise RequestError(f"a dump has at most {PIECE_COUNT_MAX:,} pieces")
+    return guest.piece_path(transfer.job_id, index)
+
+
+@handles(requests.PutDatabaseImportPiece)
+async def put_piece(request: requests.PutDatabaseImportPiece, context: Context) -> None:
+    transfer = await _find(request, request.id, context)
+    if len(request.content) > guest.PACKED_PIECE_BYTES_MAX:
+        raise RequestError(f"a piece of a dump has at most {guest.PACKED_PIECE_BYTES_MAX >> 20} MiB")
+    await repositories_of(context).put_piece(transfer.repository, _path(transfer, request.index), request.content)
+
+
+@handles(requests.StartDatabaseImport)
+async def start_import(request: requests.StartDatabaseImport, context: Context) -> None:
+    transfer = await _find(request, request.id, context)
+    if request.database:
+        ENGINES[transfer.record.engine].check_name("database", request.database)
+    if request.locale and not _LOCALE.fullmatch(request.locale):
+        raise RequestError("that is no locale; write one such as en_US.UTF-8")
+    await _call(
+        context, transfer, guest.StartImport(transfer.job_id, request.database, request.locale, request.keeps_owners)
+    )
+
+
+@handles(requests.StartDatabaseExport)
+async def start_export(request: requests.StartDatabaseExport, context: Context) -> None:
+    transfer = await _find(request, request.id, context)
+    if request.format not in FORMATS:
+        raise RequestError(f"an export's format is one of {', '.join(FORMATS)}")
+    if request.database:
+        ENGINES[transfer.record.engine].check_name("database", request.database)
+    elif request.format != "plain":
+        raise RequestError(f"the format {request.format} holds one database; name it")
+    await _call(context, transfer, guest.StartExport(transfer.job_id, request.database, request.format))
+
+
+@handles(requests.ReadDatabaseExportPiece)
+async def read_piece(request: requests.ReadDatabaseExportPiece, context: Context) -> bytes:
+    transfer = await _find(request, request.id, context)
+    return await repositories_of(context).read_piece(transfer.repository, _path(transfer, request.index))
+
+
+@handles(requests.FollowDatabaseTransfer)
+async def follow_transfer(request: requests.FollowDatabaseTransfer, context: Context) -> DatabaseTransfer:
+    transfer = await _find(request, request.id, context)
+    wait_s = min(request.wait_s, WAIT_S_MAX) if request.wait_s > 0 else 0.0
+    job = await _call(context, transfer, guest.AwaitJob(transfer.job_id, wait_s))
+    if job.state == "unknown":
+        raise ServiceError(
+            ErrorKind.NOT_FOUND, f"{transfer.record.name} knows no such transfer; its guest may have restarted"
+        )
+    if job.state == "running":
+        return DatabaseTransfer("running", job.text, job.done_bytes)
+    return DatabaseTransfer("done" if job.state == "done" else "failed", job.text, job.done_bytes, job.notes)
+
+
+@handles(requests.EndDatabaseTransfer)
+async def end_transfer(request: requests.EndDatabaseTransfer, context: Context) -> bool:
+    transfer = await _find(request, request.id, context)
+    with suppress(ServiceError):  # an import that misses the call fails for lack of its pieces
+        await call_guest(context.pools, transfer.server, guest.CancelTransfer(transfer.job_id))
+    return await repositories_of(context).delete_pieces(transfer.repository, transfer.job_id)
