@@ -6,7 +6,7 @@ The rest is in the guest, behind `guest_protocol`. Only the cloud's own images c
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -16,6 +16,7 @@ from ring.messages import short
 from scheduler.errors import RequestError
 from scheduler.managed_databases import postgresql
 from scheduler.managed_databases.guest_protocol import ENGINE_PROPERTY, VERSION_PROPERTY
+from scheduler.managed_databases.image.features import NO_FEATURES, POSTGIS, Features
 from scheduler.records import store
 from scheduler.records.types import ImageRecord, ImageState, Visibility
 from scheduler.requests.answers.databases import Datastore, Setting
@@ -60,28 +61,61 @@ def engine_named(name: str) -> DatabaseEngine:
     return engine
 
 
-def datastores(connection: Connection) -> list[Datastore]:
-    """Each major version with its newest image, the newest first."""
+def all_images(connection: Connection) -> list[Datastore]:
+    """Every database image, the newest first."""
     images = [
-        (tuple(map(int, full.split("."))), image.created_s, image.id, full, engine, image.name)
+        (tuple(map(int, full.split("."))), image.created_s, image.id, full, engine, image)
         for image in store.all_of(connection, ImageRecord, project="", state=ImageState.READY)
         if (engine := image.properties.get(ENGINE_PROPERTY, "")) in ENGINES
         and _VERSION.fullmatch(full := image.properties.get(VERSION_PROPERTY, ""))
         and image.visibility is Visibility.PUBLIC
     ]
-    found: dict[tuple[str, int], Datastore] = {}
-    for (major, *_), _, image_id, full, engine, name in sorted(images, reverse=True):
-        found.setdefault((engine, major), Datastore(engine, str(major), full, image_id, name, ENGINES[engine].settings))
+    found = []
+    for (major, *_), _, image_id, full, engine, image in sorted(images, reverse=True):
+        features = Features.of(image.properties)
+        settings = ENGINES[engine].settings
+        found.append(
+            Datastore(engine, str(major), full, image_id, image.name, settings, features.extensions, features.libc)
+        )
+    return found
+
+
+def datastores(connection: Connection) -> list[Datastore]:
+    """Each major version with its newest image, the newest first."""
+    found: dict[tuple[str, str], Datastore] = {}
+    for each in all_images(connection):
+        found.setdefault((each.engine, each.version), each)
     return list(found.values())
 
 
-def find_datastore(connection: Connection, engine: str, version: str) -> Datastore:
-    """Without a version, the newest. RequestError."""
+def newest_fitting(images: Sequence[Datastore], engine: str, major: str, needed: Features) -> Datastore | None:
+    """The first image of a major version that has what an instance's data needs."""
+    of_version = (each for each in images if (each.engine, each.version) == (engine, major))
+    return next((each for each in of_version if not _lacking(each, needed)), None)
+
+
+def unfit_text(image: Datastore, needed: Features) -> str:
+    """Says what an image lacks, and how to get one that has it."""
+    missing = " and ".join(short(each) for each in _lacking(image, needed)[:4])
+    command = f"ringstead database image --version {image.version}"
+    if POSTGIS in needed.extensions:
+        command += " --postgis"
+    return f"the image {image.image} lacks {missing}, which the data may need; an administrator runs `{command}`"
+
+
+def _lacking(image: Datastore, needed: Features) -> list[str]:
+    return Features(image.extensions, image.libc).lacks(needed)
+
+
+def find_datastore(connection: Connection, engine: str, version: str, needed: Features = NO_FEATURES) -> Datastore:
+    """The newest image that has the needed features. Without a version, of the newest version. RequestError."""
     name = engine_named(engine).name
     offered = [each for each in datastores(connection) if each.engine == name]
     for each in offered:
         if version in ("", each.version, each.full_version):
-            return each
+            if fitting := newest_fitting(all_images(connection), name, each.version, needed):
+                return fitting
+            raise RequestError(unfit_text(each, needed))
     if not offered:
         raise RequestError(
             "there is no database image yet; an administrator builds one with `ringstead database image`"

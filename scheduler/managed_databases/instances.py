@@ -11,6 +11,7 @@ from scheduler.first_boot.guest import hostname_for
 from scheduler.first_boot.servers import first_boot_of
 from scheduler.managed_databases import secrets
 from scheduler.managed_databases.guest_protocol import Add
+from scheduler.managed_databases.image.features import NO_FEATURES, Features
 from scheduler.networks.guest_services import read_settings
 from scheduler.records import store
 from scheduler.records.databases import (
@@ -32,7 +33,10 @@ PART_FIELDS: Final = ("server_id", "volume_id", "port_id", "group_id", "floating
 
 @dataclass(frozen=True, slots=True)
 class Instance:
-    """`settings` are those of its configuration and its own. `host_name` and `address` are empty without their part."""
+    """`settings` are those of its configuration and its own. `host_name` and `address` are empty without their part.
+
+    `features` are those of all images that its data has been on. Each later image must have them.
+    """
 
     record: DatabaseRecord
     repository: RepositoryRecord | None
@@ -45,6 +49,7 @@ class Instance:
     floating: FloatingIpRecord | None
     host_name: str
     address: str
+    features: Features
 
     @property
     def settings(self) -> dict[str, str]:
@@ -54,15 +59,20 @@ class Instance:
         record = self.record
         copied = ("name", "engine", "version", "flavor", "size_bytes", "network_id", "allowed", "retention_days")
         fields = {name: getattr(record, name) for name in (*copied, "retention_set_s", "created_s")}
+        fields |= {"extensions": self.features.extensions, "libc": self.features.libc}
         return RepositoryDescription(instance_id=record.id, settings=self.settings, deleted_s=deleted_s, **fields)
 
 
 def read_instance(connection: Connection, record: DatabaseRecord) -> Instance:
     server = store.find(connection, ServerRecord, record.server_id)
     label = first_boot_of(connection, server).hostname if server else ""
+    repository = store.find(connection, RepositoryRecord, record.id)
+    # The image may be deleted, so the description remembers.
+    features = described_features(repository.description) if repository else NO_FEATURES
+    features = features.joined(image_features(connection, server.image_id if server else record.image_id))
     return Instance(
         record,
-        store.find(connection, RepositoryRecord, record.id),
+        repository,
         store.find(connection, DatabaseConfigurationRecord, record.configuration_id),
         store.find(connection, NetworkRecord, record.network_id),
         server,
@@ -72,7 +82,17 @@ def read_instance(connection: Connection, record: DatabaseRecord) -> Instance:
         store.find(connection, FloatingIpRecord, record.floating_id),
         label and f"{label}.{read_settings(connection).domain}",
         next((each.address for each in store.all_of(connection, AddressRecord, owner_id=record.port_id)), ""),
+        features,
     )
+
+
+def described_features(description: RepositoryDescription) -> Features:
+    return Features(description.extensions, description.libc)
+
+
+def image_features(connection: Connection, image_id: str) -> Features:
+    image = store.find(connection, ImageRecord, image_id)
+    return Features.of(image.properties) if image else NO_FEATURES
 
 
 def find_instance(connection: Connection, instance_id: str) -> Instance | None:

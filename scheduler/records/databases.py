@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 
-from scheduler.records.json_fields import JsonFields
+from scheduler.records.json_fields import OMIT_DEFAULT, JsonFields
 from scheduler.records.types import ServerRecord
 
 
@@ -202,6 +202,9 @@ class RepositoryDescription(JsonFields):
     retention_set_s: float = 0.0
     """A description with an earlier value does not shorten the retention in the store."""
     deleted_s: float = 0.0
+    extensions: tuple[str, ...] = field(default=(), metadata=OMIT_DEFAULT)
+    """Those beyond contrib that its images have had. Like `libc`, the image of a restore must have them."""
+    libc: str = field(default="", metadata=OMIT_DEFAULT)
 
 
 @dataclass(frozen=True, slots=True)

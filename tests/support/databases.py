@@ -23,6 +23,7 @@ from scheduler.drivers.traits import Traits
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.controller import Controller, ControllerSettings
 from scheduler.managed_databases.guest_protocol import ENGINE_PROPERTY, VERSION_PROPERTY
+from scheduler.managed_databases.image.features import NO_FEATURES, Features
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records import store
 from scheduler.records.networks import Protection
@@ -58,10 +59,12 @@ def model_world() -> World:
     return world
 
 
-def image_request(version: str) -> images.RegisterImage:
+def image_request(version: str, features: Features = NO_FEATURES) -> images.RegisterImage:
     """For an operator to send."""
     name, properties = f"postgresql-{version}", {ENGINE_PROPERTY: "postgresql", VERSION_PROPERTY: version}
-    return images.RegisterImage(name, "raw", 8, 300 << 20, "image-1", "md5", properties=properties)
+    return images.RegisterImage(
+        name, "raw", 8, 300 << 20, "image-1", "md5", properties=properties | features.properties()
+    )
 
 
 class DatabaseCloud:
@@ -104,9 +107,9 @@ class DatabaseCloud:
         with patch.object(router_handlers, "START_S_MAX", 0):  # no model host says that it runs the router
             await self.ask(routers.CreateRouter("edge", "demo", "public", "", "", ("app",)))
 
-    async def add_image(self, version: str) -> str:
+    async def add_image(self, version: str, features: Features = NO_FEATURES) -> str:
         """Returns its id."""
-        return (await self.ask(image_request(version), OPERATOR)).id
+        return (await self.ask(image_request(version, features), OPERATOR)).id
 
     async def ask(self, request: Request[Any], caller: Caller = MEMBER) -> Any:
         return await self.service.ask(caller, request)

@@ -95,13 +95,20 @@ def assemble(tree: Unpacked, scratch: Path, target: Path, report: Callable[[str]
     write_disk(tree, root, target, DISK_BYTES, bytes_per_inode=65536)
 
 
-def write_disk(tree: Unpacked, root: Path, target: Path, size_bytes: int, bytes_per_inode: int) -> None:
-    """Adds the kernel to the root folder, and makes a bootable disk of it. Scratch files go beside that folder."""
+def write_disk(
+    tree: Unpacked, root: Path, target: Path, size_bytes: int, bytes_per_inode: int, label: bytes = b""
+) -> None:
+    """Adds the kernel to the root folder, and makes a bootable disk of it. Scratch files go beside that folder.
+
+    The `label` ends where the first partition begins.
+    """
     scratch = root.parent
     disk = scratch / "disk.raw"
     _add_kernel(tree, root, scratch / "initramfs")
     with disk.open("wb") as file:
         file.write(_bios_boot(tree, size_bytes))
+        file.seek(EFI_AT - len(label))
+        file.write(label)
         file.truncate(size_bytes)
     _write_efi_partition(tree, disk, scratch)
     _write_root_partition(tree, disk, root, bytes_per_inode)

@@ -50,7 +50,7 @@ async def start_if_due(step: Step) -> None:
         if store.get(connection, DatabaseRecord, record.id, lock=True).last_test != record.last_test:
             return
         try:  # the image that a real restore would get
-            image_id = find_datastore(connection, record.engine, record.version).image_id
+            image_id = find_datastore(connection, record.engine, record.version, step.instance.features).image_id
         except RequestError as error:
             _note_result(transaction, record.id, None, str(error))
             return

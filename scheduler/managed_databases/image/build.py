@@ -1,9 +1,10 @@
 """Builds the image of database guests: the demo image's kernel and boot, with PostgreSQL, pgBackRest and our daemon.
 
 It has no SSH server and no shell on its console, and runs no user data. The only way in is the guest agent.
-PostgreSQL comes with its contrib extensions and ICU, and without the JIT compiler, which needs 130 MiB of LLVM.
+PostgreSQL comes with its contrib extensions, ICU and all locales of the C library, and from version 17 on with pgvector.
+PostGIS is an option, because its libraries are large. The JIT compiler is left out, which needs 130 MiB of LLVM.
 
-    python -m scheduler.managed_databases.image.build TARGET [MAJOR]
+    python -m scheduler.managed_databases.image.build TARGET [MAJOR[-postgis]]
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from typing import Final
 from scheduler.images.demo import build as demo
 from scheduler.images.demo import packages
 from scheduler.images.demo.packages import LIBRARIES, BuildError, Unpacked, run
+from scheduler.managed_databases.image.features import PGVECTOR, POSTGIS, Features
 
 ENGINE: Final = "postgresql"
 MEMORY_MIB: Final = 512
@@ -29,7 +31,9 @@ DAEMON: Final = (
     "scheduler/managed_databases/guest_protocol.py",
     "scheduler/requests/answers/database_contents.py",
 )
-PACKAGES: Final = ("pgbackrest", "netcat-openbsd", "tzdata", "libc-bin")
+PACKAGES: Final = ("pgbackrest", "netcat-openbsd", "tzdata", "libc-bin", "locales-all")
+PGVECTOR_SINCE: Final = 17
+"""Debian has no package of it for an earlier major version."""
 PROGRAMS: Final = (
     "qemu-ga",
     "mkfs.ext4",
@@ -45,14 +49,23 @@ SPARE_MIB: Final = 64
 """For the kernel, the boot loader and the file system's own tables."""
 RELEASES: Final = {"15": "bookworm", "17": "trixie"}
 """Each Debian release has one major version."""
-_UNUSED: Final = shutil.ignore_patterns(
-    *("llvmjit*", "bitcode", "man", "pgxs", "sepgsql*", "right", "posix"),
+_ENGINE_FOLDERS: Final = (
+    "usr/lib/postgresql",
+    "usr/share/postgresql",
+    "usr/share/zoneinfo",
+    "usr/lib/locale",  # equal files are links, which brings 500 locales down to 230 MiB
+    f"{LIBRARIES}/gconv",  # the C library converts text with these in locales that are not UTF-8
+)
+_UNUSED_BY_ENGINE: Final = shutil.ignore_patterns("llvmjit*", "bitcode", "man", "pgxs", "sepgsql*", "right", "posix")
+_UNUSED_BY_DAEMON: Final = shutil.ignore_patterns(
     *("test", "asyncio", "email", "http", "xml*", "unittest", "pydoc*", "multiprocessing", "distutils", "lib2to3"),
-    *("sitecustomize.py", "_pydecimal.py", "turtle.py", "cp[0-9]*.py", "mac_*.py", "iso*.py", "config-*"),
+    *("sitecustomize.py", "_pydecimal.py", "turtle.py", "mac_*.py", "config-*"),
 )
 
 
-def build(target: Path, report: Callable[[str], None] = lambda step: None, major: str = "") -> str:
+def build(
+    target: Path, report: Callable[[str], None] = lambda step: None, major: str = "", postgis: bool = False
+) -> str:
     """Writes the image as a qcow2 file, and returns PostgreSQL's version, such as `15.18`. `report` is told each step."""
     demo.check_machine("database image", "build it on such a machine, and import it with --file")
     with tempfile.TemporaryDirectory(prefix="ringstead-database-") as name:
@@ -67,17 +80,46 @@ def build(target: Path, report: Callable[[str], None] = lambda step: None, major
         python = _dependency(apt, "python3-minimal", r"(python3\.\d+)-minimal")
         wanted = {*demo.GUEST_PACKAGES, *demo.TOOL_PACKAGES, *PACKAGES} - {"dropbear-bin", "openssh-client"}
         wanted |= {f"postgresql-{own}", f"postgresql-client-{own}", f"{python}-minimal", f"lib{python}-stdlib"}
+        extensions = _extensions(own, postgis)
+        wanted |= _optional_packages(apt, own, extensions)
         archives = packages.download(sorted(wanted), scratch, apt)
         report(f"unpacking {len(archives)} packages")
         tree, root = Unpacked.of(archives, scratch / "packages"), scratch / "root"
         report("writing the disk")
         _fill_root(tree, root)
+        if postgis:
+            _add_postgis(tree, root)
         _add_postgresql(tree, root)
         _add_daemon(tree, root, python)
         size_mib = sum(path.lstat().st_size + 4096 for path in root.rglob("*")) // demo.MIB + SPARE_MIB
-        demo.write_disk(tree, root, target, size_mib * demo.MIB, bytes_per_inode=16384)
-        (server,) = scratch.glob(f"postgresql-{own}_*.deb")
-        return server.name.split("_")[1].partition("-")[0]
+        label = Features(extensions, _version(scratch, "libc6")).label()
+        demo.write_disk(tree, root, target, size_mib * demo.MIB, bytes_per_inode=16384, label=label)
+        return _version(scratch, f"postgresql-{own}")
+
+
+def _version(folder: Path, package: str) -> str:
+    """The version of a downloaded package, without Debian's revision."""
+    (archive,) = folder.glob(f"{package}_*.deb")
+    return archive.name.split("_")[1].partition("-")[0]
+
+
+def _extensions(major: str, postgis: bool) -> tuple[str, ...]:
+    found = [POSTGIS] if postgis else []
+    if int(major) >= PGVECTOR_SINCE:
+        found.append(PGVECTOR)
+    return tuple(found)
+
+
+def _optional_packages(apt: list[str], major: str, extensions: tuple[str, ...]) -> set[str]:
+    wanted = set()
+    if POSTGIS in extensions:
+        wanted |= {f"postgresql-{major}-postgis-3", f"postgresql-{major}-postgis-3-scripts", "proj-data", "gdal-data"}
+    if PGVECTOR in extensions:
+        wanted.add(f"postgresql-{major}-pgvector")
+    # Debian 13 has moved names such as US/Eastern and Asia/Calcutta there, which clients still send.
+    if run("apt-cache", "search", "--names-only", *apt, "^tzdata-legacy$"):
+        wanted.add("tzdata-legacy")
+    return wanted
 
 
 def _dependency(apt: list[str], package: str, pattern: str) -> str:
@@ -101,15 +143,27 @@ def _fill_root(tree: Unpacked, root: Path) -> None:
 
 
 def _add_postgresql(tree: Unpacked, root: Path) -> None:
-    for folder in ("usr/lib/postgresql", "usr/share/postgresql", "usr/share/zoneinfo", "usr/lib/locale"):
-        shutil.copytree(tree.root / folder, root / folder, ignore=_UNUSED, symlinks=True)
+    for folder in _ENGINE_FOLDERS:
+        shutil.copytree(tree.root / folder, root / folder, ignore=_UNUSED_BY_ENGINE, symlinks=True)
     for pattern in ("*/bin/*", "*/lib/*.so"):
         for file in (root / "usr/lib/postgresql").glob(pattern):
             _add_libraries(tree, root, file)
 
 
+def _add_postgis(tree: Unpacked, root: Path) -> None:
+    """Adds its data, and does in the tree what the packages' scripts and the loader's cache would do."""
+    for folder in ("usr/share/proj", "usr/share/gdal"):
+        shutil.copytree(tree.root / folder, root / folder, symlinks=True)
+    for control in list(tree.root.glob("usr/share/postgresql/*/extension/*-3.control")):
+        control.rename(control.with_name(control.name.replace("-3.", ".")))
+    for pattern in ("usr/lib/lib*.so.*", f"{LIBRARIES}/blas/lib*.so.*", f"{LIBRARIES}/lapack/lib*.so.*"):
+        for library in tree.root.glob(pattern):
+            (tree.root / LIBRARIES / library.name).symlink_to(library)
+
+
 def _add_daemon(tree: Unpacked, root: Path, python: str) -> None:
-    library = shutil.copytree(tree.root / "usr/lib" / python, root / "usr/lib" / python, ignore=_UNUSED, symlinks=True)
+    library = root / "usr/lib" / python
+    shutil.copytree(tree.root / "usr/lib" / python, library, ignore=_UNUSED_BY_DAEMON, symlinks=True)
     _add_libraries(tree, root, Path(shutil.copy(tree.program(python), root / "usr/bin/python3")))
     copy_daemon(library)
     # Compiling at each boot would take many seconds under emulation.
@@ -132,7 +186,8 @@ def _add_libraries(tree: Unpacked, root: Path, file: Path) -> None:
 
 
 if __name__ == "__main__":
+    chosen, _, option = "".join(sys.argv[2:3]).partition("-")
     try:
-        print(build(Path(sys.argv[1]), print, *sys.argv[2:3]))
+        print(build(Path(sys.argv[1]), print, chosen, postgis=option == POSTGIS))
     except BuildError as error:
         sys.exit(str(error))

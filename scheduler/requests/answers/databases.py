@@ -35,6 +35,7 @@ class DatabaseDetails:
     host_name       in the project's DNS; like the addresses, empty until the part exists
     survives_host   None while that is not known; `copies` says why, in words
     newer_image     the name of an image that `database upgrade` would move it to
+    extensions      those that its image has beyond contrib
     """
 
     record: DatabaseRecord
@@ -52,6 +53,7 @@ class DatabaseDetails:
     configuration: str = ""
     newer_image: str = ""
     problems: tuple[DatabaseProblem, ...] = ()
+    extensions: tuple[str, ...] = ()
 
     @property
     def is_settled(self) -> bool:
@@ -76,7 +78,11 @@ class Setting:
 
 @dataclass(frozen=True, slots=True)
 class Datastore:
-    """A major version of an engine, with its newest image. `full_version` is like `15.18`."""
+    """A major version of an engine, with its newest image. `full_version` is like `15.18`.
+
+    extensions   those that the image has beyond contrib
+    libc         the version of its C library, which decides how text sorts; empty if that is not known
+    """
 
     engine: str
     version: str
@@ -84,6 +90,8 @@ class Datastore:
     image_id: str
     image: str
     settings: tuple[Setting, ...]
+    extensions: tuple[str, ...] = ()
+    libc: str = ""
 
 
 @dataclass(frozen=True, slots=True)

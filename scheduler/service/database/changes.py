@@ -15,13 +15,13 @@ from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.lifecycle.servers.needs import Need
 from scheduler.lifecycle.servers.new_server import BlockDevice
-from scheduler.managed_databases.datastores import ENGINES, find_datastore
-from scheduler.managed_databases.instances import ask_for, read_instance
+from scheduler.managed_databases.datastores import ENGINES, find_datastore, unfit_text
+from scheduler.managed_databases.instances import Instance, ask_for, image_features, read_instance
 from scheduler.managed_databases.problems import is_held
 from scheduler.records import store
 from scheduler.records.databases import DatabaseRecord, DatabaseSource, DatabaseState, RepositoryRecord
 from scheduler.records.types import ServerRecord
-from scheduler.requests.answers.databases import DatabaseDetails
+from scheduler.requests.answers.databases import DatabaseDetails, Datastore
 from scheduler.requests.base import InProject
 from scheduler.requests.databases import (
     CreateDatabase,
@@ -163,16 +163,10 @@ async def resize_database(request: ResizeDatabase, context: Context) -> Database
 async def upgrade_database(request: UpgradeDatabase, context: Context) -> DatabaseDetails:
     instance = await context.read(lambda c: read_instance(c, built_instance(c, request.name, request.project)))
     old = instance.record
-    target = await context.read(
-        lambda connection: find_datastore(connection, old.engine, request.version or old.version)
-    )
-    if int(target.version) < int(old.version):
-        raise RequestError(f"{old.name} has version {old.version}, and can't go back to {target.version}")
+    target = await context.read(lambda connection: _upgrade_target(connection, instance, request.version))
     if target.version == old.version:
         if request.new_name:
             raise RequestError(f"within version {old.version} an instance is upgraded in place; leave out the new name")
-        if target.image_id == old.image_id:
-            raise WrongStateForThis(f"{old.name} has the newest image of version {old.version}, {target.image}")
         return await _change(
             request, context, lambda *_: {"state": DatabaseState.UPGRADING, "image_id": target.image_id}
         )
@@ -188,7 +182,25 @@ async def upgrade_database(request: UpgradeDatabase, context: Context) -> Databa
     copy = replace(copy, version=target.version, subnet=old.subnet_id, is_public=bool(old.public_network_id))
     copy = replace(copy, size_bytes_max=old.size_bytes_max if old.size_bytes_max >= old.size_bytes else 0)
     source = DatabaseSource(repository_id=old.id, name=old.name, is_copy=True, bucket=instance.repository.bucket)
-    return await add_instance(copy, context, instance.description(), source)
+    description = replace(instance.description(), libc="")  # a copy builds its indexes anew
+    return await add_instance(copy, context, description, source)
+
+
+def _upgrade_target(connection: Connection, instance: Instance, version: str) -> Datastore:
+    """The newest image of a version that has what the instance's data may need. RequestError, WrongStateForThis."""
+    old = instance.record
+    newest = find_datastore(connection, old.engine, version or old.version)
+    if int(newest.version) < int(old.version):
+        raise RequestError(f"{old.name} has version {old.version}, and can't go back to {newest.version}")
+    if newest.version != old.version:
+        return newest
+    needed = instance.features.joined(image_features(connection, old.image_id))  # an upgrade may be under way
+    target = find_datastore(connection, old.engine, old.version, needed)
+    if target.image_id != old.image_id:
+        return target
+    if target != newest:
+        raise WrongStateForThis(f"{old.name} can't be upgraded: {unfit_text(newest, needed)}")
+    raise WrongStateForThis(f"{old.name} has the newest image of version {old.version}, {target.image}")
 
 
 @handles(TestDatabaseRestore)

@@ -17,7 +17,7 @@ from scheduler.lifecycle.servers.needs import Need
 from scheduler.lifecycle.servers.new_server import BlockDevice
 from scheduler.managed_databases.datastores import engine_named, find_datastore
 from scheduler.managed_databases.guest_protocol import Add
-from scheduler.managed_databases.instances import new_record, root_bytes
+from scheduler.managed_databases.instances import described_features, new_record, root_bytes
 from scheduler.networks.addresses import parse_address
 from scheduler.networks.ports import NewNic
 from scheduler.networks.store_relay import store_endpoint
@@ -99,7 +99,7 @@ def _fields(
     request: CreateDatabase, context: Context, old: RepositoryDescription | None, transaction: TransactionContext
 ) -> dict[str, Any]:
     connection, project, base = transaction.connection, request.project, old or RepositoryDescription()
-    datastore = find_datastore(connection, request.engine, request.version)
+    datastore = find_datastore(connection, request.engine, request.version, described_features(base))
     if not (request.flavor or base.flavor) or not (request.size_bytes or base.size_bytes):
         raise RequestError("a database instance needs a flavor and a size")
     flavor = checks.checked_flavor(connection, request.flavor or base.flavor, project)

@@ -10,7 +10,7 @@ import trio
 from sqlalchemy import Connection
 
 from scheduler import references
-from scheduler.managed_databases.datastores import ENGINES, datastores
+from scheduler.managed_databases.datastores import ENGINES, all_images, datastores, newest_fitting
 from scheduler.managed_databases.instances import read_instance
 from scheduler.managed_databases.problems import is_healthy, problems_of
 from scheduler.records import store
@@ -31,13 +31,14 @@ WAIT_POLL_S: Final = 0.1
 def describer(context: Context, connection: Connection) -> Callable[[DatabaseRecord], DatabaseDetails]:
     """A function that describes instances in this transaction."""
     safety, now_s = SafetyView(context), context.tools.now_s()
-    newest = {(each.engine, each.version): each for each in datastores(connection)}
+    images = all_images(connection)
     flavor_ids = {each.name: each.id for each in store.all_of(connection, FlavorRecord)}
 
     def describe(stored: DatabaseRecord) -> DatabaseDetails:
         test = replace(stored.last_test, text=context.readable(stored.last_test.text))
         record = replace(stored, fault=context.readable(stored.fault), last_test=test)
-        instance, offered = read_instance(connection, record), newest.get((record.engine, record.version))
+        instance = read_instance(connection, record)
+        offered = newest_fitting(images, record.engine, record.version, instance.features)
         disks = safety.of_server(instance.server) if instance.server else ()
         weakest = min(disks, key=lambda disk: {False: 0, None: 1, True: 2}[disk.survives_host], default=None)
         own_id = instance.server.flavor_id if instance.server and not record.wants_other_flavor(instance.server) else ""
@@ -57,6 +58,7 @@ def describer(context: Context, connection: Connection) -> Callable[[DatabaseRec
             configuration=displayed(instance.configuration) if instance.configuration else "",
             newer_image=offered.image if offered and offered.image_id != record.image_id else "",
             problems=tuple(problems_of(record, instance.repository, now_s)),
+            extensions=instance.features.extensions,
         )
 
     return describe

@@ -20,7 +20,7 @@ from ringstead.api.console.text_lists import words
 from ringstead.settings.sizes import exact_size
 from scheduler.errors import ServiceError
 from scheduler.requests import databases
-from scheduler.requests.answers.databases import LogicalDatabase, NewUser
+from scheduler.requests.answers.databases import Datastore, LogicalDatabase, NewUser
 from scheduler.transactions.display_names import displayed
 
 routes = Routes()
@@ -36,12 +36,15 @@ _DELETE: Final = Form(
 )
 
 
+def _datastore_text(store: Datastore) -> str:
+    text = engine_text(store.engine, store.version)
+    return f"{text} with {' and '.join(store.extensions)}" if store.extensions else text
+
+
 async def _create_form(visit: Visit) -> Form:
     if notice := await obstacle(visit):
         raise Refused(f"{notice.text}.", 409)
-    versions = {
-        one.version: engine_text(one.engine, one.version) for one in await visit.ask(databases.ListDatastores())
-    }
+    versions = {one.version: _datastore_text(one) for one in await visit.ask(databases.ListDatastores())}
     taken = (one.record.name for one in await visit.ask(databases.ListDatabases(visit.project)))
     return Form(
         [

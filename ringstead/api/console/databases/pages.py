@@ -170,6 +170,7 @@ def _facts(instance: DatabaseDetails) -> Block:
         "Disk": size_text(record.size_bytes) + limit,
         "Copies": instance.copies and (survival[instance.survives_host], as_sentence(instance.copies)),
         "Zone": zone_label(instance.zone),
+        "Extensions": ", ".join(("contrib", *instance.extensions)),
         **({"Newer image": instance.newer_image} if instance.newer_image else {}),
         **({"Origin": origin} if source.repository_id else {}),
         "Parts": tuple(

@@ -133,6 +133,7 @@ def instance_pairs(details: Fields) -> Pairs:
         *(("problem", problem["text"]) for problem in details["problems"]),
         ("restart", report.get("needs_restart") and f"changed settings wait for `{command_text('restart', record)}`"),
         ("version", f"{record['engine']} {report.get('version') or record['version']}"),
+        ("extensions", ", ".join(("contrib", *details.get("extensions", ())))),
         ("newer image", details["newer_image"] and f"{details['newer_image']}; see `ringstead database upgrade`"),
         ("created", when_text(record["created_s"])),
         ("source", source.get("repository_id") and f"{source.get('name')}, {origin}"),
