@@ -14,6 +14,9 @@ from typing import IO, Final
 from scheduler.managed_databases.daemon.errors import GuestError, ProgramError
 
 Stream = int | IO[bytes]
+_TIMEOUTS: Final = ("statement", "lock", "idle_session", "idle_in_transaction_session")
+NO_TIMEOUTS: Final = {"PGOPTIONS": " ".join(f"--{name}_timeout=0" for name in _TIMEOUTS)}
+"""The instance's timeouts must not end the sessions of pgBackRest."""
 _ERROR: Final = re.compile(r"(?:ERROR|FATAL|error): +(.+)")
 
 
@@ -67,7 +70,7 @@ class Machine:
         user, group = self.account
         is_same = as_root or user == os.getuid()
         account = () if is_same else (f"--reuid={user}", f"--regid={group}", "--clear-groups")
-        environment = {"PATH": f"{self.programs}:/usr/sbin:/usr/bin", "TZ": "UTC", **(variables or {})}
+        environment = {"PATH": f"{self.programs}:/usr/sbin:/usr/bin", "TZ": "UTC", **NO_TIMEOUTS, **(variables or {})}
         return subprocess.Popen(
             ("setpriv", "--pdeathsig=INT", *account, *command),
             stdin=stdin,

@@ -19,6 +19,8 @@ from scheduler.transactions.operations import TransactionContext
 
 DAY_S: Final = 86400.0
 TEST_S_MAX: Final = DAY_S
+_NO_SUBSCRIPTIONS: Final = {"max_logical_replication_workers": "0"}
+"""A restored subscription would take the changes that its publisher keeps for the real instance."""
 _COPIED: Final = ("project", "engine", "version", "flavor", "size_bytes", "network_id", "subnet_id", "volume_type")
 
 
@@ -54,9 +56,10 @@ async def start_if_due(step: Step) -> None:
         except RequestError as error:
             _note_result(transaction, record.id, None, str(error))
             return
+        settings = step.instance.settings | _NO_SUBSCRIPTIONS
         fields = {name: getattr(record, name) for name in _COPIED}
         fields |= names_for(connection, DatabaseRecord, key, f"{record.name}-test", project=record.project)
-        fields |= {"image_id": image_id, "settings": step.instance.settings, "source": source, "tested_id": record.id}
+        fields |= {"image_id": image_id, "settings": settings, "source": source, "tested_id": record.id}
         store.add(connection, new_record(transaction, key, None, **fields))
 
     await step.tenure.commit(add)

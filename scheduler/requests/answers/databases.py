@@ -65,7 +65,10 @@ class DatabaseDetails:
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """A setting that users may change. `unit` is what a bare number means; `low` and `high` are in that unit."""
+    """A setting that users may change. `unit` is what a bare number means; `low` and `high` are in that unit.
+
+    `form` says in words what a string without `choices` can be.
+    """
 
     name: str
     type: Literal["integer", "float", "boolean", "string"]
@@ -74,6 +77,7 @@ class Setting:
     unit: str = ""
     choices: tuple[str, ...] = ()
     needs_restart: bool = False
+    form: str = ""
 
 
 @dataclass(frozen=True, slots=True)

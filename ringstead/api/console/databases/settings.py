@@ -29,7 +29,7 @@ def _range_text(setting: Setting) -> str:
     if setting.type in ("integer", "float"):
         unit = f"blocks of {setting.unit}" if setting.unit[:1].isdigit() else setting.unit
         return f"{setting.low:,.15g} to {setting.high:,.15g} {unit}".rstrip()
-    return ", ".join(_choices(setting))
+    return setting.form or ", ".join(_choices(setting))
 
 
 @routes.page("/databases/settings", "Settings", cloud("database.show"))
@@ -68,7 +68,8 @@ async def _form(visit: Visit) -> Form:
     if choices:
         field = Field("value", name, "select", value=value, choices={value: value, "": "Default", **choices})
     else:
-        field = Field("value", name, value=value, help=f"{_range_text(setting) or 'Text'}; empty for the default.")
+        allowed = _range_text(setting) or "text"
+        field = Field("value", name, value=value, help=f"{allowed[0].upper()}{allowed[1:]}; empty for the default.")
     return Form([field], "It takes effect after a restart." * setting.needs_restart, submit="Save")
 
 

@@ -158,7 +158,9 @@ def _value_text(setting: Fields) -> str:
 def _range_text(setting: Fields) -> str:
     if setting["type"] in ("integer", "float"):
         return f"{setting['low']:.12g} to {setting['high']:.12g} {setting['unit']}".strip()
-    return "on|off" if setting["type"] == "boolean" else ", ".join(setting["choices"]) or "text"
+    if setting["type"] == "boolean":
+        return "on|off"
+    return ", ".join(setting["choices"]) or setting.get("form") or "text"
 
 
 COMMANDS: Final = (set_, restart, resize, delete, settings)

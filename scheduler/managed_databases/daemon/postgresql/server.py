@@ -21,6 +21,7 @@ from scheduler.managed_databases.daemon.log import Log
 from scheduler.managed_databases.daemon.machine import Machine
 from scheduler.managed_databases.daemon.postgresql.connection import SUPERUSER, connect, literal
 from scheduler.managed_databases.daemon.postgresql.pgbackrest import Repository
+from scheduler.managed_databases.daemon.postgresql.startable import startable
 from scheduler.managed_databases.guest_protocol import Configure, Status
 
 DEFAULTS: Final = {
@@ -41,6 +42,12 @@ FIXED: Final = {
     "password_encryption": "scram-sha-256",
     "jit": "off",  # the image has no LLVM
 }
+PRIVATE: Final = {
+    "max_replication_slots": "100",  # recovery needs one for each of the source's subscriptions
+    "max_logical_replication_workers": "0",  # they would take changes from publishers
+    "track_commit_timestamp": "on",  # or the end of recovery erases the source's
+}
+"""The defaults while the data is prepared."""
 _REASON: Final = re.compile(
     r"(?:FATAL|PANIC):  (?!the database system is|terminating connection)(.+)"
     r"|LOG:  ((?:invalid value|unrecognized conf|.* is outside the valid range|.* was terminated by signal).*)"
@@ -114,7 +121,7 @@ class Server:
 
     def start_privately(self, folder: Path, settings: Mapping[str, str]) -> None:
         """Without clients, archiving, or the instance's settings. Returns when recovery has ended."""
-        self._write_settings(folder, settings, ())
+        self._write_settings(folder, {**PRIVATE, **settings}, ())
         self._launch(folder, {"listen_addresses": ""})
 
     def reload(self, wanted: Configure) -> tuple[bool, str]:
@@ -164,7 +171,10 @@ class Server:
         machine = self._machine
         machine.write(machine.runtime / "server.crt", wanted.certificate)
         machine.write(machine.runtime / "server.key", wanted.private_key)
-        self._write_settings(machine.data, wanted.settings, wanted.allowed)
+        settings, remarks = startable(wanted.settings, machine.data)
+        for remark in remarks:
+            self._log.say(remark)
+        self._write_settings(machine.data, settings, wanted.allowed)
 
     def _write_settings(self, folder: Path, settings: Mapping[str, str], allowed: Sequence[str]) -> None:
         machine = self._machine
@@ -181,7 +191,9 @@ class Server:
         places = {"data_directory": folder, "unix_socket_directories": machine.runtime, "port": machine.port}
         arguments = [f"--{name}={value}" for name, value in {**FIXED, **places, **options}.items()]
         with self._log.open() as log:
-            process = machine.start("postgres", "-D", machine.runtime, *arguments, stdout=log, stderr=log)
+            command = ("postgres", "-D", machine.runtime, *arguments)
+            # It would pass a client's options on to the servers that its users connect it to.
+            process = machine.start(*command, stdout=log, stderr=log, variables={"PGOPTIONS": ""})
         self._process, self._folder = process, folder
         while process.poll() is None:
             with suppress(FileNotFoundError):
