@@ -205,6 +205,10 @@ class RepositoryDescription(JsonFields):
     extensions: tuple[str, ...] = field(default=(), metadata=OMIT_DEFAULT)
     """Those beyond contrib that its images have had. Like `libc`, the image of a restore must have them."""
     libc: str = field(default="", metadata=OMIT_DEFAULT)
+    size_bytes_max: int | None = None
+    """This and the schedules are None if release 0.4 wrote the description."""
+    backup_every_hours: int | None = None
+    test_every_days: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

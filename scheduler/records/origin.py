@@ -1,4 +1,4 @@
-"""Whether release 0.3 or an earlier one made this cloud. Its scripts expect the answers that they have always had."""
+"""Which release made this cloud. Its scripts expect the answers and the defaults that they have always had."""
 
 from __future__ import annotations
 
@@ -13,12 +13,19 @@ from scheduler.records.types import PoolRecord
 _NO_POOL: Final = ""
 _NOTE: Final = "origin"
 _EARLY: Final = b"before 0.4"
+_RELEASE_0_4: Final = b"0.4"
+_THIS_RELEASE: Final = b"0.5"
 
 
 def settle_origin(connection: Connection) -> bool:
     """Whether the cloud is from before 0.4. The first controller that asks decides for good: it is if it has a pool."""
     store.lock_name(connection, _NOTE)
     if (origin := read_note(connection, _NO_POOL, _NOTE)) is None:
-        origin = _EARLY if store.count_of(connection, PoolRecord) else b"0.4"
+        origin = _EARLY if store.count_of(connection, PoolRecord) else _THIS_RELEASE
         write_note(connection, _NO_POOL, _NOTE, origin)
     return origin == _EARLY
+
+
+def is_from_before_0_5(connection: Connection) -> bool:
+    """Whether the cloud keeps the defaults that release 0.5 has changed. A controller has settled its origin."""
+    return read_note(connection, _NO_POOL, _NOTE) in (_EARLY, _RELEASE_0_4)

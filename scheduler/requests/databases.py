@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 class CreateDatabase(InProject["DatabaseDetails"], action="database.create"):
     """A new instance. With `source` or `backup` it is a restore, and what is left out is as in the old instance.
 
+    That does not hold for `is_public`; nor, in a cloud from before 0.5, for `size_bytes_max` and the schedules.
+
     network, subnet, address   where its port is; one of the first two is enough
     allowed      CIDRs, addresses or networks that may connect; None: the subnets of its own network
     is_public    it gets a floating IP from the router of its subnet
@@ -47,7 +49,7 @@ class CreateDatabase(InProject["DatabaseDetails"], action="database.create"):
     zone: str = ""
     storage: str = ""
     volume_type: str = ""
-    size_bytes_max: int = 0
+    size_bytes_max: int | None = None
     settings: Mapping[str, str] = field(default_factory=dict, hash=False)
     configuration: str = ""
     retention_days: int | None = None

@@ -130,6 +130,8 @@ class ModelGuest:
     error: str = ""
     """Why PostgreSQL does not start."""
     used_bytes: int = 40 << 20
+    loses_exports: bool = False
+    """As if each export crashed it."""
     lie: bytes = b""
     """The answer to every call."""
 
@@ -215,6 +217,8 @@ class ModelGuest:
     def answer(self, verb: str, call: dict):
         if verb == "Configure":
             self.config = call
+        elif verb == "StartJob" and call["kind"] == "export" and self.loses_exports:
+            pass
         elif verb == "StartJob":
             if call["id"] not in self.jobs or self.jobs[call["id"]].state == "failed":
                 self.jobs[call["id"]] = self._run_job(call["id"], call["kind"])

@@ -27,6 +27,7 @@ from scheduler.managed_databases.image.features import NO_FEATURES, Features
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records import store
 from scheduler.records.networks import Protection
+from scheduler.records.pool_notes import write_note
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord
 from scheduler.requests import databases, images, networks, routers
@@ -55,6 +56,7 @@ def model_world() -> World:
     del pool.srs["p1-shared"]
     pool.traits = Traits(grows_attached_disks=True, disk_prefix="vd", hypervisor="kvm")
     with engine.begin() as connection:
+        write_note(connection, "", "origin", b"0.5")  # a new cloud's controller starts before it has pools
         store.change(connection, PoolRecord, "p1", url="libvirt://cluster")
     return world
 

@@ -16,6 +16,7 @@ from scheduler.managed_databases import secrets
 from scheduler.managed_databases.datastores import ENGINES
 from scheduler.managed_databases.engine import parts
 from scheduler.managed_databases.engine.backups import note_backups, store_description
+from scheduler.managed_databases.engine.copy_limits import check_deadline
 from scheduler.managed_databases.engine.step import Step, Waiting, is_final
 from scheduler.managed_databases.guest import call_guest
 from scheduler.managed_databases.guest_protocol import Configure, JobKind, Phase, ReadStatus, Source, Store
@@ -44,6 +45,8 @@ async def converge(step: Step, grants: Grants) -> None:
     await parts.converge_access(step)
     await note_backups(step)
     await parts.create_server(step)
+    if record.source.is_copy and not step.record.has_data:
+        check_deadline(record, _age_s(step))
     if record.source.is_copy and not (record.source.view or step.record.has_data):
         await _export(step)
     try:
@@ -148,14 +151,35 @@ async def _export(step: Step) -> None:
         raise ServiceError(ErrorKind.CONFLICT, f"{source.name} was deleted before its data was exported")
     if old.server is None:
         raise ServiceError(ErrorKind.CONFLICT, f"the server of {source.name} has no record; see `ringstead reconcile`")
-    if not (report := old.record.report).phase and report.at_s - report.since_s > SILENT_S_MAX:
-        raise ServiceError(ErrorKind.CONFLICT, f"the guest of {source.name} does not answer, so it exports nothing")
-    status = await call_guest(step.tenure.tools.pools, old.server, ReadStatus())
     try:
+        status = await call_guest(step.tenure.tools.pools, old.server, ReadStatus())
         await Step(step.tenure, old, status).run_job(step.record.id, JobKind.EXPORT, stage)
     except Waiting:
+        step.export.unreachable_since_s = None
+        if not any(job.id == step.record.id for job in status.jobs):
+            step.export.note_start(source.name)
         raise Waiting(stage, pause_s=5.0) from None
+    except ServiceError as error:
+        if is_final(error):
+            raise
+        raise _unreachable(step, old.record, error) from error
     await step.note(source=replace(source, view=await step.tenure.repositories.view(old.repository, None)))
+
+
+def _unreachable(step: Step, old: DatabaseRecord, error: ServiceError) -> ServiceError:
+    """The error of a copy whose source takes no call. It is final once that has lasted too long."""
+    away_s = step.export.unreachable_s(trio.current_time())
+    if not old.report.phase:  # this outlasts the controller, but it stands still while the source is held
+        away_s = max(away_s, old.report.at_s - old.report.since_s)
+    kind = ErrorKind.CONFLICT if away_s > SILENT_S_MAX else error.kind
+    return ServiceError(kind, f"{old.name} exports nothing: {error}")
+
+
+def _age_s(step: Step) -> float:
+    """The time since the instance was asked for. A wrong clock neither hastens nor prevents an end."""
+    tools = step.tenure.tools
+    by_clock_s = tools.now_s() - step.record.created_s if tools.is_time_agreed() else 0.0
+    return max(by_clock_s, step.waited_s)
 
 
 async def _restart(step: Step, digest: str) -> None:

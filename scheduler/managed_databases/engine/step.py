@@ -7,12 +7,13 @@ at the top with fresh records. So a restart of the controller is nothing special
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeVar
 
 from sqlalchemy import Connection
 
 from scheduler.errors import ErrorKind, ServiceError
+from scheduler.managed_databases.engine.copy_limits import ExportWatch
 from scheduler.managed_databases.guest import call_guest
 from scheduler.managed_databases.guest_protocol import GuestCall, Job, JobKind, StartJob, Status
 from scheduler.managed_databases.instances import Instance
@@ -77,6 +78,7 @@ class Step:
 
     waited_s   since the change was asked for, its last task has ended, or the guest has come back or first has data
     silent_s   how much of that time has passed since the guest's last answer
+    export     what the earlier passes of a copy have seen of its source
     """
 
     tenure: Tenure
@@ -84,6 +86,7 @@ class Step:
     status: Status | None = None
     waited_s: float = 0.0
     silent_s: float = 0.0
+    export: ExportWatch = field(default_factory=ExportWatch)
 
     @property
     def record(self) -> DatabaseRecord:

@@ -20,6 +20,7 @@ from scheduler.leases.attempts import CAUSE, HELD
 from scheduler.leases.standing import MustBeHeld, NotNow, StandingLease
 from scheduler.managed_databases.engine import backups, parts, restore_tests
 from scheduler.managed_databases.engine.converge import Grants, converge
+from scheduler.managed_databases.engine.copy_limits import ExportWatch
 from scheduler.managed_databases.engine.deletion import delete
 from scheduler.managed_databases.engine.step import Step, Tenure, Waiting, is_final
 from scheduler.managed_databases.guest import call_guest
@@ -87,6 +88,7 @@ class Worker:
         """A defect that ended the last pass."""
         self._woken = trio.Event()
         self._grants: Grants = {}
+        self._export = ExportWatch()
         self._generation, self._began_s, self._heard_s = -1, 0.0, 0.0
         self._recorded_s = self._grown_s = -math.inf
         self._failure_count = 0
@@ -103,7 +105,7 @@ class Worker:
                 instance = await self._tenure.tools.database.look_up(lambda each: find_instance(each, self._id))
                 if instance is None:
                     return
-                step = Step(self._tenure, instance)
+                step = Step(self._tenure, instance, export=self._export)
                 waiting = await self._attempt(step, status)
                 self.error, status = None, await self._wait(step, waiting, began_s)
             except Exception as error:

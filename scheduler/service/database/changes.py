@@ -177,6 +177,10 @@ async def upgrade_database(request: UpgradeDatabase, context: Context) -> Databa
         )
     if instance.repository is None:
         raise WrongStateForThis(f"{old.name} has no repository, through which its data is copied")
+    if instance.server is None:
+        raise WrongStateForThis(
+            f"the server of {old.name} has no record; see `ringstead reconcile`, or upgrade a restore of the instance"
+        )
     kept = ("zone", "storage", "volume_type", "size_bytes_max", "backup_every_hours", "test_every_days", "engine")
     copy = CreateDatabase(request.new_name, old.project, **{name: getattr(old, name) for name in kept})
     copy = replace(copy, version=target.version, subnet=old.subnet_id, is_public=bool(old.public_network_id))

@@ -17,6 +17,7 @@ from scheduler.lifecycle.servers.needs import Need
 from scheduler.lifecycle.servers.new_server import BlockDevice
 from scheduler.managed_databases.datastores import engine_named, find_datastore
 from scheduler.managed_databases.guest_protocol import Add
+from scheduler.managed_databases.inheritance import inherited
 from scheduler.managed_databases.instances import described_features, new_record, root_bytes
 from scheduler.networks.addresses import parse_address
 from scheduler.networks.ports import NewNic
@@ -24,6 +25,7 @@ from scheduler.networks.store_relay import store_endpoint
 from scheduler.records import store
 from scheduler.records.databases import DatabaseRecord, DatabaseSource, RepositoryDescription, RepositoryRecord
 from scheduler.records.networks import AddressRecord, SubnetRecord
+from scheduler.records.origin import is_from_before_0_5
 from scheduler.records.volume_types import VolumeTypeRecord
 from scheduler.requests.answers.databases import DatabaseDetails
 from scheduler.requests.databases import CreateDatabase
@@ -104,6 +106,11 @@ def _fields(
         raise RequestError("a database instance needs a flavor and a size")
     flavor = checks.checked_flavor(connection, request.flavor or base.flavor, project)
     size_bytes = checks.checked_size(request.size_bytes or base.size_bytes)
+    if not is_from_before_0_5(connection):
+        left_out = {
+            name: value for name, value in inherited(base, size_bytes).items() if getattr(request, name) is None
+        }
+        request = replace(request, **left_out)  # type: ignore[arg-type]
     subnet = _subnet(connection, request, context, base.network_id)
     allowed = request.allowed
     if allowed is None:
@@ -118,7 +125,7 @@ def _fields(
         "image_id": datastore.image_id,
         "flavor": flavor.name,
         "size_bytes": size_bytes,
-        "size_bytes_max": checks.checked_size_max(request.size_bytes_max, size_bytes),
+        "size_bytes_max": checks.checked_size_max(request.size_bytes_max or 0, size_bytes),
         "network_id": subnet.network_id,
         "subnet_id": subnet.id,
         "address": request.address and str(parse_address(request.address)),

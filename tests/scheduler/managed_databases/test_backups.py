@@ -82,6 +82,31 @@ async def test_a_named_backup_restores_its_moment_and_expires_with_it(autojump_c
         assert await cloud.ask(requests.ListDatabaseBackups("demo")) == ()
 
 
+async def test_a_restore_inherits_the_growth_limit_and_the_schedules(autojump_clock):
+    """Also from a deleted instance. Options outrank them, and a test restore has none."""
+
+    def upkeep(record):
+        return record.size_bytes_max >> 30, record.backup_every_hours, record.test_every_days
+
+    async with database_cloud() as cloud:
+        await cloud.create("shop", size_bytes_max=3 << 30, is_public=True)
+        await cloud.do(requests.UpdateDatabase("shop", "demo", backup_every_hours=6, test_every_days=0))
+        await cloud.ask(requests.TestDatabaseRestore("shop", "demo"))
+        with trio.fail_after(60):
+            while not (scratch := [each for each in cloud.world.records(DatabaseRecord) if each.tested_id]):
+                await trio.sleep(0.01)
+        assert upkeep(scratch[0]) == (0, 24, 7)
+        assert scratch[0].settings == {"max_logical_replication_workers": "0"}
+        await cloud.delete("shop")
+        for name, options, expected in (
+            ("same", {}, (3, 6, 0)),
+            ("chosen", {"size_bytes_max": 0, "test_every_days": 2}, (0, 6, 2)),
+            ("large", {"size_bytes": 4 << 30}, (0, 6, 0)),
+        ):
+            record = (await cloud.ask(requests.CreateDatabase(name, "demo", source="shop", **options))).record
+            assert (upkeep(record), record.public_network_id) == (expected, "")
+
+
 async def test_a_lagging_archive_is_a_problem_until_it_has_caught_up(autojump_clock):
     """It is judged by the store."""
     async with database_cloud() as cloud:

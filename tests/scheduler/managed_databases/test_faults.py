@@ -7,16 +7,18 @@ import pytest
 import trio
 
 from ringstead.control_data import held_tasks
-from scheduler.drivers.hypervisor import NextHost, Refused
+from scheduler.drivers.hypervisor import NextHost, PowerAction, Refused
+from scheduler.errors import ServiceError
 from scheduler.leases.attempts import HELD, HOLD_AFTER, SUSPECT_AFTER
 from scheduler.leases.lease import DATABASES
 from scheduler.managed_databases.engine.converge import PATIENCE_S
 from scheduler.managed_databases.engine.step import Step
-from scheduler.managed_databases.guest_protocol import Phase, Status
+from scheduler.managed_databases.guest_protocol import Job, Phase, Status
 from scheduler.records import store
 from scheduler.records.databases import DatabaseRecord, DatabaseState
 from scheduler.records.types import TaskRecord
 from scheduler.requests import databases as requests
+from scheduler.requests.servers import SwitchServer
 from scheduler.requests.stats import ShowCloudHealth
 from scheduler.requests.tasks import RunTask
 from tests.support.database_models import ModelGuest
@@ -237,9 +239,43 @@ async def test_a_copy_of_an_instance_without_a_server_fails(autojump_clock):
     async with database_cloud() as cloud:
         shop = await cloud.create("shop", version="15")
         await cloud.add_image("16.1")
-        cloud.world.ask(lambda each: store.change(each.connection, DatabaseRecord, shop.record.id, server_id="gone"))
         await cloud.ask(requests.UpgradeDatabase("shop", "demo", "16", "copy"))
+        cloud.world.ask(lambda each: store.change(each.connection, DatabaseRecord, shop.record.id, server_id="gone"))
         assert "the server of shop has no record" in (await cloud.settled("copy")).record.fault
+        with pytest.raises(ServiceError, match="the server of shop has no record"):
+            await cloud.ask(requests.UpgradeDatabase("shop", "demo", "16", "another"))
+
+
+async def test_a_copy_of_a_held_instance_that_is_stopped_fails(autojump_clock, monkeypatch):
+    """No worker renews the report of that instance."""
+    monkeypatch.setattr("scheduler.managed_databases.engine.converge.SILENT_S_MAX", 2 * DATABASES.length_s)
+    async with database_cloud() as cloud:
+        shop = (await cloud.create("shop")).record
+        await cloud.add_image("16.1")
+        cloud.world.ask(lambda each: store.change(each.connection, DatabaseRecord, shop.id, fault=HELD))
+        await cloud.ask(SwitchServer(shop.server_id, "demo", PowerAction.SHUT_DOWN), OPERATOR)
+        await trio.sleep(10)
+        await cloud.ask(requests.UpgradeDatabase("shop", "demo", "16", "copy"))
+        assert (await cloud.settled("copy")).record.fault == "shop exports nothing: the instance's server is stopped"
+
+
+@pytest.mark.parametrize("stuck", ["export", "import"])
+async def test_a_copy_that_makes_no_progress_fails_at_its_deadline(autojump_clock, monkeypatch, stuck):
+    async with database_cloud() as cloud:
+        await cloud.create("shop", test_every_days=0)
+        await cloud.add_image("16.1")
+        if stuck == "export":
+            monkeypatch.setattr(ModelGuest, "_run_job", lambda _, job_id, kind: Job(job_id, "running"))
+        else:
+            monkeypatch.setattr(ModelGuest, "_prepare", lambda *_: None)
+        await cloud.ask(requests.UpgradeDatabase("shop", "demo", "16", "copy"))
+        await trio.sleep(70)
+        waiting = (await cloud.show("copy")).record
+        assert waiting.state is DatabaseState.BUILDING
+        asked_s = waiting.created_s - 3 * 86400
+        cloud.world.ask(lambda each: store.change(each.connection, DatabaseRecord, waiting.id, created_s=asked_s))
+        failed = (await cloud.settled("copy")).record
+        assert failed.fault == f"the copy of shop had not ended after 3 days; it was {waiting.stage}"
 
 
 @pytest.mark.parametrize("way_out", ["restart", "delete"])

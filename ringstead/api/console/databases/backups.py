@@ -32,6 +32,7 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import exact_size
+from scheduler.managed_databases.inheritance import inherited
 from scheduler.records.databases import DatabaseBackupRecord, DatabaseBackupState, DatabaseRecord, RepositoryRecord
 from scheduler.requests import databases
 from scheduler.transactions.display_names import displayed
@@ -184,6 +185,9 @@ async def restore(visit: Visit) -> Done:
     )
     made = (await visit.ask(request)).record
     message = f"Restoring {repository.name} to {words}, as {displayed(made)}"
+    upkeep = inherited(repository.description, made.size_bytes)
+    if any(getattr(made, name) != value for name, value in upkeep.items()):
+        message += ". It has the default schedules, and its disk does not grow by itself"
     return Done(message, go=url("/databases/show", key_of(made)))
 
 

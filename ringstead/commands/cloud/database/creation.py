@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import re
 import uuid
+from collections.abc import Callable
 from typing import Any, BinaryIO, Final
 
 import click
@@ -32,10 +33,20 @@ from ringstead.commands.sizes import SIZE
 from ringstead.errors import UsageError
 from scheduler.requests.databases import (
     CreateDatabase,
+    ListDatabaseRepositories,
     UpgradeDatabase,
 )
 
 IDENTIFIER_LENGTH_MAX: Final = 63
+GIB: Final = 1 << 30
+_UPKEEP: Final[dict[str, Callable[[int], str]]] = {
+    "size_bytes_max": lambda size_bytes: (
+        f"--max-size {size_bytes >> 20}M" if size_bytes % GIB else f"--max-size {size_bytes // GIB}G"
+    ),
+    "backup_every_hours": lambda hours: f"--backup-every {hours}h",
+    "test_every_days": lambda days: f"--test-every {days}d" if days else "--test-every never",
+}
+"""The option that sets each of these fields to a value."""
 _RESERVED: Final = re.compile(r"postgres$|root$|ringstead_owner_|template[01]$|public$|none$|pg_|[^a-z]")
 
 
@@ -117,7 +128,8 @@ def restore(session: Session, instance: str, new_name: str, backup: str | None, 
     """Make a new instance from the backups of another.
 
     NAME may be deleted; otherwise it stays as it is. The new instance has the users and passwords of that moment. Its
-    flavor, size, network, access, settings and retention are those of NAME, unless options change them.
+    flavor, size, network, access, settings and retention are those of NAME, unless options change them. So are
+    --max-size and the schedules, except in clusters from before 0.5. --public is never taken over.
     """
     if options["moment_s"] is not None:
         if backup:
@@ -129,7 +141,28 @@ def restore(session: Session, instance: str, new_name: str, backup: str | None, 
     details = session.send(_request(new_name, **source, **options))["answer"]
     origin = details["record"]["source"]
     click.echo(safe_text(f"restoring {origin['name']} as it was at {moment_text(origin['moment_s'])}"), err=True)
+    _note_dropped(session, details["record"], options)
     _finish(session, details, {})
+
+
+def _note_dropped(session: Session, record: Fields, options: Fields) -> None:
+    """Say which of the old instance's growth limit and schedules the new one lacks, although no option changed them."""
+    source = record["source"]
+    found = session.send(ListDatabaseRepositories(record["project"], source["repository_id"]))["answer"]
+    old = found[0]["description"] if found else {}
+    dropped = {
+        name: old[name] for name in _UPKEEP if options[name] is None and old.get(name, record[name]) != record[name]
+    }
+    if dropped.get("size_bytes_max", 0) < record["size_bytes"]:  # the disk has outgrown it
+        dropped.pop("size_bytes_max", None)
+    if dropped:
+        words = " ".join(_UPKEEP[name](value) for name, value in dropped.items())
+        remedy = command_text("set", record, words)
+        note(f"it has not taken over `{words}` from {source['name']}; once it is built, run `{remedy}`")
+    elif found and "backup_every_hours" not in old:
+        note(
+            f"the backups of {source['name']} do not record its --max-size and its schedules, so these are not taken over"
+        )
 
 
 def _backup_id(session: Session, project: str, instance: str, backup: str) -> str:

@@ -191,7 +191,7 @@ class Server:
         places = {"data_directory": folder, "unix_socket_directories": machine.runtime, "port": machine.port}
         arguments = [f"--{name}={value}" for name, value in {**FIXED, **places, **options}.items()]
         with self._log.open() as log:
-            command = ("postgres", "-D", machine.runtime, *arguments)
+            command: tuple[str | Path, ...] = ("postgres", "-D", machine.runtime, *arguments)
             # It would pass a client's options on to the servers that its users connect it to.
             process = machine.start(*command, stdout=log, stderr=log, variables={"PGOPTIONS": ""})
         self._process, self._folder = process, folder

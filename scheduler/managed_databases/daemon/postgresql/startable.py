@@ -40,7 +40,8 @@ def startable(wanted: Mapping[str, str], data: Path) -> tuple[dict[str, str], li
             remarks.append(f"{name} stays at {count}, because so many are in use")
     for name in ("timezone", "log_timezone"):
         if name in settings and not (ZONES / settings[name]).is_file():
-            remarks.append(f"{name} stays UTC, because this image does not know {settings.pop(name)!r}; upgrade it")
+            zone = settings.pop(name)
+            remarks.append(f"{name} stays UTC, because this image does not know {zone!r}; upgrade it")
     return settings, remarks
 
 

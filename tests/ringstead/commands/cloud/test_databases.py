@@ -34,6 +34,7 @@ from ringstead.settings.figures import parse_moment
 from scheduler.managed_databases import postgresql
 from scheduler.records import store
 from scheduler.records.databases import DatabaseRecord
+from scheduler.records.pool_notes import write_note
 from scheduler.requests import databases
 from tests.support.command_line import call, every_command
 from tests.support.database_models import ModelGuest
@@ -190,6 +191,20 @@ async def test_an_instance_is_created_restored_deleted_and_restored_again(cloud)
         restored = await answer_of(f"restore shop {option} --as {name} --wait")
         assert cloud.guests[restored["record"]["volume_id"]].values == values
     await run(f"restore shop --to '{first}' --as first")
+
+
+@pytest.mark.slow
+async def test_a_restore_in_an_upgraded_cluster_says_what_it_leaves_out(cloud):
+    """The printed command sets it."""
+    await run(f"{CREATE} --max-size 5G --backup-every 6h --test-every never --wait")
+    assert "taken over" not in await run("restore shop --as new")
+    cloud.world.ask(lambda each: write_note(each.connection, "", "origin", b"0.4"))
+    printed = await run("restore shop --as old --backup-every 2h --wait")
+    assert (await cloud.show("old")).record.size_bytes_max == 0
+    remedy = re.search("`ringstead database (set .*)`", printed)[1]
+    assert remedy == "set old --project demo --max-size 5G --test-every never"
+    record = (await answer_of(remedy))["record"]
+    assert (record["size_bytes_max"], record["backup_every_hours"], record["test_every_days"]) == (5 << 30, 2, 0)
 
 
 @pytest.mark.slow

@@ -6,7 +6,7 @@ from functools import partial
 from unittest.mock import patch
 
 from scheduler.leases.standing import StandingLease
-from scheduler.managed_databases.engine import backups, deletion
+from scheduler.managed_databases.engine import backups, copy_limits, deletion
 from tests.sim.area import Canary
 from tests.sim.areas.databases.checks import DAY_S
 from tests.sim.areas.databases.run import CRASH, DEADLY, FAILOVER
@@ -14,7 +14,7 @@ from tests.sim.areas.databases.run import CRASH, DEADLY, FAILOVER
 
 def _canary(name: str, bug: tuple, kind: str, *operations: str) -> Canary:
     """`bug` is for `patch.object`."""
-    focus = {"operations": operations, "force": False, "days": 0.6}
+    focus = {"operations": operations, "force": False, "days": 0.6, "breakage": "loses_exports"}
     return Canary(name, (1,), replaced=partial(patch.object, *bug), kinds=(kind,), focus=focus)
 
 
@@ -36,5 +36,6 @@ CANARIES = (
         "the retention begins early", (deletion, "_start_retention", _retain_from_yesterday), CRASH, "delete", "wait"
     ),
     _canary("the lease is never taken over", (StandingLease, "keep", _only_own), FAILOVER),
+    _canary("an export is repeated for ever", (copy_limits, "START_COUNT_MAX", 10**6), CRASH, "copy a broken one"),
     _canary("a deadly instance is never found", (StandingLease, "is_careful", False), DEADLY),
 )

@@ -42,6 +42,7 @@ class Story:
         self.random, self.seen = self.world.stream("story"), set[str]()
         self._due: list[tuple[int, str]] = []
         self._deadly: list[DeadlyStep] = []
+        self._doomed: set[str] = set()
         self._step_count = self._fault_count = 0
 
     async def run(self) -> None:
@@ -74,6 +75,7 @@ class Story:
     def _check_failures(self) -> None:
         for record in self.checks.present if self.seen <= HARMLESS else ():
             may_fail = record.source.is_copy and OUTAGE in self.seen  # a failed export is not repeated
+            may_fail = may_fail or record.name in self._doomed
             if (record.fault and not may_fail) or record.last_test.passed is False:
                 raise Violation(f"{record.name} has failed without a reason: {record.fault or record.last_test.text}")
 
@@ -147,6 +149,30 @@ class Story:
             version = f"{16 if kind == 'copy' else record.version}.{100 + self.world.next_number()}"
             await self.cloud.ask(image_request(version), OPERATOR)
         await self.cloud.ask(requests[kind])
+
+    async def copy_broken(self) -> None:
+        """The source of a copy stays broken until that copy has ended, however it does."""
+        await self._heal()
+        record = self._pick()
+        if record is None or (guest := self.checks.guest(record)) is None:
+            return
+        how = self.world.choice("breakage", self.random.choice(("is_silent", "loses_exports")))
+        name = self._new_name()
+        self.world.note(f"{record.name} {how.replace('_', ' ')}")
+        self._doomed.add(name)
+        await self._until_none(self.checks.work, 60.0)
+        setattr(guest, how, True)
+        await self.cloud.ask(image_request(f"16.{100 + self.world.next_number()}"), OPERATOR)
+        await self.cloud.ask(databases.UpgradeDatabase(record.name, "demo", "16", name))
+        self._disturb(*self.random.choices(self.kinds, k=min(1, len(self.kinds))))
+
+        def unended() -> list[str]:
+            return [each for each in self.checks.work() if each.startswith(f"{name}:")]
+
+        await self._until_none(unended, 30.0)
+        await self._heal()
+        await self._require_none(unended, "the copy does not end")
+        setattr(guest, how, False)
 
     async def delete(self) -> None:
         if record := self._pick():
@@ -291,6 +317,7 @@ OPERATIONS: dict[str, Callable[[Story], Awaitable[None]]] = {
     **dict.fromkeys(("restore", "restore again"), Story.restore),
     **dict.fromkeys(("delete", "delete another"), Story.delete),
     "wait": Story.wait,
+    "copy a broken one": Story.copy_broken,
     **{
         kind: partial(Story.change, kind=kind)
         for kind in ("resize", "grow", "restart", "set", "upgrade", "copy", "test", "back up")
@@ -318,7 +345,7 @@ HARMLESS = {*list(FAULTS)[:7]}
 
 async def run(world: World, busy_s: float, kinds: tuple[str, ...] | None, heal_s: float) -> None:
     """See `Area.main`. A run takes as long as it needs."""
-    for name in ("force", "days"):  # not every run gets to these choices
+    for name in ("force", "days", "breakage"):  # not every run gets to these choices
         world.choice(name, None)
     with failing_on_defects(world, controller, executor, periodic, worker, expected=(SchedulerError,)):
         async with trio.open_nursery() as nursery:
