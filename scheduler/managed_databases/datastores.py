@@ -61,6 +61,11 @@ def engine_named(name: str) -> DatabaseEngine:
     return engine
 
 
+def is_database_image(image: ImageRecord) -> bool:
+    """Tell whether it is one of the cloud's images for instances. A server of another kind has no use for it."""
+    return not image.project and image.properties.get(ENGINE_PROPERTY, "") in ENGINES
+
+
 def all_images(connection: Connection) -> list[Datastore]:
     """Every database image, the newest first."""
     images = [

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from scheduler.requests.answers.databases import (
         ConfigurationDetails,
         DatabaseDetails,
+        DatabasePart,
         Datastore,
         FoundRepository,
         LogicalDatabase,
@@ -71,6 +72,12 @@ class ListDatabases(Request["tuple[DatabaseDetails, ...]"], action="database.lis
     id: str = ""
     part_id: str = ""
     """Only the instance that this server, volume or port is a part of."""
+
+
+class ListDatabaseParts(Request["tuple[DatabasePart, ...]"], action="database.part-list"):
+    """The parts of all instances, or of those of a project. Also those of test restores."""
+
+    project: str = ""
 
 
 class ShowDatabase(Request["DatabaseDetails"], action="database.show"):

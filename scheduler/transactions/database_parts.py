@@ -29,6 +29,7 @@ from scheduler.records.kinds import BY_NAME
 from scheduler.records.networks import FloatingIpRecord, PortRecord, SecurityGroupRecord
 from scheduler.records.types import ServerRecord, VolumeRecord
 from scheduler.references import IdInUse
+from scheduler.requests.answers.databases import DatabasePart
 from scheduler.sql import statements
 
 PART_COLUMNS: Final[dict[type[Any] | None, str]] = {
@@ -55,6 +56,19 @@ def instance_of(connection: Connection, part_id: str) -> DatabaseRecord | None:
     """The instance that has reserved this id."""
     rows = statements.stored_rows(connection, _OWNER, {"part": part_id}) if part_id else []
     return store.find(connection, DatabaseRecord, rows[0][0]) if rows else None
+
+
+def all_parts(connection: Connection) -> tuple[DatabasePart, ...]:
+    """The ids that the instances of all projects have reserved."""
+    columns = _INSTANCES.c["id", "name", "project", "tested_id", *PART_COLUMNS.values()]
+    rows = connection.execute(select(*columns)).all()
+    names = {row.id: row.name for row in rows}
+    parts: list[DatabasePart] = []
+    for key, name, project, tested_id, *part_ids in rows:
+        is_test = tested_id in names
+        owner = (tested_id, names[tested_id]) if is_test else (key, name)
+        parts += [DatabasePart(part_id, *owner, project, is_test) for part_id in part_ids]
+    return tuple(parts)
 
 
 def is_guarded(action: str, *, is_read: bool, by_admin: bool) -> bool:

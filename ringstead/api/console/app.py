@@ -8,6 +8,7 @@ from starlette.responses import RedirectResponse
 from starlette.routing import BaseRoute, Route
 
 from ringstead.api.console.cloud.screens import screen_routes
+from ringstead.api.console.databases.parts import mark_parts
 from ringstead.api.console.frame.routes import Routes
 from ringstead.api.console.frame.site import Site
 from ringstead.api.console.frame.view import ROOT, url
@@ -24,5 +25,5 @@ def console_routes(backend: Backend) -> list[BaseRoute]:
         Route("/", home, methods=["GET"]),
         Route(ROOT, home, methods=["GET"]),
         *screen_routes(backend),
-        Route(ROOT + "/{rest:path}", Site(backend, ROUTES)),
+        Route(ROOT + "/{rest:path}", Site(backend, ROUTES, mark_parts)),
     ]

@@ -14,6 +14,7 @@ from typing import Any
 
 import click
 
+from ringstead.commands.cloud import database_parts
 from ringstead.commands.cloud.narrow_table import narrow_table
 from ringstead.commands.cloud.options import Decorator, combined, filled, given, owner_option, project_option
 from ringstead.commands.cloud.printing import Columns, note_if_empty, rows_of, show_pairs
@@ -49,14 +50,21 @@ def list_command(
     @group.command(name="list", help=help_text)
     @combined(*options, pass_session)
     def command(session: Session, **where: Any) -> None:
-        found = convert(_content(session.send(request(**filled(**where)))))
+        asked = request(**filled(**where))
+        found = convert(_content(session.send(asked)))
         if session.as_json:
             click.echo(json.dumps(found))
         else:
             narrow_table(list(columns), rows_of(found, columns), optional, right=right)
             footer(found)
+            _note_parts(session, asked, found)
 
     return command
+
+
+def _note_parts(session: Session, asked: Request[Any], items: Sequence[Fields]) -> None:
+    if asked.action.partition(".")[0] in database_parts.KINDS:
+        database_parts.note_parts(session, items)
 
 
 def no_footer(_: list[Fields]) -> None:
@@ -80,7 +88,8 @@ def show_command(
         @group.command(name="show", help=lines.__doc__)
         @combined(click.argument("name"), *options, pass_session)
         def command(session: Session, **which: Any) -> None:
-            answer = session.send(request(**given(**which)))
+            asked = request(**given(**which))
+            answer = session.send(asked)
             found = _content(answer)
             if session.as_json:
                 click.echo(json.dumps(answer if whole_answer else found))
@@ -88,6 +97,7 @@ def show_command(
             show_pairs(lines(found))
             if footer:
                 footer(found)
+            _note_parts(session, asked, [found])
 
         return command
 

@@ -55,6 +55,7 @@ def cloud_health(
     troubled = [(server, cause) for server in facts.records.servers if (cause := _cause(facts, server, stranded))]
     not_running = {server.id for server, _ in troubled}
     single = [each for each in facts.records.servers if each.id in facts.single_copy and not each.options.importing]
+    single = [each for each in single if not ((part := facts.other.parts.get(each.id)) and part.is_test)]
     counts = {"running": sum(s.state is ServerState.ACTIVE and s.id not in not_running for s in facts.awake)}
     counts |= {state: sum(cause.state == state for _, cause in troubled) for state in ("down", "paused", "unknown")}
     counts |= {"single_copy": len(single), "no_backup": len(facts.without_backup(single))}
@@ -254,9 +255,9 @@ def _of_backups(problems: Iterable[tuple[ServerRecord | VolumeRecord, str]]) -> 
 def _of_single_copies(facts: CloudFacts, servers: Sequence[ServerRecord]) -> Iterator[Concern]:
     if servers:
         text = f"{named('server', facts.names(servers), 'has', 'have')} a disk with a single copy"
-        remedy = "use the ring or shared storage" + ", or `ringstead backup create`" * bool(
-            facts.without_backup(servers)
-        )
+        remedy = "use the ring or shared storage"
+        if any(each.id not in facts.other.parts for each in facts.without_backup(servers)):
+            remedy += ", or `ringstead backup create`"
         yield Concern("single-copy", "", f"{text}, {backup_words(facts, servers)}", remedy, is_advice=True)
 
 
@@ -274,7 +275,8 @@ def _of_detached_volumes(facts: CloudFacts) -> Iterator[Concern]:
 def _of_lost_volumes(facts: CloudFacts) -> Iterator[Concern]:
     missing = {key for link in facts.links.values() for key in link.missing_disks}
     if lost := [each for each in facts.records.volumes if each.id in missing or each.fault.startswith(LOST)]:
-        text = f"{named('volume', list(map(displayed, lost)), 'has', 'have')} no disk in any pool"
+        names = [displayed(each) + facts.of_database(each.id) for each in lost]
+        text = f"{named('volume', names, 'has', 'have')} no disk in any pool"
         yield Concern("volumes-lost", "", text, "bring the storage back, or restore a backup, or delete what is lost")
 
 

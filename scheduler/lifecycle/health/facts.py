@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, Final, NamedTuple
 
@@ -32,7 +32,9 @@ from scheduler.records.networks import PortRecord, RouterRecord
 from scheduler.records.server_cache import ServerCache
 from scheduler.records.tables import BACKUPS, TASKS
 from scheduler.records.types import ImageRecord, ServerRecord, ServerState, TaskState, VolumeRecord
+from scheduler.requests.answers.databases import DatabasePart
 from scheduler.tasks.tools import Tools
+from scheduler.transactions.database_parts import all_parts
 from scheduler.transactions.display_names import displayed
 
 FAILOVER_SHOWN_S: Final = 3600.0
@@ -68,6 +70,8 @@ class OtherRecords:
     """The ids of the servers of database instances that can be restored."""
     lost_images: Sequence[str] = ()
     """The names of the images whose data is not in the object store."""
+    parts: Mapping[str, DatabasePart] = field(default_factory=dict)
+    """The parts of database instances, by their ids."""
 
 
 @dataclass(frozen=True)
@@ -104,8 +108,20 @@ class CloudFacts:
         return [server for server in plain if server.id not in backups or not backups[server.id].good_s]
 
     def names(self, servers: Iterable[ServerRecord]) -> list[str]:
-        """With the project, where several use the name."""
-        return [displayed(s) if self._uses[displayed(s)] == 1 else f"{s.project}/{displayed(s)}" for s in servers]
+        """With the project, where several use the name; and with the database instance that a server is a part of."""
+        names = []
+        for server in servers:
+            name = displayed(server)
+            unique = name if self._uses[name] == 1 else f"{server.project}/{name}"
+            names.append(unique + self.of_database(server.id))
+        return names
+
+    def of_database(self, record_id: str) -> str:
+        """Words that follow the name of a database instance's part. Empty for other records."""
+        part = self.other.parts.get(record_id)
+        if part is None:
+            return ""
+        return f" of a test restore of {part.name}" if part.is_test else f" of database {part.name}"
 
     def host_name(self, host_id: str) -> str:
         """Its id, if its pool no longer lists it."""
@@ -179,6 +195,7 @@ def _read_other(connection: Connection) -> OtherRecords:
         bool(databases),
         frozenset(server_id for server_id, latest_s in databases if latest_s),
         lost_images=[displayed(each) for each in store.all_of(connection, ImageRecord, fault=MISSING)],
+        parts={each.id: each for each in all_parts(connection)},
     )
 
 

@@ -129,6 +129,7 @@ class Protection:
     backup, age_s   its newest verified backup, and the age of the data in it; empty and None without one
     tested_s        when a test restore last succeeded
     problem         why the last backup or test failed, or that a schedule is behind
+    database        the instance whose server it is. The other fields are then about that instance's backups
     """
 
     kind: SourceKind
@@ -140,6 +141,7 @@ class Protection:
     age_s: float | None
     tested_s: float
     problem: str
+    database: str = ""
 
 
 @dataclass(frozen=True, slots=True)

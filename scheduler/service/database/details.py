@@ -16,12 +16,18 @@ from scheduler.managed_databases.problems import is_healthy, problems_of
 from scheduler.records import store
 from scheduler.records.databases import DatabaseRecord, RepositoryRecord
 from scheduler.records.types import FlavorRecord
-from scheduler.requests.answers.databases import DatabaseDetails, Datastore
-from scheduler.requests.databases import ListDatabaseRepositories, ListDatabases, ListDatastores, ShowDatabase
+from scheduler.requests.answers.databases import DatabaseDetails, DatabasePart, Datastore
+from scheduler.requests.databases import (
+    ListDatabaseParts,
+    ListDatabaseRepositories,
+    ListDatabases,
+    ListDatastores,
+    ShowDatabase,
+)
 from scheduler.service.disk_safety import SafetyView
 from scheduler.service.server_details import server_details
 from scheduler.service.service import Context, handles
-from scheduler.transactions.database_parts import instance_of
+from scheduler.transactions.database_parts import all_parts, instance_of
 from scheduler.transactions.display_names import displayed
 
 WAIT_S_MAX: Final = 20.0
@@ -75,6 +81,12 @@ async def list_databases(request: ListDatabases, context: Context) -> tuple[Data
         return tuple(map(describer(context, connection), shown)) if shown else ()
 
     return await context.read(read)
+
+
+@handles(ListDatabaseParts)
+async def list_parts(request: ListDatabaseParts, context: Context) -> tuple[DatabasePart, ...]:
+    parts = await context.tools.database.read_cached(all_parts)
+    return context.visible("database", (each for each in parts if request.project in ("", each.project)))
 
 
 @handles(ShowDatabase)

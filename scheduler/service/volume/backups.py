@@ -17,9 +17,11 @@ from scheduler.errors import RequestError, SchedulerError
 from scheduler.lifecycle.backups import operations, planner, recovery, restores, schedules
 from scheduler.lifecycle.backups.description import RestoredServer
 from scheduler.lifecycle.backups.operations import Source
+from scheduler.managed_databases.problems import problems_of
 from scheduler.networks.operations.hosts import check_unmanaged
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord, SourceKind
+from scheduler.records.databases import DatabaseRecord, RepositoryRecord
 from scheduler.records.types import ServerRecord, TaskRecord, VolumeRecord, VolumeState
 from scheduler.requests.answers.servers import ServerWork
 from scheduler.requests.answers.storage import BackupWork, Protection, Scan, ScheduleDetails, VolumeWork
@@ -178,9 +180,38 @@ async def show_protection(request: ShowProtection, context: Context) -> tuple[Pr
             or each.id in covering
             or not _shares_protection(each, backups.get(each.server_id or "", []), now_s)
         ]
-        return tuple(_protection(s, covering.get(s.id, []), backups.get(s.id, []), now_s) for s in sources)
+        instances = store.all_of(connection, DatabaseRecord, **where)
+        part_ids = {key for each in instances for key in each.part_ids}
+        with_data = {each.server_id: each for each in instances if each.has_data and not each.tested_id}
+        found = []
+        for source in sources:
+            if source.id in with_data:
+                found.append(_database_protection(connection, source, with_data[source.id], now_s))
+            elif source.id not in part_ids:
+                found.append(_protection(source, covering.get(source.id, []), backups.get(source.id, []), now_s))
+        return tuple(found)
 
     return await context.read(read)
+
+
+def _database_protection(connection: Connection, server: Source, instance: DatabaseRecord, now_s: float) -> Protection:
+    """An instance's own backups stand for its server and its volume. Their age is that of the latest moment."""
+    repository = store.find(connection, RepositoryRecord, instance.id)
+    latest_s = repository.latest_s if repository else 0.0
+    kinds = ("archive", "backup", "test") if instance.last_test.passed is False else ("archive", "backup")
+    problems = [each.text for each in problems_of(instance, repository, now_s) if each.kind in kinds]
+    return Protection(
+        SourceKind.SERVER,
+        server.id,
+        server.name,
+        server.project,
+        schedules=(),
+        backup="archived log" if latest_s else "",
+        age_s=max(0.0, now_s - latest_s) if latest_s else None,
+        tested_s=instance.last_test.at_s if instance.last_test.passed else 0.0,
+        problem=problems[0] if problems else "",
+        database=instance.name,
+    )
 
 
 def _shares_protection(volume: VolumeRecord, of_server: list[BackupRecord], now_s: float) -> bool:

@@ -5,7 +5,9 @@ import trio
 
 from scheduler.errors import ServiceError
 from scheduler.records.databases import DatabaseBackupState, DatabaseRecord, DatabaseState
+from scheduler.records.types import ServerRecord
 from scheduler.requests import databases as requests
+from scheduler.requests.backups import ShowProtection
 from scheduler.requests.stats import ShowCloudHealth
 from tests.support.databases import OPERATOR, database_cloud
 
@@ -144,5 +146,27 @@ async def test_status_knows_that_an_instance_with_one_copy_has_backups(autojump_
         await trio.sleep(15)
         texts = [each.text for each in (await cloud.ask(ShowCloudHealth(), OPERATOR)).concerns]
         assert [each for each in texts if "shop" in each] == [
-            "server shop-db has a disk with a single copy, but a backup"
+            "server shop-db of database shop has a disk with a single copy, but a backup"
         ]
+
+
+async def test_backup_status_shows_an_instances_own_backups_for_its_parts(autojump_clock):
+    """The scratch instance of a test restore needs none."""
+    async with database_cloud() as cloud:
+        await cloud.create("shop")
+        await trio.sleep(15)
+        await cloud.ask(requests.TestDatabaseRestore("shop", "demo"))
+        with trio.fail_after(60):
+            while len(cloud.world.records(ServerRecord)) < 2:
+                await trio.sleep(0.01)
+        (row,) = await cloud.ask(ShowProtection("demo"))
+        assert (row.name, row.database, row.problem) == ("shop-db", "shop", "")
+        assert row.age_s < 120
+        parts = await cloud.ask(requests.ListDatabaseParts("demo"))
+        assert {(each.name, each.is_test) for each in parts} == {("shop", False), ("shop", True)}
+        await trio.sleep(60)
+        cloud.repositories.is_up = False
+        await trio.sleep(400)
+        (row,) = await cloud.ask(ShowProtection("demo"))
+        assert row.tested_s
+        assert "not archived" in row.problem

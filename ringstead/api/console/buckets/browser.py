@@ -52,6 +52,9 @@ from storage_node.timestamp import microseconds
 
 routes = Routes()
 
+_Badges = tuple[Cell, ...]
+_OF_DATABASE: Final = Badge("database backups")
+
 ROUND_KEYS: Final = 200
 """A folder is deleted in rounds, one request each, so that the browser can show progress."""
 _NAME_RULE: Final = "3 to 63 lower-case letters, digits, hyphens and dots."
@@ -69,12 +72,16 @@ async def buckets(visit: Visit) -> Page:
             return one.name, Badge("switch project to open")
         return Link(one.name, "/buckets/browse", {"bucket": one.name}, "archive-box")
 
+    def offers(one: ProjectBucket, path: str) -> bool:
+        is_kept = path == "/buckets/delete" and _OF_DATABASE in badges.get(one, ())
+        return one not in out_of_reach and not is_kept
+
     table: Table[ProjectBucket] = Table(
         items,
         {
             "Name": name,
             **({"Project": attrgetter("project")} if everywhere else {}),
-            "Properties": lambda one: badges.get(one, ""),
+            "Properties": lambda one: badges.get(one) or "",
             "Objects": lambda one: one.row.object_count,
             "Size": lambda one: Size(one.row.size_bytes),
             "Created": lambda one: Time(microseconds(one.row.timestamp) / 1e6),
@@ -82,7 +89,7 @@ async def buckets(visit: Visit) -> Page:
         empty="" if items else await _why_empty(visit, may_list=may_list, everywhere=everywhere),
         key=lambda one: {"bucket": one.name, **({"owner": one.project} if everywhere else {})},
         actions=["/buckets/access", "/buckets/settings", "/buckets/delete"] if visit.user.iam is None else [],
-        offers=lambda one, _: one not in out_of_reach,
+        offers=offers,
         marker=marker,
         filter_label="Name begins with",
     )
@@ -109,9 +116,9 @@ async def _list(visit: Visit, *, everywhere: bool) -> tuple[list[ProjectBucket],
     return found[:PAGE_NAMES], f"{last.project}/{last.name}" if everywhere else last.name
 
 
-async def _inspect(visit: Visit, items: list[ProjectBucket]) -> tuple[dict[ProjectBucket, Cell], set[ProjectBucket]]:
+async def _inspect(visit: Visit, items: list[ProjectBucket]) -> tuple[dict[ProjectBucket, _Badges], set[ProjectBucket]]:
     """The badges of each bucket, and the buckets whose name would lead this visitor to another bucket or to none."""
-    badges: dict[ProjectBucket, Cell] = {}
+    badges: dict[ProjectBucket, _Badges] = {}
     out_of_reach = {one for one in items if one.project != visit.project}
 
     async def inspect(one: ProjectBucket) -> None:
@@ -143,9 +150,10 @@ async def _why_empty(visit: Visit, *, may_list: bool, everywhere: bool) -> str:
     return "This project has no buckets yet."
 
 
-async def _badges(bucket: Bucket) -> Cell:
+async def _badges(bucket: Bucket) -> _Badges:
     settings, found = bucket.settings, await readers(bucket)
     features = {
+        _OF_DATABASE.text: settings.repository,
         "versioned": settings.versioning == ENABLED and bucket.may(Action.GET_BUCKET_VERSIONING),
         "object lock": settings.object_lock and bucket.may(Action.GET_BUCKET_OBJECT_LOCK_CONFIGURATION),
         "encrypted": settings.encryption and bucket.may(Action.GET_ENCRYPTION_CONFIGURATION),
@@ -263,7 +271,7 @@ async def browse(visit: Visit) -> Page:
         blocks.insert(0, Custom("uploader.html"))
     return Page(
         prefix.removesuffix("/").rpartition("/")[2] or prefix or bucket.name,
-        blocks,
+        [*bucket.database_notices(), *blocks],
         subtitle=(bucket.project_badge(), Badge("public", found.tone) if found.public else "", found.sentence)
         if found
         else "",

@@ -30,7 +30,7 @@ from proxy.store.names import project_of
 from proxy.store.streams import EMPTY_BODY
 from proxy.swift.app import SwiftApp
 from ringstead.api.console.buckets.client import BucketClient
-from ringstead.api.console.frame.view import Badge, Block, Button, Cell, Link, Page, Refused
+from ringstead.api.console.frame.view import Badge, Block, Button, Cell, Link, Notice, Page, Refused
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.backend import Backend
 
@@ -110,6 +110,14 @@ class Bucket:
         """Tells an administrator that the bucket is in another project."""
         return Badge(f"project {self.project}") if self.visit.admin and not self.is_own else ""
 
+    def database_notices(self) -> list[Block]:
+        """Says which database instance has its backups in the bucket, if any."""
+        if not self.settings.repository:
+            return []
+        backups = Link("Its backups", "/databases/backups", {"name": self.settings.repository, "project": self.project})
+        text = "It holds the backups of a database instance, and goes when their retention has ended"
+        return [Notice(text, details=[backups])]
+
     def user_button(self) -> list[Button]:
         """The button that creates a user for this bucket, if the visitor may."""
         return self.button(Action.PUT_BUCKET_POLICY, "/buckets/user") if self.is_own else []
@@ -143,7 +151,7 @@ class Bucket:
     def page(self, blocks: Sequence[Block], buttons: Sequence[Button] = ()) -> Page:
         return Page(
             self.name,
-            blocks,
+            [*self.database_notices(), *blocks],
             subtitle=(self.project_badge(), f"s3://{self.name}"),
             buttons=buttons,
             crumbs=self.crumbs(),

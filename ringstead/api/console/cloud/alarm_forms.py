@@ -110,7 +110,8 @@ async def _threshold_form(visit: Visit) -> Form:
         if each["server_group"]
     }
     return _new_form(
-        things.select("server", "Server", await things.server_choices(visit) | groups), *_limit_fields(_NEW_RULE)
+        things.select("server", "Server", await things.server_choices(visit, with_parts=True) | groups),
+        *_limit_fields(_NEW_RULE),
     )
 
 
@@ -122,7 +123,7 @@ async def create(visit: Visit) -> Done:
 
 
 async def _event_form(visit: Visit) -> Form:
-    server = things.select("server", "Server", {"": "Any"} | await things.server_choices(visit))
+    server = things.select("server", "Server", {"": "Any"} | await things.server_choices(visit, with_parts=True))
     return _new_form(_event_field("*.error"), server, repeat_actions=True)
 
 

@@ -55,17 +55,20 @@ async def coverage(visit: Visit) -> Page:
             return Badge("none", "warn"), one.problem
         return Badge(f"{age_text(one.age_s)} old", "bad" if one.problem else "good"), one.problem
 
+    def name(one: Protection) -> Cell:
+        if one.database:
+            return Link(one.name, "/databases/backups", {"name": one.database, "project": one.project})
+        return things.link(one, "/servers/copies" if one.kind is SourceKind.SERVER else "/volumes/show")
+
     table = Table(
         sorted(found, key=lambda one: (not one.problem, one.age_s is not None)),
         {
-            "Name": lambda one: things.link(
-                one, "/servers/copies" if one.kind is SourceKind.SERVER else "/volumes/show"
-            ),
+            "Name": name,
             **things.project_column(visit),
             "Kind": lambda one: one.kind.value,
             "Newest backup": newest,
             "Restore tested": lambda one: Time(one.tested_s),
-            "Schedules": lambda one: ", ".join(one.schedules),
+            "Schedules": lambda one: "the database's own" if one.database else ", ".join(one.schedules),
         },
         empty="There are no servers or volumes to back up.",
         key=lambda one: {**key_of(one), "kind": one.kind.value},

@@ -26,7 +26,6 @@ from scheduler.requests import balancers
 from scheduler.requests.certificates import ListCertificates
 from scheduler.requests.networks import ListSubnets
 from scheduler.requests.routers import CreateFloatingIp, ListFloatingIps, UpdateFloatingIp
-from scheduler.requests.security_groups import ListSecurityGroups
 from scheduler.transactions.display_names import displayed
 
 routes = Routes()
@@ -197,11 +196,8 @@ async def attach_floating(visit: Visit) -> Done:
 
 async def _edit_form(visit: Visit) -> Form:
     balancer = await visit.ask(balancers.ShowBalancer(*target(visit)))
-    found = await visit.ask(ListSecurityGroups(project_of(visit), with_servers=False))
-    groups, advice = (
-        {one.record.id: one.record.name for one in found},
-        "Without a group, the load balancer's port is not filtered.",
-    )
+    groups = await things.security_group_choices(visit)
+    advice = "Without a group, the load balancer's port is not filtered."
     fields = [
         things.name_field(displayed(balancer.record)),
         _enabled_field(balancer.record),

@@ -26,6 +26,7 @@ from scheduler.errors import RequestError, ServiceError
 from scheduler.images.download import Checksum, is_url, public_part
 from scheduler.images.publishers import CATALOGUE, SOURCE_CHECKSUM, cloud_image
 from scheduler.lifecycle.images.image_catalog import ImageSettings
+from scheduler.managed_databases.datastores import is_database_image
 from scheduler.records.types import Firmware, ImageRecord, ImageState, Visibility
 from scheduler.requests.images import (
     DeleteImage,
@@ -51,6 +52,8 @@ def _named(visit: Visit) -> tuple[str, str]:
 @routes.page("/images", "Images", cloud("image.list"), menu=Menu("Compute", "square-3-stack-3d", 30))
 async def images(visit: Visit) -> Page:
     def offers(image: ImageRecord, path: str) -> bool:
+        if path == "/servers/create" and is_database_image(image):
+            return False
         if path in ("/servers/create", "/images/download"):
             return image.state is ImageState.READY
         return (visit.admin or image.project == visit.project) and not (image.protected and path == "/images/delete")
@@ -62,6 +65,7 @@ async def images(visit: Visit) -> Page:
             **things.project_column(visit),
             "State": lambda one: (
                 Badge("deactivated", "warn") if one.is_deactivated else things.state_badge(one.state),
+                Badge("for databases") if is_database_image(one) else "",
                 one.fault,
             ),
             "Format": lambda one: one.upload_format or one.format,

@@ -21,7 +21,6 @@ from scheduler.records.types import LEAVE_ZONE, Firmware
 from scheduler.requests.guests import ListKeyPairs
 from scheduler.requests.images import ListFlavors, ListTemplates
 from scheduler.requests.pools import ListPools
-from scheduler.requests.security_groups import ListSecurityGroups
 from scheduler.requests.servers import CreateServer, ListGroups, PreviewServer
 
 routes = Routes()
@@ -75,9 +74,7 @@ async def _form(visit: Visit) -> Form:
     groups = {
         one.record.id: f"{one.record.name} ({one.record.policy})" for one in await visit.ask(ListGroups(visit.project))
     }
-    filters = {
-        one.record.id: one.record.name for one in await visit.ask(ListSecurityGroups(visit.project, with_servers=False))
-    }
+    filters = await things.security_group_choices(visit)
     volumes = await things.volume_choices(visit)
     templates = {one.name: one.name for one in await visit.ask(ListTemplates("" if visit.admin else visit.project))}
     if visit.admin and not templates and not any(pool.inventory for pool in await visit.ask(ListPools())):

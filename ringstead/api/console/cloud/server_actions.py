@@ -354,8 +354,7 @@ async def _groups_of(visit: Visit) -> set[str]:
 
 
 async def _groups_form(visit: Visit) -> Form:
-    found = await visit.ask(security_groups.ListSecurityGroups(things.project_of(visit), with_servers=False))
-    choices = {one.record.name: one.record.name for one in found}
+    choices = {name: name for name in (await things.security_group_choices(visit)).values()}
     return Form(
         [Field("groups", "Groups", "checkboxes", choices=choices, value=[*await _groups_of(visit)])], submit="Save"
     )

@@ -24,7 +24,6 @@ from scheduler.drivers.imports import import_verbs
 from scheduler.lifecycle.servers.import_operations import NO_NETWORK
 from scheduler.parser_pool import run_parser
 from scheduler.records.hardware import CHOICES
-from scheduler.requests.security_groups import ListSecurityGroups
 from scheduler.requests.server_imports import PlanImport, UploadImport
 from scheduler.server_import.machine import BadFile, Machine
 from scheduler.server_import.reading import HEAD_BYTES, describe_packed
@@ -35,7 +34,7 @@ routes = Routes()
 
 async def _form(visit: Visit) -> Form:
     same = {"": "As in the file"}
-    groups = [one.record.name for one in await visit.ask(ListSecurityGroups(visit.project, with_servers=False))]
+    groups = list((await things.security_group_choices(visit)).values())
     buses, models = (same | {each: each for each in CHOICES[name]} for name in ("disk_bus", "nic_model"))
     kinds = "An OVA, or a Proxmox backup (.vma, .vma.zst). For an OVF, select it together with its files."
     fields = [

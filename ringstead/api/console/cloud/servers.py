@@ -251,7 +251,6 @@ async def show(visit: Visit) -> Page:
         visit,
         server,
         [
-            *await things.database_notices(visit, record),
             _facts(visit, server, status),
             nics,
             volumes,

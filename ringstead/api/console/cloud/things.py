@@ -19,7 +19,6 @@ from ringstead.api.console.frame.view import (
     Field,
     Link,
     Meter,
-    Notice,
     Refused,
     Table,
     Time,
@@ -27,15 +26,18 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
+from scheduler.managed_databases.datastores import is_database_image
 from scheduler.networks.operations.fabric import cluster_fabric
 from scheduler.pools.links import Pools
 from scheduler.public_names import zone_label
 from scheduler.records.types import Firmware, ImageState, TaskRecord, TaskState, VolumeState
+from scheduler.requests.answers.databases import DatabasePart
 from scheduler.requests.base import Request
-from scheduler.requests.databases import ListDatabases
+from scheduler.requests.databases import ListDatabaseParts
 from scheduler.requests.hosts import ListZones
 from scheduler.requests.images import ListFlavors, ListImages
 from scheduler.requests.networks import ListNetworks
+from scheduler.requests.security_groups import ListSecurityGroups
 from scheduler.requests.servers import SummarizeServers
 from scheduler.requests.tasks import ListHistory
 from scheduler.requests.volumes import ListVolumes
@@ -169,11 +171,11 @@ async def history(visit: Visit, record: Owned) -> Block:
     )
 
 
-async def database_notices(visit: Visit, record: Owned) -> list[Block]:
-    """Says which database instance a server or volume is a part of, if any."""
-    owners = await visit.ask(ListDatabases(record.project, part_id=record.id))
-    text = "It is a part of a database instance, so change it there"
-    return [Notice(text, details=[link(owner.record, "/databases/show")]) for owner in owners]
+async def database_parts(visit: Visit) -> dict[str, DatabasePart]:
+    """The parts of the database instances that the visitor sees, by their ids."""
+    if not visit.may(ListDatabaseParts.action):
+        return {}
+    return {one.id: one for one in await visit.ask(ListDatabaseParts("" if visit.admin else visit.project))}
 
 
 # ---------------------------------------------------------------------------------------------------------------- forms
@@ -224,11 +226,10 @@ async def flavor_choices(visit: Visit, *, with_disk: bool = True) -> Choices:
 
 
 async def image_choices(visit: Visit) -> Choices:
-    """The newest disk image first."""
+    """The newest disk image first. Those of databases are left out: they have no login, and run no user data."""
     images = sorted(await visit.ask(ListImages(project_of(visit))), key=lambda one: (one.is_iso, -one.created_s))
-    return {
-        one.id: one.name + " (ISO)" * one.is_iso for one in images if one.state is ImageState.READY and not one.hidden
-    }
+    usable = [one for one in images if one.state is ImageState.READY and not one.hidden and not is_database_image(one)]
+    return {one.id: f"{one.name} (ISO)" if one.is_iso else one.name for one in usable}
 
 
 async def zone_choices(visit: Visit) -> Choices:
@@ -236,14 +237,24 @@ async def zone_choices(visit: Visit) -> Choices:
     return {"": "Any"} | {one.zone: zone_label(one.zone) for one in await visit.ask(ListZones())}
 
 
-async def server_choices(visit: Visit) -> Choices:
-    """The servers, newest first."""
-    return {one.record.id: displayed(one.record) for one in await visit.ask(SummarizeServers(project_of(visit)))}
+async def server_choices(visit: Visit, *, with_parts: bool = False) -> Choices:
+    """The servers, newest first. Those of database instances are only for requests that merely mention a server."""
+    parts = {} if with_parts else await database_parts(visit)
+    servers = [one.record for one in await visit.ask(SummarizeServers(project_of(visit)))]
+    return {one.id: displayed(one) for one in servers if one.id not in parts}
+
+
+async def security_group_choices(visit: Visit) -> Choices:
+    """The groups that a port can join. Those of database instances are not among them."""
+    parts = await database_parts(visit)
+    groups = [one.record for one in await visit.ask(ListSecurityGroups(project_of(visit), with_servers=False))]
+    return {one.id: one.name for one in groups if one.id not in parts}
 
 
 async def volume_choices(visit: Visit, *, detached: bool = True) -> Choices:
-    """The volumes that no server has, or all."""
-    volumes = [one.record for one in await visit.ask(ListVolumes(project_of(visit)))]
+    """The volumes that no server has, or all. Those of database instances are left out."""
+    parts = await database_parts(visit)
+    volumes = [one.record for one in await visit.ask(ListVolumes(project_of(visit))) if one.record.id not in parts]
     offered = [one for one in volumes if one.state is VolumeState.AVAILABLE or not detached]
     return {one.id: f"{displayed(one)} ({size_text(one.size_bytes)})" for one in offered}
 

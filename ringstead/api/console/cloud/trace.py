@@ -48,7 +48,7 @@ async def _result(visit: Visit, request: TraceConnection) -> list[Block]:
 @routes.page("/networks/trace", "Trace a connection", cloud(TraceConnection.action))
 async def trace_connection(visit: Visit) -> Page:
     server, target, protocol = visit.exact("name", ""), visit.text("target", ""), visit.text("protocol", "")
-    project, servers = things.project_of(visit), await things.server_choices(visit)
+    project, servers = things.project_of(visit), await things.server_choices(visit, with_parts=True)
     fields = [
         Field("name", "From server", "select", choices=servers, value=server, required=True),
         Field("target", "To", value=target, required=True, help="10.0.0.5:22, [fd00::5]:22, or an address to ping."),

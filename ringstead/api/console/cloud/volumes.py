@@ -114,7 +114,6 @@ async def show(visit: Visit) -> Page:
         actions=["/volumes/copy", "/volumes/snapshot/delete"],
     )
     blocks: list[Block] = [Notice("Something went wrong", "bad", [record.fault])] if record.fault else []
-    blocks += await things.database_notices(visit, record)
     blocks += [*safety_notices(volume.safety), Facts("", facts), *copy_tables([volume.safety] if volume.safety else [])]
     blocks += [snapshots, await backups_of(visit, record, "/volumes/backup")]
     return volume_page(volume, [*blocks, await things.history(visit, record)])
@@ -143,7 +142,7 @@ async def _begin(visit: Visit, verb: str, operation: Request[VolumeWork], go: st
 async def _place_fields(visit: Visit, no_type: str) -> list[Field]:
     types = {one.name: one.name for one in await visit.ask(storage.ListVolumeTypes())}
     return [
-        select("near", "Within reach of server", {"": "Any"} | await things.server_choices(visit)),
+        select("near", "Within reach of server", {"": "Any"} | await things.server_choices(visit, with_parts=True)),
         select("zone", "Zone", await things.zone_choices(visit)),
         select("type", "Type", {"": no_type} | types, advanced=not types),
     ]

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import hmac
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from http import HTTPStatus
 from typing import Any, Final
@@ -69,11 +69,19 @@ _HEADERS: Final = {
 }
 
 
-class Site:
-    """The console of one cluster, as an ASGI application."""
+Finish = Callable[[Visit, Mapping[str, Route], Page], Awaitable[Page]]
 
-    def __init__(self, backend: Backend, routes: Iterable[Route]) -> None:
+
+async def _unchanged(visit: Visit, routes: Mapping[str, Route], page: Page) -> Page:
+    return page
+
+
+class Site:
+    """The console of one cluster, as an ASGI application. Each page of a handler passes through `finish`."""
+
+    def __init__(self, backend: Backend, routes: Iterable[Route], finish: Finish = _unchanged) -> None:
         self._backend = backend
+        self._finish = finish
         self._all = {one.path: one for one in routes}
         self._without_cloud = {path: one for path, one in self._all.items() if not one.rule.needs_cloud}
         self._shared: dict[Any, Any] = {}
@@ -135,7 +143,10 @@ class Site:
             return json_response(
                 {"html": Renderer(self._routes(visit), visit).render("form.html", route=route, form=form)}
             )
-        return self._response(visit, await route.handler(visit))
+        answer = await route.handler(visit)
+        if isinstance(answer, Page):
+            answer = await self._finish(visit, self._all, answer)
+        return self._response(visit, answer)
 
     def _response(self, visit: Visit, answer: Answer, status: int = 200) -> Response:
         if isinstance(answer, Response):

@@ -20,6 +20,7 @@ from ringstead.commands.cloud.compute.nics import (
     status_pairs,
     with_nics,
 )
+from ringstead.commands.cloud.database_parts import note_parts
 from ringstead.commands.cloud.options import (
     combined,
     disk_size,
@@ -207,6 +208,7 @@ def list_(session: Session, **where: Any) -> None:
         as_json=session.as_json,
         everywhere=lambda: session.send(ListServers(**filled(**where | {"project": ""})))["servers"],
     )
+    note_parts(session, servers)
 
 
 def _shown_state(server: dict[str, Any]) -> str:

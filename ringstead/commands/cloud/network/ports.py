@@ -9,6 +9,7 @@ import click
 
 from ring import messages
 from ringstead.commands.cloud.client import Controller
+from ringstead.commands.cloud.database_parts import note_parts
 from ringstead.commands.cloud.options import filled, given, project_option
 from ringstead.commands.cloud.printing import short, show_list, show_pairs
 from ringstead.commands.cloud.session import Session, owner_command, pass_session
@@ -42,9 +43,9 @@ def port() -> None:
 @pass_session
 def list_(session: Session, server: str | None, project: str | None) -> None:
     """List ports."""
-    found = _ports(session, project)
+    found = [each for each in _ports(session, project) if server in (None, each["owner"], each["server_id"])]
     show_list(
-        [each for each in found if server in (None, each["owner"], each["server_id"])],
+        found,
         {
             "ID": lambda each: short(each["id"]),
             "PROJECT": "project",
@@ -55,6 +56,7 @@ def list_(session: Session, server: str | None, project: str | None) -> None:
         },
         as_json=session.as_json,
     )
+    note_parts(session, found)
 
 
 @port.command()
@@ -73,6 +75,7 @@ def show(session: Session, name: str, project: str | None) -> None:
     if session.as_json:
         click.echo(json.dumps(one))
         return
+    note_parts(session, found)
     show_pairs(
         [
             *((key, one[key]) for key in ("id", "name", "project", "network", "mac", "protection")),

@@ -140,6 +140,10 @@ def show(found: Fields) -> Pairs:
     ]
 
 
+def _schedules_text(row: dict[str, Any]) -> str:
+    return f"those of database {row['database']}" if row.get("database") else ", ".join(row["schedules"])
+
+
 @backup.command()
 @click.option(
     "--max-age", "age_s_max", type=Duration(), help="Report a problem if the newest verified backup is older."
@@ -155,7 +159,7 @@ def status(session: Session, age_s_max: int | None, project: str | None) -> None
     columns: dict[str, Any] = {
         "NAME": lambda each: f"{each['kind']} {each['name']}",
         "PROJECT": "project",
-        "SCHEDULES": lambda each: ", ".join(each["schedules"]),
+        "SCHEDULES": _schedules_text,
         "NEWEST VERIFIED": lambda each: each["backup"] or "none",
         "AGE": lambda each: "" if each["age_s"] is None else duration_text(each["age_s"]),
         "RESTORE TESTED": lambda each: _when(each["tested_s"]),

@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from ringstead.commands.cloud.database_parts import note_parts
 from ringstead.commands.cloud.options import disk_size, filled, given, project_option, storage_option
 from ringstead.commands.cloud.printing import short, show_list, state_text
 from ringstead.commands.cloud.resources import Fields, Pairs, show_command
@@ -72,8 +73,9 @@ def volume_create(session: Session, name: str, volume_type: str | None, **wanted
 @pass_session
 def volume_list(session: Session, **where: Any) -> None:
     """List volumes."""
+    volumes = session.send(ListVolumes(**filled(**where)))["volumes"]
     show_list(
-        session.send(ListVolumes(**filled(**where)))["volumes"],
+        volumes,
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
@@ -89,6 +91,7 @@ def volume_list(session: Session, **where: Any) -> None:
         as_json=session.as_json,
         everywhere=lambda: session.send(ListVolumes(**filled(**where | {"project": ""})))["volumes"],
     )
+    note_parts(session, volumes)
 
 
 @show_command(volume, ShowVolume)

@@ -46,6 +46,37 @@ def test_a_timeline_of_any_length_has_few_labels_and_its_marks_inside(span_s: fl
 
 
 @pytest.mark.slow
+async def test_no_page_offers_what_is_refused_for_a_part(tmp_path: Path) -> None:
+    """Lists say whose part it is. An administrator may still switch and move it."""
+    async with served_databases(tmp_path) as sample:
+        record = (await sample.cloud.create("shop", is_public=True)).record
+        member, admin = await new_visitor(sample.api), await new_visitor(sample.api, name="ann", admin=True)
+        lists = ["/servers", "/volumes", "/backups", "/networks/security-groups", "/networks/floating-ips"]
+        lists.append(f"/networks/show?name={record.network_id}")
+        own = [f"/servers/{tab}?name={record.server_id}" for tab in ("show", "metrics", "log", "copies")]
+        own += [f"/volumes/show?name={record.volume_id}", f"/networks/security-groups/show?name={record.group_id}"]
+
+        async def offered(visitor) -> set[str]:
+            pages = [(await visitor.client.get(f"/console{path}")).raise_for_status().text for path in lists + own]
+            actions = re.findall(r'data-action="/console([^?"]+)\?name=([^&"]+)', "".join(pages))
+            return {path for path, name in actions if name in record.part_ids}
+
+        for path in lists:
+            assert "Part of database" in await member.read(path), path
+        for path in own:
+            assert "part of a database instance, so change it there shop" in await member.read(path), path
+        assert await offered(member) == set()
+        verbs = ("stop", "reboot", "pause", "suspend", "cut", "reset", "migrate")
+        assert await offered(admin) == {f"/servers/{verb}" for verb in verbs}
+        assert "Console" not in await member.read(own[0])
+
+        for path in ("/servers/create", "/backups/schedules/create"):
+            form = (await member.get(path)).json()["html"]
+            assert [each for each in (record.image_id, *record.part_ids) if each in form] == []
+        assert "for databases" in await member.read("/images")
+
+
+@pytest.mark.slow
 async def test_the_life_of_an_instance(tmp_path: Path) -> None:
     """Every button does what it says, and no password reaches the audit log."""
     async with served_databases(tmp_path) as sample:
@@ -75,8 +106,9 @@ async def test_the_life_of_an_instance(tmp_path: Path) -> None:
         await member.press(CONTENTS, "Disable")
         assert not guest.data.root
 
-        assert "max_connections" in (await member.attempt(SETTINGS, "Change", "max_connections", value="x"))["error"]
-        await member.press(SETTINGS, "Change", "max_connections", value="33")
+        filtered = f"{SETTINGS}&q=max_conn"
+        assert "max_connections" in (await member.attempt(filtered, "Change", "max_connections", value="x"))["error"]
+        await member.press(filtered, "Change", "max_connections", value="33")
         await sample.until(databases.ShowDatabase("shop"), lambda found: found.record.report.needs_restart)
         assert "take effect after a restart" in await member.read(SHOP)
         await member.press(SHOP, "Restart")

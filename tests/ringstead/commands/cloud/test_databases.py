@@ -208,6 +208,19 @@ async def test_a_restore_in_an_upgraded_cluster_says_what_it_leaves_out(cloud):
 
 
 @pytest.mark.slow
+async def test_other_commands_say_whose_part_it_is(cloud):
+    await run(f"{CREATE} --public --wait")
+    await run("backup create shop --name first --wait")
+    lists = [f"{noun} list" for noun in ("server", "volume", "port", "security-group", "floating-ip")]
+    for words in (*lists, "server show shop-db"):
+        answer = await trio.to_thread.run_sync(call, cli.cli, words.split())
+        assert "is a part of database shop" in answer.error, (words, answer)
+    answer = await trio.to_thread.run_sync(call, cli.cli, ["backup", "status", "--max-age", "1h"])
+    assert answer.code == 0, answer
+    assert "those of database shop" in answer.out
+
+
+@pytest.mark.slow
 async def test_the_start_of_a_range_that_moves_with_the_clock_can_be_restored(cloud):
     """That is the range of every instance that is older than its retention."""
     shop = await cloud.create("shop", retention_days=1)
