@@ -177,6 +177,25 @@ class DatabaseRecord:
 
 
 @dataclass(frozen=True, slots=True)
+class DatabasePart:
+    """The id that an instance has reserved for its server, volume, port, security group or floating IP.
+
+    The other fields are those of the instance. With `is_test`, the part is in a test restore of that instance.
+    """
+
+    id: str
+    instance_id: str
+    name: str
+    project: str
+    is_test: bool = False
+
+    @property
+    def owner_text(self) -> str:
+        """Words that follow "of", such as `database shop`."""
+        return f"a test restore of {self.name}" if self.is_test else f"database {self.name}"
+
+
+@dataclass(frozen=True, slots=True)
 class DatabaseSecretsRecord:
     """An instance's private keys, and its first users until they exist. No answer has this record."""
 

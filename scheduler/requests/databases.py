@@ -12,11 +12,10 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request, Resource
 
 if TYPE_CHECKING:
-    from scheduler.records.databases import DatabaseBackupRecord, RepositoryRecord
+    from scheduler.records.databases import DatabaseBackupRecord, DatabasePart, RepositoryRecord
     from scheduler.requests.answers.databases import (
         ConfigurationDetails,
         DatabaseDetails,
-        DatabasePart,
         Datastore,
         FoundRepository,
         LogicalDatabase,

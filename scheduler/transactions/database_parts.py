@@ -23,13 +23,12 @@ from sqlalchemy import Connection, bindparam, or_, select
 
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.records import store
-from scheduler.records.databases import DatabaseRecord
+from scheduler.records.databases import DatabasePart, DatabaseRecord
 from scheduler.records.declaration import Owner
 from scheduler.records.kinds import BY_NAME
 from scheduler.records.networks import FloatingIpRecord, PortRecord, SecurityGroupRecord
 from scheduler.records.types import ServerRecord, VolumeRecord
 from scheduler.references import IdInUse
-from scheduler.requests.answers.databases import DatabasePart
 from scheduler.sql import statements
 
 PART_COLUMNS: Final[dict[type[Any] | None, str]] = {

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from scheduler.managed_databases.guest_protocol import Add, JobKind, Login, Phase, ReadLog, ReadStatus, Source
-from scheduler.managed_databases.postgresql import verifier
+from scheduler.managed_databases.guest_protocol import Add, JobKind, Login, Phase, ReadLog, ReadStatus, SetRoot, Source
+from scheduler.managed_databases.postgresql import MODULES, verifier
 from scheduler.requests.answers.databases import LogicalDatabase
 from tests.support.database_daemon import TIMEOUT_S, QemuDaemon, secure_store
 from tests.support.guest import built
@@ -31,6 +31,22 @@ def guest(tmp_path: Path) -> Iterator[QemuDaemon]:
             yield made
         finally:
             made.cut_power()
+
+
+def test_the_image_has_the_locales_and_modules(guest: QemuDaemon) -> None:
+    guest.configure(settings={"shared_preload_libraries": ",".join(MODULES), "timezone": "Asia/Calcutta"})
+    guest.call(SetRoot(verifier("secret", b"salt")))
+    for name, locale, encoding in (("swedish", "sv_SE.utf8", "UTF8"), ("latin", "en_US.ISO-8859-1", "LATIN1")):
+        guest.sql(
+            "postgres", "postgres", f"CREATE DATABASE {name} TEMPLATE template0 LOCALE '{locale}' ENCODING '{encoding}'"
+        )
+    ordered = "SELECT string_agg(x, '' ORDER BY x {}) FROM unnest(ARRAY['z', 'ä', 'B', 'a']) x"
+    assert guest.sql("postgres", "swedish", ordered.format("")) == "aBzä"
+    assert guest.sql("postgres", "swedish", ordered.format('COLLATE "de_DE"')) == "aäBz"
+    assert guest.sql("postgres", "latin", "SELECT upper('ä')") == "Ä"
+    guest.sql("postgres", "swedish", "CREATE EXTENSION pg_stat_statements; CREATE EXTENSION xml2")
+    assert guest.sql("postgres", "swedish", "SELECT count(*) FROM pg_stat_statements")
+    assert guest.sql("postgres", "swedish", "SHOW timezone") == "Asia/Calcutta"
 
 
 def test_the_data_outlasts_power_cuts_and_a_full_disk(guest: QemuDaemon) -> None:

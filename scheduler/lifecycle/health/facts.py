@@ -26,13 +26,12 @@ from scheduler.pools.links import PoolLink
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord
 from scheduler.records.balancers import BalancerRecord
-from scheduler.records.databases import DatabaseRecord, RepositoryRecord
+from scheduler.records.databases import DatabasePart, DatabaseRecord, RepositoryRecord
 from scheduler.records.host_failures import HostFailuresRecord
 from scheduler.records.networks import PortRecord, RouterRecord
 from scheduler.records.server_cache import ServerCache
 from scheduler.records.tables import BACKUPS, TASKS
 from scheduler.records.types import ImageRecord, ServerRecord, ServerState, TaskState, VolumeRecord
-from scheduler.requests.answers.databases import DatabasePart
 from scheduler.tasks.tools import Tools
 from scheduler.transactions.database_parts import all_parts
 from scheduler.transactions.display_names import displayed
@@ -119,9 +118,7 @@ class CloudFacts:
     def of_database(self, record_id: str) -> str:
         """Words that follow the name of a database instance's part. Empty for other records."""
         part = self.other.parts.get(record_id)
-        if part is None:
-            return ""
-        return f" of a test restore of {part.name}" if part.is_test else f" of database {part.name}"
+        return f" of {part.owner_text}" if part else ""
 
     def host_name(self, host_id: str) -> str:
         """Its id, if its pool no longer lists it."""

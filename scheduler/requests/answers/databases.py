@@ -64,20 +64,6 @@ class DatabaseDetails:
 
 
 @dataclass(frozen=True, slots=True)
-class DatabasePart:
-    """The id that an instance has reserved for its server, volume, port, security group or floating IP.
-
-    The other fields are those of the instance. With `is_test`, the part is in a test restore of that instance.
-    """
-
-    id: str
-    instance_id: str
-    name: str
-    project: str
-    is_test: bool = False
-
-
-@dataclass(frozen=True, slots=True)
 class Setting:
     """A setting that users may change. `unit` is what a bare number means; `low` and `high` are in that unit.
 

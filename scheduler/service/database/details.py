@@ -14,9 +14,9 @@ from scheduler.managed_databases.datastores import ENGINES, all_images, datastor
 from scheduler.managed_databases.instances import read_instance
 from scheduler.managed_databases.problems import is_healthy, problems_of
 from scheduler.records import store
-from scheduler.records.databases import DatabaseRecord, RepositoryRecord
+from scheduler.records.databases import DatabasePart, DatabaseRecord, RepositoryRecord
 from scheduler.records.types import FlavorRecord
-from scheduler.requests.answers.databases import DatabaseDetails, DatabasePart, Datastore
+from scheduler.requests.answers.databases import DatabaseDetails, Datastore
 from scheduler.requests.databases import (
     ListDatabaseParts,
     ListDatabaseRepositories,

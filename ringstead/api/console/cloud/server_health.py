@@ -10,6 +10,7 @@ from ringstead.processes.findings import Finding
 from scheduler.pools.links import PoolLink
 from scheduler.pools.safety.disks import Safety
 from scheduler.pools.safety.words import named
+from scheduler.records.databases import DatabasePart
 from scheduler.records.types import ServerRecord
 from scheduler.service.server_details import silence_of, stall_of
 from scheduler.transactions.display_names import displayed
@@ -21,19 +22,25 @@ _STATES: Final = {
 }
 
 
-def project_findings(servers: Iterable[ServerRecord], links: Mapping[str, PoolLink]) -> list[Finding]:
-    """At most one of each kind, the worst first."""
+def project_findings(
+    servers: Iterable[ServerRecord], links: Mapping[str, PoolLink], parts: Mapping[str, DatabasePart] | None = None
+) -> list[Finding]:
+    """At most one of each kind, the worst first. `parts` are those of database instances, by their ids."""
     names: dict[str, list[str]] = {kind: [] for kind in _STATES}
     single = []
+    needs_backups = False
     for server in servers:
+        part = parts.get(server.id) if parts else None
+        name = f"{displayed(server)} of {part.owner_text}" if part else displayed(server)
         if silence := silence_of(server, links):
             is_unknown = silence in ("pool down", "unverified")
-            names["servers-unknown" if is_unknown else "servers-down"].append(displayed(server))
+            names["servers-unknown" if is_unknown else "servers-down"].append(name)
         elif stall := stall_of(server, links):
-            names["servers-paused" if stall.is_paused else "servers-down"].append(displayed(server))
+            names["servers-paused" if stall.is_paused else "servers-down"].append(name)
         disks = links[server.pool_id].disks() if server.pool_id in links else None
         if disks and any(disk.state is Safety.LOCAL for disk in disks.of_server(server.id)):
-            single.append(displayed(server))
+            single.append(name)
+            needs_backups = needs_backups or part is None
     found = [
         Finding(
             Level.ATTENTION, f"{named('server', names[kind], 'is', 'are')} {state}", "a server's page says why", kind
@@ -43,5 +50,8 @@ def project_findings(servers: Iterable[ServerRecord], links: Mapping[str, PoolLi
     ]
     if single:
         text = f"{named('server', single, 'has', 'have')} a disk with a single copy"
-        found.append(Finding(Level.WELL, text, "keep backups, or use the ring or shared storage", "single-copy"))
+        remedy = "use the ring or shared storage"
+        found.append(
+            Finding(Level.WELL, text, f"keep backups, or {remedy}" if needs_backups else remedy, "single-copy")
+        )
     return found

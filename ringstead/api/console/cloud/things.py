@@ -30,8 +30,8 @@ from scheduler.managed_databases.datastores import is_database_image
 from scheduler.networks.operations.fabric import cluster_fabric
 from scheduler.pools.links import Pools
 from scheduler.public_names import zone_label
+from scheduler.records.databases import DatabasePart
 from scheduler.records.types import Firmware, ImageState, TaskRecord, TaskState, VolumeState
-from scheduler.requests.answers.databases import DatabasePart
 from scheduler.requests.base import Request
 from scheduler.requests.databases import ListDatabaseParts
 from scheduler.requests.hosts import ListZones

@@ -23,7 +23,7 @@ from proxy.sites.watch import trouble_text
 from proxy.store.bucket_settings.quota_limits import ACCOUNT_QUOTA, quota_of
 from proxy.store.model import NoSuchAccount, StoreError
 from ringstead.api.console.cloud.server_health import project_findings
-from ringstead.api.console.cloud.things import link, pools_of
+from ringstead.api.console.cloud.things import database_parts, link, pools_of
 from ringstead.api.console.cluster import ring_disks
 from ringstead.api.console.cluster.backup_summary import BackupSummaries, backup_tile
 from ringstead.api.console.cluster.charts import chart
@@ -329,7 +329,8 @@ async def _server_health(visit: Visit, parts: _Parts) -> None:
     """The servers' health for members, and for administrators while the survey says nothing of the servers."""
     if parts.health is None or parts.health.cloud is None:
         servers = await visit.ask(SummarizeServers(parts.project))
-        parts.findings += project_findings((one.record for one in servers), pools_of(visit).links)
+        records = [one.record for one in servers]
+        parts.findings += project_findings(records, pools_of(visit).links, await database_parts(visit))
 
 
 async def _database_health(visit: Visit, parts: _Parts) -> None:

@@ -147,19 +147,20 @@ def restore(session: Session, instance: str, new_name: str, backup: str | None, 
 
 def _note_dropped(session: Session, record: Fields, options: Fields) -> None:
     """Say which of the old instance's growth limit and schedules the new one lacks, although no option changed them."""
+    from scheduler.managed_databases.inheritance import inherited
+    from scheduler.records.databases import RepositoryDescription
+
     source = record["source"]
     found = session.send(ListDatabaseRepositories(record["project"], source["repository_id"]))["answer"]
-    old = found[0]["description"] if found else {}
-    dropped = {
-        name: old[name] for name in _UPKEEP if options[name] is None and old.get(name, record[name]) != record[name]
-    }
-    if dropped.get("size_bytes_max", 0) < record["size_bytes"]:  # the disk has outgrown it
-        dropped.pop("size_bytes_max", None)
+    if not found:
+        return
+    upkeep = inherited(RepositoryDescription.of(found[0]["description"]), record["size_bytes"])
+    dropped = {name: value for name, value in upkeep.items() if options[name] is None and value != record[name]}
     if dropped:
         words = " ".join(_UPKEEP[name](value) for name, value in dropped.items())
         remedy = command_text("set", record, words)
         note(f"it has not taken over `{words}` from {source['name']}; once it is built, run `{remedy}`")
-    elif found and "backup_every_hours" not in old:
+    elif not upkeep:
         note(
             f"the backups of {source['name']} do not record its --max-size and its schedules, so these are not taken over"
         )

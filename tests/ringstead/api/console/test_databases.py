@@ -11,10 +11,12 @@ from urllib.parse import urlencode
 import pytest
 
 from proxy.identity.profiles import ProjectRole
+from proxy.store.bucket_settings.settings import REPOSITORY
 from ringstead.api.console.app import ROUTES
 from ringstead.api.console.databases.timeline import moment_text, timeline
 from ringstead.api.console.frame.inputs import Inputs
 from scheduler.managed_databases.guest_protocol import Backup
+from scheduler.managed_databases.repositories import bucket_of
 from scheduler.records import store
 from scheduler.records.databases import BaseBackup, RepositoryDescription, RepositoryRecord
 from scheduler.records.types import ImageRecord
@@ -74,6 +76,17 @@ async def test_no_page_offers_what_is_refused_for_a_part(tmp_path: Path) -> None
             form = (await member.get(path)).json()["html"]
             assert [each for each in (record.image_id, *record.part_ids) if each in form] == []
         assert "for databases" in await member.read("/images")
+        await sample.cloud.controller.refresher.poll()
+        assert "shop-db of database shop has a disk with a single copy. Use the ring" in await member.read("/")
+
+        bucket = bucket_of(record.id)
+        await sample.api.backend.store.containers.create_container(
+            "AUTH_demo", bucket.encode(), {REPOSITORY: record.id}
+        )
+        assert "database backups" in await member.read("/buckets")
+        assert "/buckets/delete?" not in (await member.get("/buckets")).text
+        for tab in ("browse", "settings"):
+            assert "backups of a database instance" in await member.read(f"/buckets/{tab}?bucket={bucket}")
 
 
 @pytest.mark.slow
