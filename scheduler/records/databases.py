@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 
-from scheduler.records.json_fields import JsonFields
+from scheduler.records.json_fields import OMIT_DEFAULT, JsonFields
 from scheduler.records.types import ServerRecord
 
 
@@ -187,6 +187,25 @@ class DatabaseRecord:
 
 
 @dataclass(frozen=True, slots=True)
+class DatabasePart:
+    """The id that an instance has reserved for its server, volume, port, security group or floating IP.
+
+    The other fields are those of the instance. With `is_test`, the part is in a test restore of that instance.
+    """
+
+    id: str
+    instance_id: str
+    name: str
+    project: str
+    is_test: bool = False
+
+    @property
+    def owner_text(self) -> str:
+        """Words that follow "of", such as `database shop`."""
+        return f"a test restore of {self.name}" if self.is_test else f"database {self.name}"
+
+
+@dataclass(frozen=True, slots=True)
 class DatabaseSecretsRecord:
     """An instance's private keys, and its first users until they exist. No answer has this record."""
 
@@ -212,6 +231,13 @@ class RepositoryDescription(JsonFields):
     retention_set_s: float = 0.0
     """A description with an earlier value does not shorten the retention in the store."""
     deleted_s: float = 0.0
+    extensions: tuple[str, ...] = field(default=(), metadata=OMIT_DEFAULT)
+    """Those beyond contrib that its images have had. Like `libc`, the image of a restore must have them."""
+    libc: str = field(default="", metadata=OMIT_DEFAULT)
+    size_bytes_max: int | None = None
+    """This and the schedules are None if release 0.4 wrote the description."""
+    backup_every_hours: int | None = None
+    test_every_days: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

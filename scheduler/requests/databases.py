@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request, Resource
 
 if TYPE_CHECKING:
-    from scheduler.records.databases import DatabaseBackupRecord, RepositoryRecord
+    from scheduler.records.databases import DatabaseBackupRecord, DatabasePart, RepositoryRecord
     from scheduler.requests.answers.databases import (
         ConfigurationDetails,
         DatabaseDetails,
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 class CreateDatabase(InProject["DatabaseDetails"], action="database.create"):
     """A new instance. With `source` or `backup` it is a restore, and what is left out is as in the old instance.
+
+    That does not hold for `is_public`; nor, in a cloud from before 0.5, for `size_bytes_max` and the schedules.
 
     network, subnet, address   where its port is; one of the first two is enough
     allowed      CIDRs, addresses or networks that may connect; None: the subnets of its own network
@@ -47,7 +49,7 @@ class CreateDatabase(InProject["DatabaseDetails"], action="database.create"):
     zone: str = ""
     storage: str = ""
     volume_type: str = ""
-    size_bytes_max: int = 0
+    size_bytes_max: int | None = None
     settings: Mapping[str, str] = field(default_factory=dict, hash=False)
     configuration: str = ""
     retention_days: int | None = None
@@ -69,6 +71,12 @@ class ListDatabases(Request["tuple[DatabaseDetails, ...]"], action="database.lis
     id: str = ""
     part_id: str = ""
     """Only the instance that this server, volume or port is a part of."""
+
+
+class ListDatabaseParts(Request["tuple[DatabasePart, ...]"], action="database.part-list"):
+    """The parts of all instances, or of those of a project. Also those of test restores."""
+
+    project: str = ""
 
 
 class ShowDatabase(Request["DatabaseDetails"], action="database.show"):
