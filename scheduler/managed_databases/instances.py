@@ -60,7 +60,7 @@ class Instance:
         copied = ("name", "engine", "version", "flavor", "size_bytes", "network_id", "allowed", "retention_days")
         fields = {name: getattr(record, name) for name in (*copied, "retention_set_s", "created_s")}
         fields |= {name: getattr(record, name) for name in ("size_bytes_max", "backup_every_hours", "test_every_days")}
-        fields |= {"extensions": self.features.extensions, "libc": self.features.libc}
+        fields |= {"extensions": self.features.extensions, "libc": self.features.libc, "holes": record.report.holes}
         return RepositoryDescription(instance_id=record.id, settings=self.settings, deleted_s=deleted_s, **fields)
 
 

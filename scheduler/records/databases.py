@@ -228,6 +228,7 @@ class RepositoryDescription(JsonFields):
     settings: dict[str, str] = field(default_factory=dict)
     retention_days: int = 0
     created_s: float = 0.0
+    holes: tuple[RangeHole, ...] = field(default=(), metadata=OMIT_DEFAULT)
     retention_set_s: float = 0.0
     """A description with an earlier value does not shorten the retention in the store."""
     deleted_s: float = 0.0

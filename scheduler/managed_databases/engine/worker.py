@@ -76,6 +76,7 @@ def report_of(before: DatabaseReport, status: Status | None, error: str, now_s: 
         holes=tuple(
             RangeHole(first_s=each.first_s, last_s=each.last_s, reason=each.reason)
             for each in status.holes[-HOLES_MAX:]
+            if each.first_s <= each.last_s
         ),
         **{name: getattr(status, name) for name in (*copied, "archive_error", "backup_error")},
     )

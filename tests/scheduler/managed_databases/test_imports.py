@@ -59,6 +59,12 @@ def old() -> Iterator[OldServer]:
         yield server
 
 
+@pytest.fixture(scope="module")
+def programs() -> Iterator[Path]:
+    with next_version() as folder:
+        yield folder
+
+
 @pytest.fixture(autouse=True)
 def _short_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dumps, "TRANSFER_PIECE_BYTES", PIECE_BYTES)
@@ -132,18 +138,19 @@ def test_each_format_is_imported(shop: LocalDaemon, store: SecureStore, old: Old
     assert not [name for name in catalog(shop) if "import" in name or "loader" in name]
 
 
-def test_a_running_server_is_imported(shop: LocalDaemon, make: Make, store: SecureStore, old: OldServer) -> None:
+def test_a_running_server_is_imported(
+    shop: LocalDaemon, make: Make, store: SecureStore, old: OldServer, programs: Path
+) -> None:
     """One database, or all of them. The old superuser's password stays behind."""
     assert imported(shop, store, server_script(old.uri("store"), with_roles=True)).notes == ()
     check_store(shop)
     assert not shop.wait(bool).has_root
 
-    with next_version() as programs:
-        newer = make(Source("empty"), programs)
-        newer.configure()
-        imported(newer, store, server_script(old.uri(), with_roles=True))
-        check_store(newer)
-        assert [each["name"] for each in newer.call(ListDatabases())] == ["store"]
+    newer = make(Source("empty"), programs)
+    newer.configure()
+    imported(newer, store, server_script(old.uri(), with_roles=True))
+    check_store(newer)
+    assert [each["name"] for each in newer.call(ListDatabases())] == ["store"]
 
 
 def test_a_dump_without_roles_replaces_an_empty_database(shop: LocalDaemon, store: SecureStore, old: OldServer) -> None:
@@ -292,7 +299,9 @@ def test_an_export_is_imported_elsewhere(shop: LocalDaemon, make: Make, store: S
     assert shop.sql("ann", "twin", "INSERT INTO t DEFAULT VALUES RETURNING n") == 2
 
 
-def test_a_copy_for_the_next_version(shop: LocalDaemon, make: Make, store: SecureStore, old: OldServer) -> None:
+def test_a_copy_for_the_next_version(
+    shop: LocalDaemon, make: Make, store: SecureStore, old: OldServer, programs: Path
+) -> None:
     """It keeps grants that only version 15 allows, and no user's function runs as the superuser."""
     imported(shop, store, server_script(old.uri("store"), with_roles=True))
     shop.call(SetRoot(SECRET))
@@ -305,17 +314,16 @@ def test_a_copy_for_the_next_version(shop: LocalDaemon, make: Make, store: Secur
     )
     source = Source("import", shop.wanted.bucket, "repo", name=shop.job(JobKind.EXPORT).id)
 
-    with next_version() as programs:
-        copy = make(source, programs)
-        assert copy.configure(bucket="").version.startswith("17.")
-        check_store(copy)
-        assert copy.sql("ann", "shop", "SELECT pg_has_role('readers', 'member')")
-        assert copy.sql("ann", "shop", "SHOW is_superuser") == "off"
-        assert copy.sql("postgres", "postgres", "SELECT count(*) FROM hashes, own")
-        assert {name[:3] for name in set(catalog(copy)) ^ set(catalog(shop))} == {"pg_"}
-        copy.call(Add(users=(Login("bob", SECRET, ("shop",)),)))
-        copy.sql("bob", "shop", "ALTER TABLE places ADD note text")
+    copy = make(source, programs)
+    assert copy.configure(bucket="").version.startswith("17.")
+    check_store(copy)
+    assert copy.sql("ann", "shop", "SELECT pg_has_role('readers', 'member')")
+    assert copy.sql("ann", "shop", "SHOW is_superuser") == "off"
+    assert copy.sql("postgres", "postgres", "SELECT count(*) FROM hashes, own")
+    assert {name[:3] for name in set(catalog(copy)) ^ set(catalog(shop))} == {"pg_"}
+    copy.call(Add(users=(Login("bob", SECRET, ("shop",)),)))
+    copy.sql("bob", "shop", "ALTER TABLE places ADD note text")
 
-        shop.sql("postgres", "shop", "CREATE EXTENSION old_snapshot")
-        failed = make(Source("import", shop.wanted.bucket, "repo", name=shop.job(JobKind.EXPORT).id), programs)
-        assert "database shop: extension old_snapshot: " in failed.configure(Phase.FAILED).error
+    shop.sql("postgres", "shop", "CREATE EXTENSION old_snapshot")
+    failed = make(Source("import", shop.wanted.bucket, "repo", name=shop.job(JobKind.EXPORT).id), programs)
+    assert "database shop: extension old_snapshot: " in failed.configure(Phase.FAILED).error

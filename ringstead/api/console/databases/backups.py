@@ -70,6 +70,12 @@ async def show_backups(visit: Visit) -> Page:
     bases = instance.record.report.base_backups if instance else ()
     none = Notice("No moment can be restored", details=["That needs a base backup in the object store."])
     blocks: list[Block] = [timeline(repository, bases, named, visit) if repository.latest_s else none]
+    holes = [each for each in repository.description.holes if each.last_s > repository.earliest_s]
+    if holes:
+        spans = [
+            f"{moment_text(each.first_s)} to {moment_text(each.last_s + 1)}, because {each.reason}" for each in holes
+        ]
+        blocks.append(Notice("Some of these moments can't be restored", details=spans))
     if instance:
         page = instance_page(instance, [*blocks, _policy(instance.record), _named(named, key_of(repository), True)])
     else:

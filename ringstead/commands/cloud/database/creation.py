@@ -23,7 +23,15 @@ from ringstead.commands.cloud.database.options import (
     upkeep_fields,
     upkeep_options,
 )
-from ringstead.commands.cloud.database.text import address_pairs, command_text, note, print_connection, print_pairs
+from ringstead.commands.cloud.database.text import (
+    address_pairs,
+    command_text,
+    hole_text,
+    holes_of,
+    note,
+    print_connection,
+    print_pairs,
+)
 from ringstead.commands.cloud.options import Decorator, combined, disk_size, storage_option
 from ringstead.commands.cloud.resources import Fields
 from ringstead.commands.cloud.session import Session
@@ -141,20 +149,26 @@ def restore(session: Session, instance: str, new_name: str, backup: str | None, 
     details = session.send(_request(new_name, **source, **options))["answer"]
     origin = details["record"]["source"]
     click.echo(safe_text(f"restoring {origin['name']} as it was at {moment_text(origin['moment_s'])}"), err=True)
-    _note_dropped(session, details["record"], options)
+    if found := session.send(ListDatabaseRepositories(options["project"], origin["repository_id"]))["answer"]:
+        _note_hole(found[0], origin["moment_s"])
+        _note_dropped(found[0], details["record"], options)
     _finish(session, details, {})
 
 
-def _note_dropped(session: Session, record: Fields, options: Fields) -> None:
+def _note_hole(repository: Fields, moment_s: float) -> None:
+    """Warn of a moment in a hole. It is tried anyway, because only the old instance's guest has told of the hole."""
+    for hole in holes_of(repository):
+        if hole.get("first_s", 0) < moment_s < hole["last_s"]:
+            note(f"this restore will probably fail, as would any from {hole_text(hole)}", "warning")
+
+
+def _note_dropped(repository: Fields, record: Fields, options: Fields) -> None:
     """Say which of the old instance's growth limit and schedules the new one lacks, although no option changed them."""
     from scheduler.managed_databases.inheritance import inherited
     from scheduler.records.databases import RepositoryDescription
 
     source = record["source"]
-    found = session.send(ListDatabaseRepositories(record["project"], source["repository_id"]))["answer"]
-    if not found:
-        return
-    upkeep = inherited(RepositoryDescription.of(found[0]["description"]), record["size_bytes"])
+    upkeep = inherited(RepositoryDescription.of(repository["description"]), record["size_bytes"])
     dropped = {name: value for name, value in upkeep.items() if options[name] is None and value != record[name]}
     if dropped:
         words = " ".join(_UPKEEP[name](value) for name, value in dropped.items())

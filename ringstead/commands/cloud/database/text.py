@@ -73,10 +73,13 @@ def range_text(repository: Fields | None) -> str:
     return f"{moment_text(first_s)} to {moment_text(last_s)}"
 
 
-def holes_of(details: Fields) -> list[Fields]:
-    """Return the holes in an instance's restorable range that have not expired."""
-    earliest_s = details["repository"]["earliest_s"] if details["repository"] else 0
-    return [hole for hole in details["record"]["report"].get("holes", ()) if hole.get("last_s", 0) > earliest_s]
+def holes_of(repository: Fields | None) -> list[Fields]:
+    """Return the holes in the restorable range that have not expired."""
+    if not repository:
+        return []
+    return [
+        hole for hole in repository["description"].get("holes", ()) if hole.get("last_s", 0) > repository["earliest_s"]
+    ]
 
 
 def hole_text(hole: Fields) -> str:
@@ -170,7 +173,7 @@ def _backup_pairs(details: Fields) -> Pairs:
     is_testing = record["test_asked_s"] > record["last_test"].get("at_s", 0)
     return [
         ("restorable", range_text(details["repository"])),
-        *(("not restorable", hole_text(hole)) for hole in holes_of(details)),
+        *(("not restorable", hole_text(hole)) for hole in holes_of(details["repository"])),
         ("retention", count_text(record["retention_days"], "day")),
         ("base backups", f"every {every}" + f"; the last at {when_text(ended_s)}" * bool(ended_s)),
         ("test restores", tested + "; one is running" * is_testing),
@@ -205,5 +208,6 @@ def repository_pairs(repository: Fields) -> Pairs:
         ("flavor", was.get("flavor")),
         ("disk", short_size_text(was.get("size_bytes", 0))),
         ("restorable", range_text(repository)),
+        *(("not restorable", hole_text(hole)) for hole in holes_of(repository)),
         ("kept until", kept_text(repository)),
     ]

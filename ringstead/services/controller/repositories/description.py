@@ -121,7 +121,8 @@ async def read_description(store: ObjectStore, account: str, bucket: bytes) -> D
     except (ValueError, TypeError, KeyError, AttributeError, OverflowError):
         return None
     times_s = (kept_since_s, one.created_s, one.retention_set_s, one.deleted_s)
-    has_times = all(abs(each) <= _TIME_S_MAX for each in times_s)
+    are_holes_valid = all(0 <= each.first_s <= each.last_s <= _TIME_S_MAX for each in one.holes)
+    has_times = are_holes_valid and all(abs(each) <= _TIME_S_MAX for each in times_s)
     has_numbers = 0 <= one.retention_days <= _DAYS_MAX and 0 <= one.size_bytes <= _SIZE_BYTES_MAX
     is_valid = has_times and has_numbers and bucket_of(one.instance_id) == bucket.decode()
     return Described(one, kept_since_s, etag) if is_valid else None

@@ -32,6 +32,7 @@ SESSION: Final = {
     "log_statement": "none",
     "log_min_duration_statement": "-1",
     "log_min_error_statement": "panic",
+    "pg_stat_statements.track": "none",  # it would keep the verifiers of passwords
 }
 """These override what the instance's settings or a database's owner have chosen."""
 _KINDS: Final[dict[str, Kind]] = {
@@ -174,7 +175,8 @@ def connect(
     machine: Machine, database: str = "postgres", timeout_s: float | None = 120, user: str = SUPERUSER
 ) -> Iterator[Connection]:
     """Open a session. Only the superuser may choose what is logged."""
-    settings = {name: value for name, value in SESSION.items() if user == SUPERUSER or not name.startswith("log_")}
+    privileged = () if user == SUPERUSER else ("log_", "pg_stat_statements.")
+    settings = {name: value for name, value in SESSION.items() if not name.startswith(privileged)}
     with socket.socket(socket.AF_UNIX) as peer:
         peer.settimeout(timeout_s)
         try:
