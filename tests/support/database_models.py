@@ -17,7 +17,7 @@ from scheduler.drivers.fabric import FabricStatus
 from scheduler.drivers.hypervisor import NetworkFacts, PowerState, TryAgain, WrongState
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.managed_databases import guest_protocol
-from scheduler.managed_databases.guest_protocol import Backup, Job, Phase, Status, piece_path
+from scheduler.managed_databases.guest_protocol import Backup, Hole, Job, Phase, Status, piece_path
 from scheduler.managed_databases.repositories import AccessKey
 from scheduler.records.databases import RepositoryDescription
 from scheduler.testing.hypervisor_memory import MemoryHypervisor, no_fault
@@ -145,6 +145,7 @@ class ModelGuest:
     archived_s: float = 0.0
     creation_count: int = 0
     restart_count: int = 0
+    holes: tuple[Hole, ...] = ()
     dump: bytes = b""
     import_options: dict | None = None
     is_silent: bool = False
@@ -232,6 +233,7 @@ class ModelGuest:
             archive_error="" if self.store.is_up else "the store answers 503",
             backups=tuple(self.backups[-8:]),
             jobs=tuple(self.jobs.values()),
+            holes=self.holes,
         )
         return replace(status, token=repr((status.phase, status.digest, disk_bytes, [j.state for j in status.jobs])))
 

@@ -9,13 +9,19 @@ import pytest
 
 from scheduler.managed_databases.guest_protocol import Add, Login, Source
 from scheduler.requests.answers.databases import LogicalDatabase
-from tests.support.database_daemon import SECRET, LocalDaemon, Make, SecureStore, secure_store
+from tests.support.database_daemon import SECRET, LocalDaemon, Make, SecureStore, next_version, secure_store
 
 
 @pytest.fixture(scope="module")
 def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecureStore]:
     with secure_store(tmp_path_factory.mktemp("store")) as made:
         yield made
+
+
+@pytest.fixture(scope="module")
+def programs() -> Iterator[Path]:
+    with next_version() as folder:
+        yield folder
 
 
 @pytest.fixture

@@ -36,7 +36,7 @@ from scheduler.managed_databases.guest_protocol import (
     piece_path,
 )
 from scheduler.requests.answers.databases import LogicalDatabase
-from tests.support.database_daemon import SECRET, LocalDaemon, Make, SecureStore, needs_postgresql, next_version
+from tests.support.database_daemon import SECRET, LocalDaemon, Make, SecureStore, needs_postgresql
 from tests.support.old_database import OldServer, old_server
 from tests.support.waiting import until
 
@@ -57,12 +57,6 @@ ESCALATION = """
 def old() -> Iterator[OldServer]:
     with old_server(1000) as server:
         yield server
-
-
-@pytest.fixture(scope="module")
-def programs() -> Iterator[Path]:
-    with next_version() as folder:
-        yield folder
 
 
 @pytest.fixture(autouse=True)

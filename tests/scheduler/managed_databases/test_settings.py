@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from pathlib import Path
 
 import psycopg
 import pytest
@@ -11,7 +12,7 @@ import pytest
 from scheduler.errors import RequestError
 from scheduler.managed_databases.guest_protocol import JobKind, ReadLog, SetRoot, Source
 from scheduler.managed_databases.postgresql import MODULES, SETTINGS, check_setting, tuned, verifier
-from tests.support.database_daemon import LocalDaemon, SecureStore, needs_postgresql, secure_store
+from tests.support.database_daemon import LocalDaemon, SecureStore, needs_postgresql
 
 Make = Callable[..., LocalDaemon]
 TYPES = {"integer": ("integer",), "float": ("real",), "boolean": ("bool", "enum"), "string": ("string", "enum")}
@@ -54,18 +55,12 @@ def test_a_value_that_postgresql_would_not_start_with_is_refused(name: str, valu
         check_setting(name, value, 512)
 
 
-@pytest.fixture(scope="module")
-def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecureStore]:
-    with secure_store(tmp_path_factory.mktemp("store")) as made:
-        yield made
-
-
 @pytest.fixture
 def make(store: SecureStore) -> Iterator[Make]:
-    def started(source: Source, **settings: str) -> LocalDaemon:
+    def started(source: Source, programs: Path | None = None, **settings: str) -> LocalDaemon:
         for name, value in settings.items():
             check_setting(name, value, 0)
-        daemon = LocalDaemon(store, source)
+        daemon = LocalDaemon(store, source, programs)
         stack.callback(daemon.close)
         daemon.configure(settings=settings)
         daemon.call(SetRoot(verifier("secret", b"salt")))
@@ -80,8 +75,9 @@ def sql(daemon: LocalDaemon, statement: str):
 
 
 @on_a_real_server
-def test_the_list_agrees_with_pg_settings(make: Make) -> None:
-    daemon = make(Source("empty"), **TEXTS, **tuned(512, 1, 1 << 30))
+@pytest.mark.parametrize("is_next_version", [False, True])
+def test_the_list_agrees_with_pg_settings(programs: Path, make: Make, is_next_version: bool) -> None:
+    daemon = make(Source("empty"), programs if is_next_version else None, **TEXTS, **tuned(512, 1, 1 << 30))
     known = sql(daemon, "SELECT json_object_agg(lower(name), s) FROM pg_settings s")
     for setting in SETTINGS:
         real = known[setting.name]

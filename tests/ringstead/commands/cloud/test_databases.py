@@ -32,6 +32,7 @@ from ringstead.services.controller import wire
 from ringstead.services.controller.control_api import control_operations
 from ringstead.settings.figures import parse_moment
 from scheduler.managed_databases import postgresql
+from scheduler.managed_databases.guest_protocol import Hole
 from scheduler.records import store
 from scheduler.records.databases import DatabaseRecord
 from scheduler.records.pool_notes import write_note
@@ -379,3 +380,17 @@ async def test_a_forced_deletion_promises_no_backup_that_does_not_exist(cloud, m
     monkeypatch.setattr(ModelGuest, "_archive", lambda _: False)
     await cloud.create("shop")
     assert "backups stay" not in await run("delete shop --force --wait")
+
+
+async def test_a_hole_in_the_range_is_shown(cloud):
+    """Also after the instance's deletion. A restore to it is warned of."""
+    shop = await cloud.create("shop")
+    first_s = time.time()
+    cloud.guest(shop).holes = (Hole(first_s, first_s + 60, "the archive lost a part of the log"),)
+    await run("restart shop --wait")
+    shown = await run("show shop")
+    assert "can't be restored, because the archive lost" in value_of("problem", shown)
+    assert value_of("not restorable", shown).startswith(moment_text(int(first_s)))
+    await run("delete shop --yes --wait")
+    assert "archive lost" in value_of("not restorable", await run("show shop"))
+    assert "warning: this restore will probably fail" in await run("restore shop --as again")

@@ -14,6 +14,7 @@ from ringstead.services.controller.repositories.description import lifecycle_rul
 from ringstead.services.controller.repositories.moments import CLOCK_ERROR_S
 from ringstead.services.controller.repositories.service import StoreRepositories
 from scheduler.errors import ErrorKind, ServiceError
+from scheduler.managed_databases.guest_protocol import piece_path
 from scheduler.requests.buckets import DeleteBucket, PutBucket
 from tests.proxy.s3.client import s3_world
 from tests.proxy.s3.steps import unpaced
@@ -121,6 +122,21 @@ async def test_hidden_versions_last_for_the_retention():
         for retention_set_s, kept_days in ((1, 31), (3, 4)):
             await it.put(retention_days=3, retention_set_s=retention_set_s)
             assert (await it.store.settings(*PLACE)).lifecycle[0].noncurrent_days == kept_days
+
+
+async def test_the_pieces_of_a_transfer_leave_no_version():
+    """Those of other transfers stay, and so do the backups."""
+    async with repository() as it:
+        moment_s = await it.archive("1")
+        for name, content in (("one", b"first"), ("one", b"again"), ("one2", b"other")):
+            await it.service.put_piece(it.record, piece_path(name, 0), content)
+        assert await it.service.read_piece(it.record, piece_path("one", 0)) == b"again"
+        assert await it.service.delete_pieces(it.record, "one")
+        assert await kind_of(it.service.read_piece(it.record, piece_path("one", 0))) is ErrorKind.NOT_FOUND
+        versions = await it.world.main("GET", f"/{BUCKET}", query="versions")
+        assert [key for key in versions.texts("Version/Key") if "exports" in key] == ["repo/exports/one2.000000.gz"]
+        assert await it.restored(moment_s) == {"1": b"1"}
+        assert await kind_of(it.service.delete_pieces(replace(it.record, id="other"), "one2")) is ErrorKind.CONFLICT
 
 
 async def test_a_purge_needs_the_record_the_bucket_and_the_time():
