@@ -67,7 +67,7 @@ def explain_json(error: json.JSONDecodeError) -> str:
         return at(text, len(before), "a comma is missing")
     if "delimiter" in error.msg and (typeset := _typeset_closing_quote(text, position)):
         return typeset
-    return at(text, position, _odd_character(rest[0]) or _json_cause(error.msg, before, rest))
+    return at(text, position, odd_character(rest[0]) or _json_cause(error.msg, before, rest))
 
 
 def _json_cause(message: str, before: str, rest: str) -> str:
@@ -136,7 +136,7 @@ def explain_toml(text: str, error: ValueError) -> str:
         key = re.match(r"\s*([\w.-]+)\s*=", line)
         name = short(key[1]) if key else "this table" if line.lstrip().startswith("[") else "this key"
         return at(text, start, f"{name} is defined twice; keep one")
-    if rest and (odd := _odd_character(rest[0])):
+    if rest and (odd := odd_character(rest[0])):
         return at(text, position, odd)
     if rest.startswith(("//", "/*")) or (rest.startswith(";") and rest.strip() != ";"):
         return at(text, position, "a comment starts with #")
@@ -190,7 +190,7 @@ def _explain_string(text: str, position: int) -> str:
     """For a string that has a control character or no end."""
     character = text[position : position + 1]
     if character not in ("", '"', "\r", "\n"):
-        return at(text, position, "write \\t instead of a tab" if character == "\t" else _odd_character(character))
+        return at(text, position, "write \\t instead of a tab" if character == "\t" else odd_character(character))
     end = len(text) if character == '"' else position
     if text[:end].rstrip(" ,]}").endswith('\\"'):
         return at(text, text.rfind("\\", 0, end), _BACKSLASH)
@@ -201,10 +201,10 @@ def _typeset_closing_quote(text: str, end: int) -> str:
     """Explains a string before `end` that opens with a plain quote and closes with a typeset one; else ""."""
     start = max(text.rfind('"', 0, end - 1), text.rfind("\n", 0, end), 0)
     found = re.search("[\u201c\u201d\u2019]", text[start:end])
-    return at(text, start + found.start(), _odd_character(found[0])) if found else ""
+    return at(text, start + found.start(), odd_character(found[0])) if found else ""
 
 
-def _odd_character(character: str) -> str:
+def odd_character(character: str) -> str:
     """Advice for a character that is invisible or looks like another; else ""."""
     if character == "\0":
         return "there is a NUL byte, as in UTF-16; save the file as UTF-8"

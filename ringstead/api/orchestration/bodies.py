@@ -6,6 +6,8 @@ checks its limits. Parsed JSON becomes one line, so a mistake in it is reported 
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Mapping
 from typing import Final
 
@@ -25,6 +27,7 @@ _IN_LOOP_BYTES_MAX: Final = 256 << 10
 """Parsing this much takes 10 ms at worst."""
 _ITEMS_MAX: Final = 300_000
 """More than the parameters of a template may have."""
+_SPELT_NUMBER: Final = re.compile(rb"[0-9](\.[0-9]++|[eE][-+]?[0-9]++)\s*+[,}\]]")
 TAGS_CHARS_MAX: Final = 1 << 16
 SETTINGS: Final = ("stack_name", "tags", "timeout_mins", "disable_rollback")
 UPDATE_SETTINGS: Final = (*SETTINGS, "clear_parameters", "converge", "id")
@@ -41,7 +44,7 @@ async def stack_body(call: Call, *names: str) -> Fields:
     content = await read_body(call.request, BODY_BYTES_MAX)
     content_type = call.request.headers.get("content-type", "")
     if len(content) <= _IN_LOOP_BYTES_MAX:
-        body = Fields(parse_body(content, content_type))
+        body = Fields(_parse(content, content_type))
     else:
         body = Fields(await run_parser(_compact, content, content_type, project=call.project, what="the body"))
     for name, advice in _INSTEAD.items():
@@ -52,9 +55,25 @@ async def stack_body(call: Call, *names: str) -> Fields:
     return body.only(*_SOURCE, *_INSTEAD, *names)
 
 
+def _parse(content: bytes, content_type: str) -> Json:
+    """Parse a body. A number such as 1.10 keeps its spelling in documents and parameters, where it may be meant as text."""
+    body = dict(Fields(parse_body(content, content_type)).values)
+    if not _SPELT_NUMBER.search(content):
+        return body
+    try:
+        spelt = json.loads(content, parse_float=orjson.Fragment)
+    except (ValueError, RecursionError):
+        return body
+    body |= {name: spelt[name] for name in ("template", "environment", "files") if isinstance(body.get(name), dict)}
+    for name, value in body["parameters"].items() if isinstance(body.get("parameters"), dict) else ():
+        if isinstance(value, float):
+            body["parameters"][name] = orjson.dumps(spelt["parameters"][name]).decode()
+    return body
+
+
 def _compact(content: bytes, content_type: str) -> Json:
     """Parse a large body. Its documents become texts again, so that the controller gets few objects."""
-    body = dict(Fields(parse_body(content, content_type)).values)
+    body = _parse(content, content_type)
     for name in ("template", "environment"):
         if body.get(name) and isinstance(body[name], dict):
             body[name] = _text(body[name], name)

@@ -63,7 +63,8 @@ async def _plan(request: PlanStack, context: Context, tree: Tree) -> StackPlan:
             node.state = replace(node.state, fault=fault, drifted=sorted(differences))
     await planner.plan(Forecast(wanted.scope, stack.id))
     about = wanted.scope.template.description, await planner.compute(wanted.scope.shown_parameters)
-    return StackPlan(stack.id, stack.version, tuple(planner.resources), await planner.preview.problems(), *about)
+    problems = await planner.preview.problems()
+    return StackPlan(stack.id, stack.version, tuple(planner.resources), problems, *about, warnings=wanted.warnings)
 
 
 @handles(PlanStackDeletion)

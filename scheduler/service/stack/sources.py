@@ -20,9 +20,10 @@ from scheduler.stacks.engine.scopes import Bound
 from scheduler.stacks.hot.definition import Identity
 from scheduler.stacks.hot.document import Document
 from scheduler.stacks.hot.errors import TemplateError, unknown
+from scheduler.stacks.hot.mistakes import checked
 from scheduler.stacks.hot.pacing import pace, paced
+from scheduler.stacks.hot.quoting import respellings, with_quotes
 from scheduler.stacks.hot.schema import Values
-from scheduler.stacks.hot.scope import bind
 from scheduler.stacks.hot.sizes import size_of
 from scheduler.stacks.hot.validation import Lookup, validate
 from scheduler.stacks.state import Tree, read_source
@@ -52,6 +53,7 @@ class Wanted:
     scope: Bound
     lookups: Sequence[Lookup]
     old: Bound | None = None
+    warnings: tuple[str, ...] = ()
 
 
 def one_of_few(handler: Callable[[R, Context], Awaitable[A]]) -> Callable[[R, Context], Awaitable[A]]:
@@ -65,21 +67,24 @@ def one_of_few(handler: Callable[[R, Context], Awaitable[A]]) -> Callable[[R, Co
     return handle
 
 
-async def for_creation(context: Context, source: StackSource, identity: Identity) -> Wanted:
-    """Raises TemplateError."""
+async def for_creation(
+    context: Context, source: StackSource, identity: Identity, stored: Collection[str] = ()
+) -> Wanted:
+    """Raises TemplateError. `stored` names the files that an update keeps, which must keep their values."""
     computing = context.service.stacks.scopes.computing
-    return await computing.parse(_checked, source, identity, project=str(identity.project_id), what="the template")
+    arguments = source, identity, stored
+    return await computing.parse(_checked, *arguments, project=str(identity.project_id), what="the template")
 
 
-def _checked(source: StackSource, identity: Identity) -> Wanted:
-    scope = bind(source, resource_types(), identity)
-    lookups = validate(scope)
+def _checked(source: StackSource, identity: Identity, stored: Collection[str] = ()) -> Wanted:
+    source, warnings = with_quotes(source, resource_types(), stored)
+    scope, lookups = checked(source, resource_types(), identity)
     own = set(_given_names(scope))
     needed = [each for each in lookups if each.is_parameter or each.value not in own]
     distinct = {(each.constraint, each.value): each for each in reversed(needed)}
     if len(distinct) > LOOKUP_COUNT_MAX:
         raise TemplateError(f"a stack can refer to {LOOKUP_COUNT_MAX:,} existing resources; split it")
-    return Wanted(source, scope, list(distinct.values()))
+    return Wanted(source, scope, list(distinct.values()), warnings=(*scope.library.warnings, *warnings))
 
 
 async def for_update(
@@ -92,13 +97,21 @@ async def for_update(
     except TemplateError:
         if patch:
             raise
+    kept: set[str] = set()
     if patch and old:
         stored = await context.read(lambda connection: read_source(connection, context.secrets, stack.source_id))
+        kept = stored.files.keys() - source.files.keys()
+        if not source.template:
+            kept.add(stored.name)
         arguments = stored, old.environment.as_dict(), source, cleared
         source = await scopes.computing.parse(_patched, *arguments, project=stack.project, what="the template")
-    wanted = await for_creation(context, source, tree.identity(stack.id))
+    wanted = await for_creation(context, source, tree.identity(stack.id), kept)
     if old:
         wanted.scope.check_immutable(old.parameters)
+        respelt = await scopes.computing.compute(
+            partial(respellings, old.parameters, wanted.scope.parameters), stack.project
+        )
+        wanted = replace(wanted, warnings=(*respelt, *wanted.warnings))
     return replace(wanted, old=old)
 
 

@@ -86,13 +86,18 @@ class Constraint:
                 return (bounds := outside(size, rule.get("min"), rule.get("max"))) and f"the length must be {bounds}"
             case "modulo" if (value - rule["offset"]) % rule["step"]:
                 return f"the value must be a multiple of {rule['step']}, plus {rule['offset']}"
-            case "allowed_values" if not set(items) <= set(rule):
+            case "allowed_values" if not set(map(_folded, items)) <= set(map(_folded, rule)):
                 return f"the value must be one of {brief(', '.join(map(str, rule)))}"
             case "allowed_pattern" if self.pattern and not self.pattern.matches(value, meter):
                 return f"the value must match {brief(rule)}"
             case "custom_constraint" if rule in FORMATS:
                 return next(filter(None, (format_problem(rule, str(each)) for each in items)), "")
         return ""
+
+
+def _folded(value: object) -> object:
+    """Make `True` equal `true`. Heat's clients read YAML themselves, so one side may have lost its spelling."""
+    return value.lower() if value in ("True", "False") and isinstance(value, str) else value
 
 
 def parse_constraints(entry: object, parameter_type: str, meter: Meter) -> list[Constraint]:

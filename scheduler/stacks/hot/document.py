@@ -16,14 +16,15 @@ import re
 from array import array
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from itertools import islice
 from json.scanner import py_make_scanner  # type: ignore[attr-defined]
 from typing import Any, Final
 
 import yaml
 
-from scheduler.stacks.hot.errors import Path, TemplateError, brief
+from scheduler.stacks.hot.errors import Path, TemplateError, brief, character_advice
 from scheduler.stacks.hot.limits import DEPTH_MAX, NODE_BYTES, PARSED_BYTES_MAX, TOO_DEEP, Meter
-from scheduler.stacks.hot.pacing import pace
+from scheduler.stacks.hot.pacing import pace, paced
 from scheduler.stacks.hot.schema import BadProperty
 
 _Loader: Final[Any] = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
@@ -35,6 +36,8 @@ _WORDS: Final = {
 }
 _INTEGER: Final = re.compile(r"[-+]?(0b[01]{1,63}|0x[0-9a-fA-F]{1,15}|(?P<octal>0[0-7]{0,20})|[1-9](_?[0-9]){0,17})")
 _FLOAT: Final = re.compile(r"([-+]?[0-9]{1,30}\.[0-9]{0,30}|\.[0-9]{1,30})([eE][-+][0-9]{1,2})?")
+_INVISIBLE: Final = re.compile("[\u00a0\u00ad\u2000-\u200f\u2028-\u202f\u205f-\u206f\u3000\ufeff]")
+_ODD_CHARACTERS_MAX: Final = 1000
 _SHORT_CHARS_MAX: Final = 16 << 10
 """Finding the lines of such a text takes 20 ms at most."""
 _UNFINISHED: Final = (1 << 32) - 1
@@ -61,6 +64,7 @@ class Document:
         if not isinstance(data, dict | None):
             raise TemplateError("the file must be a YAML or JSON map of sections (`name: ...`)", name)
         self.data: dict[str, Any] = data or {}
+        self._odd_lines = _odd_lines(self._text)
         self._lines = _Lines(self._text) if len(text) > _SHORT_CHARS_MAX else None
 
     def _parse(self, meter: Meter) -> Any:
@@ -68,7 +72,7 @@ class Document:
             # It may still be YAML, whose reader also gives the line of a duplicate key.
             with suppress(json.JSONDecodeError):
                 return parse_json(self._text, meter)
-        reader = _Reader(self._text, meter)
+        reader = Reader(self._text, meter)
         try:
             return reader.document()
         except BadProperty as error:
@@ -78,13 +82,28 @@ class Document:
         """PyYAML's own message quotes the line, which may hold a secret."""
         if not isinstance(error, yaml.MarkedYAMLError) or error.problem_mark is None:
             line = self._text.encode(errors="replace").count(b"\n", 0, getattr(error, "position", 0)) + 1
-            return TemplateError("the file has a control character or is not UTF-8; remove it", self.name, line)
+            advice = character_advice(self._text_of_line(line), only_invisible=True) or "remove it"
+            return TemplateError(f"the file has a control character or is not UTF-8; {advice}", self.name, line)
         index = error.problem_mark.line
-        has_tab = "\t" in "".join(self._text.split("\n")[index : index + 1])
+        has_tab = "\t" in self._text_of_line(index + 1)
         advice = "indent with spaces, not tabs" if has_tab else "check indentation, quotes and brackets"
         if error.context_mark and error.context_mark.line != index and not has_tab:
             advice += f" from line {error.context_mark.line + 1} on"
+        for suspect in (index + 1, index):  # the scanner often stumbles on the line after the cause
+            if odd := character_advice(self._text_of_line(suspect), only_invisible=True):
+                advice = f"{odd} in line {suspect}"
+                break
         return TemplateError(f"this is not valid YAML: {error.problem}; {advice}", self.name, index + 1)
+
+    def _text_of_line(self, number: int) -> str:
+        """Return a line, counted from 1, or an empty string if there is no such line."""
+        start = 0
+        for _ in paced(range(number - 1)):
+            start = self._text.find("\n", start) + 1
+            if not start:
+                return ""
+        end = self._text.find("\n", start)
+        return self._text[start : end if end >= 0 else None] if number > 0 else ""
 
     def line(self, path: Path) -> int:
         """The line of as much of the path as is written out. 0 if there is none, or only one."""
@@ -93,8 +112,15 @@ class Document:
         return self._lines.find(path)
 
     def error(self, error: BadProperty, *prefix: Any) -> TemplateError:
+        """Give a mistake its file and line. An invisible character in that line is named, as the likely cause."""
         path = (*prefix, *error.path)
-        return TemplateError(str(error), self.name, self.line(path), path, getattr(error, "hint", ""))
+        line = self.line(path)
+        hint = getattr(error, "hint", "")
+        if line in self._odd_lines and self._odd_lines[line].lower() not in f"{error} {hint}".lower():
+            hint = f"{hint} (in this line, {self._odd_lines[line]})".strip()
+        found = TemplateError(str(error), self.name, line, path, hint)
+        found.cause = error
+        return found
 
     @contextmanager
     def locating(self, *prefix: Any) -> Iterator[None]:
@@ -105,10 +131,26 @@ class Document:
             raise self.error(error, *prefix) from None
 
 
+def _odd_lines(text: str) -> dict[int, str]:
+    """Return advice, by number, for the first lines that have an invisible character."""
+    found: dict[int, str] = {}
+    if text.isascii():
+        return found
+    number = 1
+    counted = 0
+    for match in islice(_INVISIBLE.finditer(text), _ODD_CHARACTERS_MAX):
+        number += text.count("\n", counted, match.start())
+        counted = match.start()
+        found.setdefault(number, character_advice(match[0]))
+    return found
+
+
 def parse_json(text: str, meter: Meter) -> Any:
     """Raises JSONDecodeError, or BadProperty for JSON that can't be used."""
     try:
-        decoder = json.JSONDecoder(object_pairs_hook=_unique, parse_constant=str, parse_int=_plain, parse_float=_finite)
+        decoder = json.JSONDecoder(
+            object_pairs_hook=_unique, parse_constant=str, parse_int=plain_value, parse_float=_finite
+        )
         # This meter only stops what can't be paid for. The caller's pays for the finished value.
         value = metered_json(text, decoder, Meter(meter.limit_bytes))
         meter.weigh(value)
@@ -152,7 +194,7 @@ def _finite(text: str) -> float | str:
     return number if math.isfinite(number := float(text)) else text
 
 
-def _plain(text: str) -> Any:
+def plain_value(text: str) -> Any:
     """The value of a scalar without quotes, by YAML 1.1."""
     if text in _WORDS:
         return _WORDS[text]
@@ -217,8 +259,8 @@ class _Lines:
         return None
 
 
-class _Reader:
-    """`event` is the last one taken, which gives a mistake its line."""
+class Reader:
+    """Builds the value of a YAML text. `event` is the last one taken, which gives a mistake its line."""
 
     def __init__(self, text: str, meter: Meter) -> None:
         self._get_event, self._meter = _Loader(text).get_event, meter
@@ -238,6 +280,14 @@ class _Reader:
             raise BadProperty("a second YAML document begins here; remove the `---`")
         return value
 
+    def scalar(self, event: Any) -> Any:
+        """Return the value of a scalar that is written without quotes."""
+        return plain_value(event.value)
+
+    def alias(self, event: Any, value: Any) -> Any:
+        """Return what stands in the place of an alias whose anchor has this value."""
+        return value
+
     def _value(self, event: Any, depth: int, *, is_key: bool = False) -> Any:
         kind = type(event)
         self._meter.spend(NODE_BYTES)
@@ -245,12 +295,12 @@ class _Reader:
             if event.anchor not in self._anchors:
                 raise BadProperty("this alias has no complete anchor before it; quote a string that begins with `*`")
             self._meter.weigh(self._anchors[event.anchor], depth)
-            return self._anchors[event.anchor]
+            return self.alias(event, self._anchors[event.anchor])
         if event.tag and event.tag not in _TAGS:
             raise BadProperty("YAML tags are not supported; write `{function: ...}`, or quote a string with `!`")
         if kind is yaml.ScalarEvent:
             is_text = is_key or (event.tag in _TEXT_TAGS if event.tag else event.style)
-            value = event.value if is_text else _plain(event.value)
+            value = event.value if is_text else self.scalar(event)
         elif depth >= DEPTH_MAX:
             raise BadProperty(TOO_DEEP)
         elif kind is yaml.MappingStartEvent:

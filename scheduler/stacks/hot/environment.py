@@ -49,7 +49,7 @@ class Environment:
                         with document.locating(section, name):
                             values[name] = self._merged(name, values.get(name), value, meter)
                         self.origins[section, name] = document
-            base, path = registry_base(document), ("resource_registry",)
+            base, path = registry_base(document.name, document.data), ("resource_registry",)
             merge_registry(self.registry, data.get(path[0]), path, lambda name: find_file(name, base, files) or name)
 
     def _merged(self, name: str, old: Any, new: Any, meter: Meter) -> Any:

@@ -5,21 +5,30 @@ from __future__ import annotations
 import difflib
 from collections.abc import Collection, Iterable
 from itertools import islice
-from typing import Any
+from typing import Any, Final
 
+from ring.syntax_errors import odd_character
 from scheduler.errors import RequestError
 from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.schema import BadProperty
 
 Path = tuple[Any, ...]
 """Keys and indexes that lead into a document."""
+_SEARCHED_CHARS_MAX: Final = 1000
 
 
 class TemplateError(RequestError):
-    """The user's: a mistake in a stack's source. The whole reads `FILE:LINE: PATH: PROBLEM HINT`."""
+    """The user's: a mistake in a stack's source. The whole reads `FILE:LINE: PATH: PROBLEM HINT`.
+
+    keys    the path, unshortened
+    cause   what was found at that place, if the place is in a document
+    """
+
+    cause: BadProperty | None = None
 
     def __init__(self, problem: str, file: str = "", line: int = 0, path: Path = (), hint: str = "") -> None:
         self.problem, self.file, self.line, self.path = problem, file, line, ".".join(map(brief, path))
+        self.keys = path
         parts = (f"{file}:{line}" if line else file, self.path, f"{problem} {hint}".strip())
         super().__init__(": ".join(filter(None, parts)))
 
@@ -28,6 +37,23 @@ class BadName(BadProperty):
     """The template's: a name that does not exist, which no value of a parameter can mend."""
 
     hint = ""
+
+
+class UnknownName(BadName):
+    """The template's: a name that is none of those allowed in its place. `meant` is a very similar one, or empty."""
+
+    name = ""
+    meant = ""
+
+
+class BadCall(BadName):
+    """The template's: a function that its version lacks, or `get_attr` of nothing. Heat refuses it in an output too."""
+
+
+class MissingProperty(BadProperty):
+    """The template's: the map at `path` lacks the required key `name`."""
+
+    name = ""
 
 
 class TooLarge(BadProperty):
@@ -46,20 +72,52 @@ def kind_of(value: object) -> str:
     return "empty" if value is None else kinds.get(type(value), "a value of another resource")
 
 
-def suggestion(name: object, known: Iterable[str]) -> str:
-    """What to write in place of an unknown name."""
+def character_advice(text: str, *, only_invisible: bool = False) -> str:
+    """Say what to do about the first character that is invisible or looks like another. Empty if there is none."""
+    for character in text[:_SEARCHED_CHARS_MAX]:
+        is_harmless = character in "\t\r\n" or (only_invisible and character.isprintable())
+        if not is_harmless and (advice := odd_character(character)):
+            return advice
+    return ""
+
+
+def nearest(name: object, known: Iterable[str]) -> str:
+    """Return the known name that was probably meant, or an empty string."""
     choices = {each.lower()[:80]: each for each in islice(known, 1000)}
-    # The names of types all begin alike, so they must be closer.
-    if near := difflib.get_close_matches(str(name).lower()[:80], paced(choices), 1, 0.85 if "::" in str(name) else 0.7):
-        return f"did you mean {brief(choices[near[0]])}?"
+    cutoff = 0.85 if "::" in str(name) else 0.7  # the names of types all begin alike
+    written = "".join(filter(str.isprintable, str(name)[:_SEARCHED_CHARS_MAX])).lower()[:80]
+    near = difflib.get_close_matches(written, paced(choices), 1, cutoff)
+    return choices[near[0]] if near else ""
+
+
+def suggestion(name: object, known: Iterable[str]) -> str:
+    """Say what to write in place of an unknown name."""
+    choices = list(islice(known, 1000))
+    return _advice(name, nearest(name, choices), choices)
+
+
+def _advice(name: object, meant: str, choices: list[str]) -> str:
+    if advice := character_advice(str(name)):
+        return advice
+    if advice := character_advice(meant):
+        return f"{advice} in {brief(meant)}"
+    if meant:
+        return f"did you mean {brief(meant)}?"
     if not choices:
         return "there are none"
-    listed = ", ".join(map(brief, sorted(choices.values())[:25]))
+    listed = ", ".join(map(brief, sorted(choices)[:25]))
     return f"choose from {listed}{', ...' if len(choices) > 25 else ''}"
 
 
-def unknown(what: str, name: object, known: Iterable[str], *path: Any) -> BadName:
-    return BadName(f"unknown {what} {brief(name)}; {suggestion(name, known)}", *path)
+def unknown(what: str, name: object, known: Iterable[str], *path: Any, problem: str = "") -> UnknownName:
+    """Make the error for a name that is not among those known. `problem` replaces the words before the advice."""
+    choices = list(islice(known, 1000))
+    meant = nearest(name, choices)
+    problem = problem or f"unknown {what} {brief(name)}"
+    error = UnknownName(f"{problem}; {_advice(name, meant, choices)}", *path)
+    error.name = str(name)
+    error.meant = meant
+    return error
 
 
 def as_map(value: object, *path: Any, keys: Collection[str] | None = None, what: str = "key") -> dict[str, Any]:

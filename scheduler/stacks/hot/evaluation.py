@@ -12,8 +12,9 @@ from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final, NamedTuple
 
+from scheduler.stacks.hot.advice import lacked
 from scheduler.stacks.hot.definition import Definition, Resolver
-from scheduler.stacks.hot.errors import BadName, Path, TooLarge, brief, suggestion, unknown
+from scheduler.stacks.hot.errors import BadCall, BadName, Path, TooLarge, brief, suggestion, unknown
 from scheduler.stacks.hot.functions import PURE, BadArguments, Undecided, expect, known, positional
 from scheduler.stacks.hot.limits import DEPTH_MAX, NODE_BYTES, Meter
 from scheduler.stacks.hot.pacing import pace
@@ -117,7 +118,7 @@ class Evaluation:
 
     def _call(self, name: str, node: Any, at: Path) -> Any:
         if refusal := self._calls[name]:
-            raise BadName(refusal, *at, name)
+            raise BadCall(refusal, *at, name)
         self.meter.spend(NODE_BYTES * 2)
         pace()
         if name == "if":
@@ -214,7 +215,8 @@ class Evaluation:
         if expect(str, name) not in parameters:
             error = BadName(f"The Parameter ({brief(name)}) was not provided.")
             near = suggestion(name, parameters)
-            error.hint = f"D{near[1:]}" if near.endswith("?") else "Declare it under `parameters`."
+            is_advice = not near.startswith(("choose from", "there are none"))
+            error.hint = near[0].upper() + near[1:] if is_advice else "Declare it under `parameters`."
             raise error
         value = parameters[name]
         for key in path:
@@ -238,9 +240,10 @@ class Evaluation:
         if expect(str, name) not in self._context.resources:
             if name in self._context.template.resources:
                 raise BadProperty(f"the condition of {name} is false; use it within `if`, or under the same condition")
+            kind = BadName if attribute is None else BadCall
             if name in self._context.parameters:
-                raise BadName(f"{name} is a parameter, not a resource; write {{get_param: {name}}}")
-            raise unknown("resource", name, self._context.resources)
+                raise kind(f"{name} is a parameter, not a resource; write {{get_param: {name}}}")
+            raise kind(str(unknown("resource", name, self._context.resources)))
         self.reads.append(Read(at, name, attribute, self._is_certain))
         return self._context.resources[name]
 
@@ -252,7 +255,9 @@ class Evaluation:
         name, *path = positional(arguments, 1)
         schema = self._resource(name, path, at).schema
         if path and not schema.has_attribute(expect(str, path[0])):
-            raise BadName(f"{name} has no attribute {brief(path[0])}; {suggestion(path[0], schema.attributes)}")
+            if advice := lacked(schema, path[0], is_attribute=True):
+                raise BadName(advice)
+            raise BadCall(f"{name} has no attribute {brief(path[0])}; {suggestion(path[0], schema.attributes)}")
         if not all(isinstance(key, str | int) for key in known(path)):
             raise BadArguments("takes only strings and whole numbers")
         return self._resolver.attribute(name, path) if self._resolver else Unknown(self._context.path + name)

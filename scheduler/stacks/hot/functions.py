@@ -25,7 +25,10 @@ from scheduler.stacks.hot.errors import as_map, brief, kind_of, unknown
 from scheduler.stacks.hot.limits import NODE_BYTES, Meter
 from scheduler.stacks.hot.properties import to_integer
 from scheduler.stacks.hot.schema import BadProperty, Unknown, first_unknown
+from scheduler.stacks.hot.sizes import comparison_key
 from scheduler.stacks.hot.versions import mistaken_call
+from scheduler.stacks.hot.yaql.interpreter import check_names, evaluate
+from scheduler.stacks.hot.yaql.syntax import parse
 
 T = TypeVar("T")
 
@@ -82,15 +85,6 @@ def _text(value: object) -> str:
     if isinstance(known(value), dict | list):
         return json.dumps(value, sort_keys=True)
     return "" if value is None else str(value)
-
-
-def _hashable(value: Any) -> str:
-    """The same for equal values. It is text, because a template could choose numbers whose hashes all collide."""
-    if isinstance(value, dict):
-        return "{" + ",".join(sorted(f"{key!r}:{_hashable(each)}" for key, each in value.items())) + "}"
-    if isinstance(value, list):
-        return "[" + ",".join(map(_hashable, value)) + "]"
-    return repr(int(value) if isinstance(value, int | float) and value % 1 == 0 else value)
 
 
 def _list_join(arguments: Any, meter: Meter) -> str:
@@ -220,7 +214,7 @@ def _list_concat(arguments: Any, _: Meter) -> list[Any]:
 def _list_concat_unique(arguments: Any, meter: Meter) -> list[Any]:
     found: dict[str, Any] = {}
     for item in known(_list_concat(arguments, meter)):
-        found.setdefault(_hashable(item), item)
+        found.setdefault(comparison_key(item), item)
     return list(found.values())
 
 
@@ -228,8 +222,8 @@ def _filter(arguments: Any, _: Meter) -> Any:
     values, items = positional(arguments, 2, 2)
     if not values or not items:
         return items
-    unwanted = set(map(_hashable, known(expect(list, values))))
-    return [item for item in known(expect(list, items)) if _hashable(item) not in unwanted]
+    unwanted = set(map(comparison_key, known(expect(list, values))))
+    return [item for item in known(expect(list, items)) if comparison_key(item) not in unwanted]
 
 
 def _contains(arguments: Any, _: Meter) -> bool:
@@ -262,6 +256,13 @@ def _make_url(arguments: Any, _: Meter) -> str:
     login = quote(user, safe="") + (f":{quote(password, safe='')}" if password else "")
     query = urlencode(expect(dict, named.get("query")), safe="/")
     return urlunsplit((scheme, f"{login}@{host}" if login else host, quote(path), query, quote(fragment)))
+
+
+def _yaql(arguments: Any, meter: Meter) -> Any:
+    named = _named(arguments, "expression", optional=("data",))
+    expression = parse(expect(str, named["expression"]), meter)
+    check_names(expression)
+    return evaluate(expression, {"data": known(named.get("data", {}))}, meter)
 
 
 def _select(arguments: Any, meter: Meter) -> Any:
@@ -308,6 +309,7 @@ PURE: Final[dict[str, Callable[[Any, Meter], Any]]] = {
     "contains": _contains,
     "equals": _equals,
     "make_url": _make_url,
+    "yaql": _yaql,
     "Fn::Select": _select,
     "Fn::Join": _list_join,
     "Fn::Split": _str_split,

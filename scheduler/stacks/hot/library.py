@@ -2,43 +2,79 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from typing import Any, Generic
 
 from scheduler.records.stack_source import StackSource
 from scheduler.stacks.hot import limits
+from scheduler.stacks.hot.advice import type_advice
 from scheduler.stacks.hot.definition import S
 from scheduler.stacks.hot.document import Document
 from scheduler.stacks.hot.environment import Environment
-from scheduler.stacks.hot.errors import BadName, TemplateError, brief, suggestion
+from scheduler.stacks.hot.errors import BadName, TemplateError, brief, unknown
 from scheduler.stacks.hot.limits import Meter, Total
 from scheduler.stacks.hot.pacing import Overrun, paced
+from scheduler.stacks.hot.patches import Patches
 from scheduler.stacks.hot.references import TEMPLATE_ENDINGS, find_file
 from scheduler.stacks.hot.schema import UNKNOWN, BadProperty, Values
 from scheduler.stacks.hot.template import NestedSchema, Template, parse_template
 
 
 class Library(Generic[S]):
-    """Raises TemplateError. Without `need_values`, a parameter that lacks a value is `Unknown`."""
+    """Raises TemplateError. Without `need_values`, a parameter that lacks a value is `Unknown`.
 
-    def __init__(self, source: StackSource, types: Mapping[str, S], *, need_values: bool) -> None:
-        self._source_chars = _checked_chars(source)
+    patches    hide the mistakes that are already known, so that further ones can be found
+    warnings   what a plan says about the source without refusing it, as the keys of a map
+    """
+
+    root: Template
+    environment: Environment
+
+    def __init__(
+        self, source: StackSource, types: Mapping[str, S], *, need_values: bool, patches: Patches | None = None
+    ) -> None:
+        self._source = source
+        self._source_chars = checked_chars(source)
+        self._patches = patches or Patches()
+        self.warnings: dict[str, None] = {}
         self.files, self.types, self.need_values = source.files, types, need_values
         self.work = Total(limits.WORK_BYTES_MAX, limits.TOO_MUCH)
         self.resources = {is_sample: Total(limits.RESOURCES_MAX, limits.TOO_MANY) for is_sample in (False, True)}
         self.nested: dict[str, NestedSchema] = {}
-        self._meter = meter = Meter(limits.PARSED_BYTES_MAX)
-        self.root = parse_template(Document(source.name, source.template, meter), meter)
+        self._meter = Meter(limits.PARSED_BYTES_MAX)
+
+    def read(self) -> None:
+        """Parse the top template and the environments."""
+        source = self._source
+        self.root = self._parse(source.name, source.template)
         self.environment = Environment(self.root.parameters)
         for each in source.environments:
             if each not in self.files and each.endswith((*TEMPLATE_ENDINGS, ".env")) and len(each.split()) == 1:
                 raise TemplateError(f"the environment {brief(each)} was not sent; add it to the request's files")
             name = each if each in self.files else "environment"
-            self.environment.add(Document(name, self.files.get(each, each), meter), self.files, meter)
+            self.environment.add(self._document(name, self.files.get(each, each)), self.files, self._meter)
         for name, value in source.parameters.items():
             if value is not None:
                 self.environment.parameters[name] = value
                 self.environment.origins.pop(("parameters", name), None)
+
+    def _document(self, name: str, text: str) -> Document:
+        document = Document(name, text, self._meter)
+        document.data = self._patches.applied(name, document.data)
+        return document
+
+    def _parse(self, name: str, text: str) -> Template:
+        template = parse_template(self._document(name, text), self._meter)
+        for mistake in template.harmless:
+            self.warn(mistake, "It has no effect.")
+        return template
+
+    def warn(self, mistake: TemplateError, consequence: str = "") -> None:
+        """Note a mistake that does not keep the stack from working."""
+        if len(self.warnings) < limits.WARNINGS_MAX:
+            text = str(mistake)
+            stop = "" if text.endswith((".", "?")) else "."
+            self.warnings[f"{text}{stop} {consequence}".strip()] = None
 
     @property
     def size_bytes(self) -> int:
@@ -50,13 +86,16 @@ class Library(Generic[S]):
     ) -> dict[str, Any]:
         """The checked values: those given, else the environment's defaults, else the template's."""
         found, meter = {}, Meter()
+        mistaken: Container[str] = self._patches.parameters
         for name in given:
-            if name not in template.parameters:
-                near = suggestion(name, template.parameters)
-                raise locate(name, BadName(f"The Parameter ({brief(name)}) was not defined in template; {near}"))
+            if name not in template.parameters and name not in mistaken:
+                problem = f"The Parameter ({brief(name)}) was not defined in template"
+                raise locate(name, unknown("parameter", name, template.parameters, problem=problem))
         for name, parameter in paced(template.parameters.items()):
             choices = (given.get(name), self.environment.parameter_defaults.get(name), parameter.default)
             value = next((each for each in choices if each is not None), None if self.need_values else UNKNOWN)
+            if name in mistaken:
+                value = UNKNOWN
             if value is None:
                 raise locate(name, BadName(f"The Parameter ({name}) was not provided. Give it a value or a default."))
             try:
@@ -80,13 +119,17 @@ class Library(Generic[S]):
     def template(self, reference: str, referrer: str) -> NestedSchema:
         """What a type's name stands for, if it is none of `types`. Raises BadProperty and TemplateError."""
         if not reference.endswith(TEMPLATE_ENDINGS) and not find_file(reference, referrer, self.files):
-            near = suggestion(reference, [*self.types, *self.environment.registry])
-            advice = near if near.endswith("?") else "`openstack orchestration resource type list` shows the types"
+            advice = type_advice(reference, [*self.types, *self.environment.registry])
             raise BadName(f"unknown resource type {brief(reference)}; {advice}")
-        if (key := self.file_key(reference, referrer)) not in self.nested:
+        key = self.file_key(reference, referrer)
+        return self.parsed(key, self.files[key])
+
+    def parsed(self, key: str, text: str) -> NestedSchema:
+        """Parse a nested template, unless one of that name has been parsed. Raises TemplateError."""
+        if key not in self.nested:
             spent_bytes = self._meter.spent_bytes
             try:
-                template = parse_template(Document(key, self.files[key], self._meter), self._meter)
+                template = self._parse(key, text)
             except Overrun:  # each member of a group may try this file before one has finished it
                 self._meter.rewind(spent_bytes)
                 raise
@@ -94,7 +137,7 @@ class Library(Generic[S]):
         return self.nested[key]
 
 
-def _checked_chars(source: StackSource) -> int:
+def checked_chars(source: StackSource) -> int:
     """Return the number of characters in a source. Raises TemplateError beyond a limit."""
     if len(source.parameters) > limits.DECLARED_COUNT_MAX:
         raise TemplateError(f"a template can have {limits.DECLARED_COUNT_MAX:,} parameters; combine some in a map")

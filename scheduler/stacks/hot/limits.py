@@ -33,6 +33,8 @@ TYPE_LENGTH_MAX: Final = 2048
 """A type may be a template's URL. Each of the resource's events repeats it."""
 DECLARED_COUNT_MAX: Final = 5000
 """The parameters of one template, and its outputs."""
+WARNINGS_MAX: Final = 50
+"""Those that a plan shows. A template with more wrong outputs, or more wrong conditions, is refused."""
 PROPERTY_ITEMS_MAX: Final = 20_000
 PROPERTY_CHARS_MAX: Final = MIB
 """What a type may turn into requests to the cloud. It does so in the controller's event loop."""

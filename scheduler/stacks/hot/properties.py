@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-from scheduler.stacks.hot.errors import Path, kind_of, unknown
+from scheduler.stacks.hot.errors import MissingProperty, Path, character_advice, kind_of, unknown
 from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.schema import BadProperty, Property, Unknown
 from scheduler.stacks.hot.versions import mistaken_call
@@ -18,7 +18,10 @@ _TRUTH: Final = dict.fromkeys(("true", "t", "yes", "y", "on", "1"), True) | dict
 
 
 def mismatch(expected: str, value: object, *path: Any) -> BadProperty:
-    return BadProperty(mistaken_call(value) or f"expected {expected}, but this is {kind_of(value)}", *path)
+    problem = mistaken_call(value) or f"expected {expected}, but this is {kind_of(value)}"
+    if isinstance(value, str) and (advice := character_advice(value)):
+        problem += f"; {advice}"
+    return BadProperty(problem, *path)
 
 
 def to_string(value: object) -> str:
@@ -84,10 +87,12 @@ def check_fields(
     for key, value in given.items():
         if (name := current_name(fields, key)) not in fields:
             error = unknown("property", key, fields, *path, key)
-            mistake = "did you mean" not in str(error) and mistaken_call(given)
+            mistake = not error.meant and mistaken_call(given)
             raise BadProperty(mistake, *path, key) if mistake else error
         if value is None:
             value = fields[name].if_null
+        elif isinstance(value, str):
+            value = fields[name].synonyms.get(value, value)
         if value is not None:
             if found[name] not in (None, "") and value != "":
                 raise BadProperty(f"{name} is also given under an old name; keep only {name}", *path, key)
@@ -97,7 +102,9 @@ def check_fields(
             if field.default is not None:
                 found[name] = _check(field, field.default, (*path, name)) if field.fields else field.default
             elif field.required and require:
-                raise BadProperty(f"the property {name} is required; give it a value", *path)
+                missing = MissingProperty(f"the property {name} is required; give it a value", *path)
+                missing.name = name
+                raise missing
     return found
 
 

@@ -46,7 +46,7 @@ def template_files(text: str, name: str) -> list[Reference]:
     """Raises TemplateError."""
     document = Document(name, text)
     return [
-        Reference(file_key(value, name), path[-1] != "get_file", document, path)
+        Reference(file_key(value, name), path[-1] != "get_file" or _is_inline(path), document, path)
         for path, value in _strings(document.data, ())
         if path[-1] == "get_file" or (_is_type(path) and value.endswith(TEMPLATE_ENDINGS))
     ]
@@ -56,22 +56,27 @@ def environment_files(text: str, name: str) -> list[Reference]:
     """Raises TemplateError."""
     document = Document(name, text)
     return [
-        Reference(file_key(value, registry_base(document)), True, document, path)
+        Reference(file_key(value, registry_base(name, document.data)), True, document, path)
         for path, value in _strings(document.data.get("resource_registry"), ("resource_registry",))
         if value.endswith(TEMPLATE_ENDINGS)
     ]
 
 
-def registry_base(environment: Document) -> str:
-    """The referrer of the files in an environment's registry."""
-    registry = environment.data.get("resource_registry")
+def registry_base(name: str, environment: dict[str, Any]) -> str:
+    """Return the referrer of the files in the registry of the environment of that name."""
+    registry = environment.get("resource_registry")
     base = registry.get("base_url") if isinstance(registry, dict) else None
-    return f"{file_key(base, environment.name)}/" if isinstance(base, str) else environment.name
+    return f"{file_key(base, name)}/" if isinstance(base, str) else name
 
 
 def _is_type(path: Path) -> bool:
     """Whether a resource, a group or a chain names a type there."""
     return bool(path[0] == "resources" and (path[-1] == "type" or path[2:-1] == ("properties", "resources")))
+
+
+def _is_inline(path: Path) -> bool:
+    """Whether a file is the `template` of a resource, as of an OS::Heat::Stack."""
+    return path[0] == "resources" and path[-3:] == ("properties", "template", "get_file")
 
 
 def _strings(value: Any, path: Path) -> Iterator[tuple[Path, str]]:

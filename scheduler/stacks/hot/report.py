@@ -6,19 +6,19 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from scheduler.records.stack_source import StackSource
+from scheduler.stacks.hot.mistakes import checked
 from scheduler.stacks.hot.parameters import Parameter
+from scheduler.stacks.hot.quoting import with_quotes
 from scheduler.stacks.hot.references import TEMPLATE_ENDINGS
 from scheduler.stacks.hot.schema import Schema, first_unknown
-from scheduler.stacks.hot.scope import Scope, bind
-from scheduler.stacks.hot.validation import validate
+from scheduler.stacks.hot.scope import Scope
 
 _SUFFIXES: Final = {"length": "Length", "range": "Value", "modulo": ""}
 
 
 def validation_report(source: StackSource, types: Mapping[str, Schema], show_nested: bool = False) -> dict[str, Any]:
     """Parameters need no values. Raises TemplateError."""
-    scope = bind(source, types, need_values=False)
-    validate(scope)
+    scope, _ = checked(with_quotes(source, types).source, types, need_values=False)
     environment = scope.environment.as_dict()
     for each in scope.resources.values():
         if each.type_name.endswith(TEMPLATE_ENDINGS):

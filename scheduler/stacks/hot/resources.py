@@ -6,12 +6,12 @@ from collections.abc import Hashable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from scheduler.stacks.hot.advice import lacked
 from scheduler.stacks.hot.definition import Definition, Evaluated
-from scheduler.stacks.hot.errors import BadName, Path, TooLarge, as_list, as_text, prefixed, unknown
+from scheduler.stacks.hot.errors import BadName, Path, TooLarge, UnknownName, as_list, as_text, prefixed, unknown
 from scheduler.stacks.hot.evaluation import Evaluation, Read
 from scheduler.stacks.hot.graph import ordered
 from scheduler.stacks.hot.limits import Meter, check_properties_size
-from scheduler.stacks.hot.parameters import EMPTY
 from scheduler.stacks.hot.properties import check_fields
 from scheduler.stacks.hot.schema import UNKNOWN, BadProperty, Member, Schema, Unknown, Values
 from scheduler.stacks.hot.template import NestedSchema, Template
@@ -39,12 +39,7 @@ def evaluate_resource(definition: Definition[Any], body: Values, evaluation: Eva
     )
     policy_fields = schema.update_policy if definition.type and schema.properties is not None else None
     if isinstance(schema, NestedSchema) and isinstance(given, dict):
-        fields, declared = schema.properties or {}, schema.template.parameters
-        given = {
-            key: EMPTY[declared[key].type] if value is None and key in fields and fields[key].required else value
-            for key, value in given.items()
-            if key in fields or not is_lax
-        }
+        given = schema.with_empty_values(given, is_lax=is_lax)
     if not schema.takes_large_values:
         try:
             check_properties_size(given)
@@ -52,7 +47,14 @@ def evaluate_resource(definition: Definition[Any], body: Values, evaluation: Eva
             raise prefixed(error, *at, "properties") from None
     is_own = definition.external_id is None
     evaluation.meter.spend(len(schema.properties or ()) * 16)
-    properties = check_fields(schema.properties, given, (*at, "properties"), require=is_own)
+    try:
+        properties = check_fields(schema.properties, given, (*at, "properties"), require=is_own)
+    except UnknownName as error:
+        keys = [key for key in error.path[len(at) + 1 :] if isinstance(key, str)]
+        if advice := lacked(schema, ".".join(keys)):
+            error.args = (advice,)
+            error.meant = ""
+        raise
     if is_own and not isinstance(given, Unknown):
         try:
             schema.validate(properties)

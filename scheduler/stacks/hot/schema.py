@@ -65,6 +65,10 @@ class Property:
     secret: bool = False
     if_null: Any = None
     """What an explicit null gives, if that is not the default."""
+    synonyms: Mapping[str, Any] = field(default_factory=dict)
+    """Words that other clouds use, each with the value that it has here."""
+    has_effect: bool = True
+    """False if it is accepted only because Heat's templates have it. A plan then warns with its description."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,9 +120,15 @@ class Schema:
     """Its properties may be as large as any computed value, because it sends none of them to the cloud."""
     member_property: str = ""
     """For groups: the property with the definition of a member, which is validated like a resource."""
+    is_off_when_empty: bool = False
+    """For groups: it gets members only by an update, so a mistake in the definition of none does no harm."""
 
     def validate(self, properties: Values) -> None:
         """Check what concerns several properties. Raises BadProperty."""
+
+    def declared_fields(self, written: Values) -> Mapping[str, Property] | None:
+        """Return `properties`, with the types that a resource declares itself. `written` has its functions unevaluated."""
+        return self.properties
 
     def provides(self, properties: Values) -> Iterable[Hashable]:
         """Keys that others wait for without naming this resource, such as `("subnet on", network)`."""

@@ -9,7 +9,7 @@ Invariant: public methods raise only TemplateError, which shows no hidden value.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Generic, NamedTuple
@@ -19,12 +19,13 @@ from scheduler.stacks.hot.definition import Definition, Evaluated, Identity, Res
 from scheduler.stacks.hot.environment import MASK
 from scheduler.stacks.hot.errors import Path, TemplateError, TooLarge, as_text, prefixed
 from scheduler.stacks.hot.evaluation import Context, Evaluation, Read
+from scheduler.stacks.hot.inline import INLINE_TYPE, inline_schema
 from scheduler.stacks.hot.library import Library
-from scheduler.stacks.hot.limits import NESTING_MAX, NODE_BYTES, TYPE_LENGTH_MAX, WORK_BYTES_MAX, Meter
+from scheduler.stacks.hot.limits import NESTING_MAX, NODE_BYTES, TYPE_LENGTH_MAX, WARNINGS_MAX, WORK_BYTES_MAX, Meter
 from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.registry import Registry, marks
 from scheduler.stacks.hot.resources import Draft, dependencies, draft_resource, evaluate_resource, sample_members
-from scheduler.stacks.hot.schema import UNKNOWN, BadProperty, Member, Unknown, Values, first_unknown
+from scheduler.stacks.hot.schema import UNKNOWN, BadProperty, Member, Schema, Unknown, Values, first_unknown
 from scheduler.stacks.hot.secrets import Secrets, below, redact
 from scheduler.stacks.hot.template import NestedSchema, Template
 
@@ -41,7 +42,12 @@ def bind(
     source: StackSource, types: Mapping[str, S], identity: Identity | None = None, *, need_values: bool = True
 ) -> Scope[S]:
     """The top stack. `validation.validate` checks the outputs and what is nested."""
-    library = Library(source, types, need_values=need_values)
+    return bind_library(Library(source, types, need_values=need_values), identity)
+
+
+def bind_library(library: Library[S], identity: Identity | None = None) -> Scope[S]:
+    """Read a new library, and return its top stack."""
+    library.read()
     return Scope(library, library.root, identity or Identity(), None)
 
 
@@ -53,6 +59,7 @@ class Scope(Generic[S]):
     hidden      the parameters that are declared hidden, or were given a secret
     resources   those whose conditions hold, each after its dependencies
     outputs     descriptions by name
+    schema      of the resource whose nested template it is; None for the top stack and for a group
     """
 
     def __init__(
@@ -65,8 +72,14 @@ class Scope(Generic[S]):
     ) -> None:
         self.library, self.template, self.environment = library, template, library.environment
         self.path: str = f"{parent.scope.path}{parent.name}/" if parent else ""
-        self.given: Values = parent.values.properties if parent else self.environment.parameters
-        passed = parent.scope.resources[parent.name].secret if parent else frozenset()
+        self.given: Values = {} if parent else self.environment.parameters
+        self.schema: NestedSchema | None = None
+        passed: Set[str] = frozenset()
+        if parent and isinstance(schema := parent.scope.resources[parent.name].schema, NestedSchema):
+            self.schema = schema
+            self.given = schema.arguments(parent.values.properties)
+            places = parent.scope.secrets.places[parent.name]
+            passed = schema.secret_arguments(parent.scope.resources[parent.name].secret, places)
         self.hidden = frozenset(name for name, each in template.parameters.items() if each.hidden or name in passed)
         self.outputs = {
             name: str(each.get("description") or "No description given") for name, each in template.outputs.items()
@@ -119,10 +132,21 @@ class Scope(Generic[S]):
             is_secret,
         )
 
+    def _decide_conditions(self, evaluation: Evaluation) -> None:
+        """Decide each condition in the order of the template. A wrong one stays undecided, and fails where it is used."""
+        wrong_count = 0
+        for name in self.template.conditions:
+            try:
+                evaluation.condition(name, ("conditions", name))
+            except BadProperty as error:
+                wrong_count += 1
+                if isinstance(error, TooLarge) or wrong_count > WARNINGS_MAX:
+                    raise
+                self.library.warn(self.error(error), "Nothing may use this condition.")
+
     def _define_resources(self, meter: Meter) -> None:
         evaluation, types = Evaluation(self._context), self.library.types
-        for name in self.template.conditions:
-            evaluation.condition(name, ("conditions", name))
+        self._decide_conditions(evaluation)
         for name, body in paced(self.template.resources.items()):
             if (holds := evaluation.holds(body, ("resources", name))) is False:
                 continue
@@ -131,11 +155,15 @@ class Scope(Generic[S]):
                     raise TooLarge(f"a type can have {TYPE_LENGTH_MAX:,} characters; shorten the file's name")
                 entries = self._registry.entries(name)
                 target, key = self._registry.resolve(body["type"], entries, types)
-                schema = types.get(target) or self.library.template(target, "" if key else self.template.document.name)
+                kind = types.get(target)
+                schema: Schema = kind or self.library.template(target, "" if key else self.template.document.name)
             except BadProperty as error:
                 raise prefixed(error, "resources", name, "type") from None
+            if kind and target == INLINE_TYPE:
+                kind = None
+                schema = inline_schema(self.library, self._context, name, meter)
             self._mapped_by[name] = "" if target in types else key
-            self.resources[name] = each = Definition(name, body["type"], types.get(target), schema, holds is True)
+            self.resources[name] = each = Definition(name, body["type"], kind, schema, holds is True)
             if entries:
                 each.hooks, each.restricted_actions = marks(entries, "hooks"), marks(entries, "restricted_actions")
         count = len(self.template.resources) + len(self.template.conditions) + len(self.outputs)
@@ -186,6 +214,8 @@ class Scope(Generic[S]):
     def as_attributes(self, resolver: Resolver) -> tuple[dict[str, Any], dict[str, str]]:
         """`output_values`, with all else that `get_attr` can read of a nested template."""
         values, errors = self.output_values(self.outputs, resolver)
+        if self.schema:
+            values = self.schema.as_attributes(values, errors, self._identity.stack_name)
         for name, definition in paced(self.resources.items()):
             own = resolver.attribute(name, []) or {}
             own = dict.fromkeys(definition.schema.attributes, own) if isinstance(own, Unknown) else own
@@ -246,9 +276,35 @@ class Scope(Generic[S]):
                     self.library.work.set((self.path, "members", name), count * draft.size_bytes // 4)
                 except BadProperty as error:
                     raise self.locate(name, error) from None
-                found = (self.group(name, members, identity, is_sample=True), count) if members else None
+                if members and self.is_off(name):
+                    found = self._sample_of_none(name, members)
+                elif members:
+                    found = self.group(name, members, identity, is_sample=True), count
             self._samples[name] = found
         return self._samples[name]
+
+    def is_off(self, name: str) -> bool:
+        """Whether a resource is a group that certainly has no members until the stack is updated."""
+        schema = self.resources[name].schema
+        values = self.drafts[name].values
+        return schema.is_off_when_empty and schema.members(values.properties, {}, values.update_policy) == {}
+
+    def _sample_of_none(self, name: str, members: Mapping[str, Member]) -> tuple[Scope[S], int] | None:
+        """Bind the member that an empty group would have, with all below it. None, and a warning, if that fails."""
+        try:
+            sample = self.group(name, members, self._sample_identity, is_sample=True)
+            sample._sample_all()
+        except TemplateError as error:
+            if isinstance(error.cause, TooLarge):
+                raise
+            self.library.warn(error, f"This matters once the group {name} has members.")
+            return None
+        return sample, 0
+
+    def _sample_all(self) -> None:
+        for name in paced(self.resources):
+            if sample := self.sample(name):
+                sample[0]._sample_all()
 
     def shown_parameters(self) -> dict[str, str]:
         """As the API shows them."""
@@ -285,7 +341,9 @@ class Scope(Generic[S]):
         """Report a mistake where the parameter's value was written."""
         is_given = self.given.get(name) is not None
         if is_given and self._parent:
-            return self._parent.scope.error(BadProperty(str(error), "resources", self._parent.name, "properties", name))
+            within = self.schema.arguments_at if self.schema else ()
+            error.path = ("resources", self._parent.name, "properties", *within, name)
+            return self._parent.scope.error(error)
         section = "parameters" if is_given else "parameter_defaults"
         if document := self.environment.origins.get((section, name)):
             return document.error(error, section, name)

@@ -18,7 +18,7 @@ from scheduler.stacks.hot.evaluation import Evaluation, Read
 from scheduler.stacks.hot.properties import current_name
 from scheduler.stacks.hot.resources import Draft, member_attribute
 from scheduler.stacks.hot.schema import Property, Schema, Values, first_unknown
-from scheduler.stacks.hot.template import REFERENCE_OUTPUT
+from scheduler.stacks.hot.template import REFERENCE_OUTPUT, NestedSchema
 from scheduler.stacks.hot.versions import FUNCTIONS
 
 _WORD_LENGTH_MAX: Final = 5
@@ -37,6 +37,8 @@ class _Stack(Protocol):
     secrets: Secrets
 
     def sample(self, name: str) -> tuple[_Stack, int] | None: ...
+
+    def is_off(self, name: str) -> bool: ...
 
     def output_reads(self, name: str) -> list[Read]: ...
 
@@ -58,6 +60,8 @@ class Secrets:
         sample = self._stack.sample(name) if schema.member_property else None
         if sample and any(each.secret for each in sample[0].resources.values()):
             return found | {schema.member_property}
+        if sample is None and draft.is_usable and schema.member_property and self._stack.is_off(name):
+            return found | {schema.member_property}  # its definition is wrong, so nobody can tell
         return found
 
     def among(self, evaluation: Evaluation) -> list[Any]:
@@ -84,9 +88,13 @@ class Secrets:
         schema = definition.schema
         if sample := self._stack.sample(definition.name):
             inner = sample[0].secrets
-            return inner._in_members(schema, path) if definition.type else inner._in_template(path)
+            if isinstance(schema, NestedSchema):
+                return inner._in_template(schema.output_path(path))
+            return inner._in_members(schema, path)
         if path is None:
             return schema.secret_reference
+        if schema.member_property and self._stack.is_off(definition.name):
+            return False
         if schema.member_property or (schema.reveals_properties and definition.secret):
             return True
         secret = {each for each in definition.secret if each in schema.attributes}

@@ -107,3 +107,12 @@ def json_digest(value: object) -> str:
     for piece in json_pieces(value, sort_keys=True, default=repr):
         digest.update(piece)
     return digest.hexdigest()
+
+
+def comparison_key(value: Any) -> str:
+    """Return a key that equal values share. It is text, because a template could choose numbers whose hashes all collide."""
+    if isinstance(value, dict):
+        return "{" + ",".join(sorted(f"{key!r}:{comparison_key(each)}" for key, each in value.items())) + "}"
+    if isinstance(value, list):
+        return "[" + ",".join(map(comparison_key, value)) + "]"
+    return repr(int(value) if isinstance(value, int | float) and value % 1 == 0 else value)

@@ -2,15 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from scheduler.stacks.hot.document import Document
-from scheduler.stacks.hot.errors import as_list, as_map, as_text, brief, unknown
-from scheduler.stacks.hot.limits import DECLARED_COUNT_MAX, NAME_LENGTH_MAX, Meter
+from scheduler.stacks.hot.errors import (
+    Path,
+    TemplateError,
+    UnknownName,
+    as_list,
+    as_map,
+    as_text,
+    brief,
+    character_advice,
+    unknown,
+)
+from scheduler.stacks.hot.limits import DECLARED_COUNT_MAX, NAME_LENGTH_MAX, WARNINGS_MAX, Meter
 from scheduler.stacks.hot.pacing import paced
-from scheduler.stacks.hot.parameters import Parameter, parse_parameter
+from scheduler.stacks.hot.parameters import EMPTY, Parameter, parse_parameter
 from scheduler.stacks.hot.schema import BadProperty, Property, Schema, Values, follow
 from scheduler.stacks.hot.versions import NEWTON, VERSIONS, WALLABY, needs, version_named
 
@@ -20,6 +30,7 @@ _RESOURCE_KEYS: Final = (
     *("type", "properties", "metadata", "depends_on", "update_policy", "deletion_policy"),
     *("description", "external_id", "condition"),
 )
+_GROUP_KEYS: Final = ("label", "description", "parameters")
 REFERENCE_OUTPUT: Final = "OS::stack_id"
 """The output by which a nested template chooses what `get_resource` gives for it."""
 
@@ -35,6 +46,8 @@ class Template:
     parameters: dict[str, Parameter] = field(default_factory=dict)
     conditions: dict[str, Any] = field(default_factory=dict)
     outputs: dict[str, dict[str, Any]] = field(default_factory=dict)
+    harmless: tuple[TemplateError, ...] = ()
+    """Its mistakes in parts that have no effect."""
 
     @property
     def data(self) -> dict[str, Any]:
@@ -48,10 +61,12 @@ class NestedSchema(Schema):
     """A template as a resource type: its parameters are the properties, and its outputs the attributes."""
 
     takes_large_values = True
+    arguments_at: Path = ()
+    """Where the parameters' values are within the resource's properties."""
 
     def __init__(self, template: Template, defaults: Values) -> None:
         self.template, self.name = template, template.document.name
-        self.properties = {
+        self.properties = self.fields = {
             name: Property(
                 "any",
                 each.description,
@@ -62,6 +77,33 @@ class NestedSchema(Schema):
             for name, each in template.parameters.items()
         }
         self.attributes = {name: str(each.get("description") or "") for name, each in template.outputs.items()}
+
+    def with_empty_values(self, given: Values, *, is_lax: bool) -> Values:
+        """Replace the nulls of required parameters by empty values. `is_lax` drops what the template does not declare."""
+        found = {}
+        for name, value in given.items():
+            parameter = self.template.parameters.get(name)
+            if parameter and value is None and self.fields[name].required:
+                found[name] = EMPTY[parameter.type]
+            elif parameter or not is_lax:
+                found[name] = value
+        return found
+
+    def arguments(self, properties: Values) -> Values:
+        """Return the values that a resource's properties give to the template's parameters."""
+        return properties
+
+    def secret_arguments(self, secret: Set[str], places: Set[Path]) -> Set[str]:
+        """Return the parameters that get a secret, from the resource's secret properties and `Secrets.places`."""
+        return secret
+
+    def as_attributes(self, outputs: dict[str, Any], errors: dict[str, str], stack_name: Any) -> dict[str, Any]:
+        """Return what the resource reports, given the values and the errors of the template's outputs."""
+        return outputs
+
+    def output_path(self, path: Path | None) -> Path | None:
+        """Return the path that an attribute has in a plain nested template. None stands for `get_resource`."""
+        return path
 
     def has_attribute(self, name: str) -> bool:
         is_inner = name.startswith("resource.") and name.split(".")[1] in self.template.resources
@@ -85,7 +127,7 @@ def parse_template(document: Document, meter: Meter) -> Template:
             name: parse_parameter(document, name, body, meter)
             for name, body in paced(_section(data, "parameters").items())
         }
-        _check_groups(data.get("parameter_groups"), parameters)
+        stray = _check_groups(data.get("parameter_groups"), parameters)
         resources, outputs = _section(data, "resources"), _section(data, "outputs")
         for name, body in resources.items():
             if "/" in name:
@@ -96,13 +138,18 @@ def parse_template(document: Document, meter: Meter) -> Template:
             if "value" not in _keys(body, version, ("value", "description", "condition"), "outputs", name):
                 raise BadProperty("an output needs a value; add `value: ...`", "outputs", name)
         description = str(data.get("description") or "No description")
-        return Template(document, resources, version, description, parameters, _section(data, "conditions"), outputs)
+        conditions = _section(data, "conditions")
+        harmless = tuple(map(document.error, stray))
+        return Template(document, resources, version, description, parameters, conditions, outputs, harmless)
 
 
 def _version(data: Values) -> str:
     if _VERSION not in data:
         if "AWSTemplateFormatVersion" in data or "HeatTemplateFormatVersion" in data:
             raise BadProperty(f"CloudFormation templates are not supported; write HOT, with `{_VERSION}: {WALLABY}`")
+        for key in data:
+            if _VERSION in key and character_advice(key):
+                raise unknown("section", key, _SECTIONS, key)
         raise BadProperty(f"Template format version not found. Begin the file with `{_VERSION}: {WALLABY}`")
     if version := version_named(data[_VERSION]):
         return version
@@ -123,16 +170,27 @@ def _section(data: Values, section: str) -> dict[str, Any]:
     if section in ("parameters", "outputs") and len(found) > DECLARED_COUNT_MAX:
         raise BadProperty(f"a template can have {DECLARED_COUNT_MAX:,} {section}; combine some in a map", section)
     for name in found:
-        if not 0 < len(name) <= NAME_LENGTH_MAX or not name.isprintable():
-            raise BadProperty(f"a name must have 1 to {NAME_LENGTH_MAX} printable characters", section, name)
+        rule = f"a name must have 1 to {NAME_LENGTH_MAX} printable characters"
+        if not 0 < len(name) <= NAME_LENGTH_MAX:
+            raise BadProperty(rule, section, name)
+        if not name.isprintable():
+            error = UnknownName(f"{rule}; {character_advice(name) or 'remove the tab or line break'}", section, name)
+            error.name = name
+            error.meant = "".join(filter(str.isprintable, name))
+            raise error
     return found
 
 
-def _check_groups(groups: object, parameters: dict[str, Parameter]) -> None:
+def _check_groups(groups: object, parameters: dict[str, Parameter]) -> list[BadProperty]:
+    """Return the first stray keys of the groups, which do no harm. Raises BadProperty for other mistakes."""
+    stray: list[BadProperty] = []
     grouped = set()
     for index, group in enumerate(as_list(groups or None, "parameter_groups")):
         path = ("parameter_groups", index, "parameters")
-        names = as_map(group, *path[:2], keys=("label", "description", "parameters")).get("parameters")
+        for key in paced(as_map(group, *path[:2])):
+            if key not in _GROUP_KEYS and len(stray) < WARNINGS_MAX:
+                stray.append(unknown("key", key, _GROUP_KEYS, *path[:2], key))
+        names = as_map(group).get("parameters")
         if names is None:
             raise BadProperty("a group needs a list of parameters", *path)
         for place, name in enumerate(as_list(names, *path)):
@@ -141,3 +199,4 @@ def _check_groups(groups: object, parameters: dict[str, Parameter]) -> None:
             if name in grouped:
                 raise BadProperty(f"{name} is already in a group; list it once", *path, place)
             grouped.add(name)
+    return stray

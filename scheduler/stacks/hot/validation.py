@@ -7,11 +7,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from scheduler.stacks.hot.advice import lacked
 from scheduler.stacks.hot.constraints import FORMATS, format_problem
 from scheduler.stacks.hot.environment import MASK
-from scheduler.stacks.hot.errors import Path, TemplateError, unknown
+from scheduler.stacks.hot.errors import BadCall, Path, TemplateError, TooLarge, character_advice, unknown
 from scheduler.stacks.hot.evaluation import Read
-from scheduler.stacks.hot.limits import RESOURCES_MAX, TOO_MANY
+from scheduler.stacks.hot.limits import RESOURCES_MAX, TOO_MANY, WARNINGS_MAX
 from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.resources import member_attribute
 from scheduler.stacks.hot.schema import BadProperty, Property
@@ -39,10 +40,9 @@ class Lookup:
 
 
 def validate(scope: Scope[Any]) -> list[Lookup]:
-    """Raises TemplateError. As in Heat, a wrong output of a nested template fails only when it is read."""
-    for name in scope.outputs:
-        scope.output(name, None)
-        _check_member_attributes(scope, scope.output_reads(name))
+    """Raises TemplateError for the first mistake. `mistakes.checked` reports all."""
+    _check_outputs(scope)
+    _check_defaults(scope)
     found: list[Lookup] = []
     _visit(scope, found)
     distinct: dict[tuple[str, str, bool], Lookup] = {}
@@ -52,6 +52,37 @@ def validate(scope: Scope[Any]) -> list[Lookup]:
         elif problem := format_problem(each.constraint, each.value):
             raise each.error(problem)
     return list(distinct.values())
+
+
+def _check_outputs(scope: Scope[Any]) -> None:
+    """Warn of wrong outputs, and refuse those that Heat refuses. One of a nested template fails only when it is read."""
+    wrong_count = 0
+    for name in scope.outputs:
+        try:
+            scope.output(name, None)
+            _check_member_attributes(scope, scope.output_reads(name))
+        except TemplateError as error:
+            wrong_count += 1
+            if isinstance(error.cause, BadCall | TooLarge) or wrong_count > WARNINGS_MAX:
+                raise
+            scope.library.warn(error, f"The output {name} will have no value.")
+
+
+def _check_defaults(scope: Scope[Any]) -> None:
+    """Warn of `parameter_defaults` that no template can declare. Others may be meant for other templates."""
+    for (section, name), document in paced(scope.environment.origins.items()):
+        if not name.isprintable() and len(scope.library.warnings) < WARNINGS_MAX:
+            problem = BadProperty(f"no parameter can have this name; {character_advice(name) or 'rename it'}")
+            scope.library.warn(document.error(problem, section, name), "It has no effect.")
+
+
+def _check_effects(scope: Scope[Any], name: str) -> None:
+    """Warn of the properties of a resource that have no effect."""
+    fields = scope.resources[name].schema.properties or {}
+    for key, value in scope.drafts[name].values.properties.items():
+        is_ignored = value and key in fields and not fields[key].has_effect
+        if is_ignored and len(scope.library.warnings) < WARNINGS_MAX:
+            scope.library.warn(scope.error(BadProperty(fields[key].description, "resources", name, "properties", key)))
 
 
 def _visit(scope: Scope[Any], found: list[Lookup]) -> int:
@@ -65,8 +96,9 @@ def _visit(scope: Scope[Any], found: list[Lookup]) -> int:
                 found.append(
                     Lookup(kind, value, False, path[0] in definition.secret, partial(scope.locate, name), path)
                 )
+        _check_effects(scope, name)
         _check_member_attributes(scope, scope.drafts[name].reads)
-        if sample := scope.sample(name):
+        if (sample := scope.sample(name)) and (sample[1] or not scope.is_off(name)):
             nested, times = sample
             count += times * _visit(nested, found if times and definition.is_certain else [])
         if count > RESOURCES_MAX:
@@ -83,8 +115,14 @@ def _check_member_attributes(scope: Scope[Any], reads: list[Read]) -> None:
         if group.member_property and (sample := scope.sample(read.resource)):
             name, *_ = member_attribute(group, tuple(read.attribute)) or [None]
             (member,) = sample[0].resources.values()
-            if isinstance(name, str) and not member.schema.has_attribute(name):
-                raise scope.error(unknown("attribute", name, [*member.schema.attributes, *group.attributes], *read.at))
+            if not isinstance(name, str) or member.schema.has_attribute(name):
+                continue
+            error: BadProperty = unknown("attribute", name, [*member.schema.attributes, *group.attributes], *read.at)
+            if advice := lacked(member.schema, name, is_attribute=True):
+                error = BadProperty(advice, *read.at)
+            if sample[1] or not scope.is_off(read.resource):
+                raise scope.error(error)
+            scope.library.warn(scope.error(error), f"This matters once the group {read.resource} has members.")
 
 
 def _parameter_lookups(scope: Scope[Any]) -> Iterator[Lookup]:

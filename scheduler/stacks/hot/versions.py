@@ -6,7 +6,7 @@ import difflib
 from functools import cache
 from typing import Final, NamedTuple
 
-from scheduler.stacks.hot.errors import brief
+from scheduler.stacks.hot.errors import brief, character_advice
 
 ICEHOUSE, JUNO, KILO, LIBERTY, MITAKA = "2013-05-23", "2014-10-16", "2015-04-30", "2015-10-15", "2016-04-08"
 NEWTON, OCATA, PIKE, WALLABY = "2016-10-14", "2017-02-24", "2017-09-01", "2021-04-16"
@@ -45,6 +45,7 @@ FUNCTIONS: Final = {
     "map_merge": Function(MITAKA, "Merges maps. Later keys win.", "[MAP, ...]"),
     "map_replace": Function(NEWTON, "Replaces keys and values of a map.", "[MAP, {keys: MAP, values: MAP}]"),
     "if": Function(NEWTON, "Chooses a value by a condition.", "[CONDITION, IF_TRUE, IF_FALSE]"),
+    "yaql": Function(NEWTON, "Evaluates an expression in a subset of YAQL.", "{expression: TEXT, data: VALUE}"),
     "filter": Function(OCATA, "Removes values from a list.", "[VALUES, LIST]"),
     "str_replace_strict": Function(OCATA, "Replaces placeholders, which must all occur.", _REPLACE),
     "str_replace_vstrict": Function(PIKE, "Replaces placeholders, which must all occur and have values.", _REPLACE),
@@ -64,13 +65,13 @@ FUNCTIONS: Final = {
 CONDITION_FUNCTIONS: Final = {
     "get_param": FUNCTIONS["get_param"],
     "contains": FUNCTIONS["contains"],
+    "yaql": FUNCTIONS["yaql"]._replace(since=PIKE),
     "equals": Function(NEWTON, "Whether two values are equal.", "[VALUE, VALUE]"),
     "not": Function(NEWTON, "The opposite of a condition.", "CONDITION"),
     "and": Function(NEWTON, "Whether all conditions hold.", "[CONDITION, CONDITION, ...]"),
     "or": Function(NEWTON, "Whether any condition holds.", "[CONDITION, CONDITION, ...]"),
 }
 _UNSUPPORTED: Final = {
-    "yaql": "the function yaql is not supported; use a path in get_param or get_attr, repeat, filter or map_merge",
     "Fn::GetAZs": "the function Fn::GetAZs is not supported; pass the zones as a parameter",
 }
 
@@ -82,7 +83,7 @@ def version_named(text: object) -> str | None:
 
 def functions_of(version: str, with_conditions: bool = False) -> dict[str, str]:
     """Descriptions by name."""
-    table = FUNCTIONS | CONDITION_FUNCTIONS if with_conditions else FUNCTIONS
+    table = CONDITION_FUNCTIONS | FUNCTIONS if with_conditions else FUNCTIONS
     return {name: each.description for name, each in table.items() if each.since <= version < each.until}
 
 
@@ -101,7 +102,9 @@ def calls(version: str, in_condition: bool) -> dict[str, str]:
             found[name] = f"a condition can't use {name}; use {', '.join(CONDITION_FUNCTIONS)}"
         elif version >= each.since:
             found[name] = ""
-        elif "_" in name or in_condition:  # in an older template, a plain word such as `filter` may be data
+        elif (
+            "_" in name or name == "yaql" or in_condition
+        ):  # in an older template, a plain word such as `filter` may be data
             found[name] = needs(f"the function {name}", each.since)
     return found
 
@@ -119,4 +122,7 @@ def mistaken_call(value: object) -> str:
     if name in CONDITION_FUNCTIONS:
         return f"the function {name} works only in a condition; write if: [{{{name}: ...}}, true, false]"
     near = difflib.get_close_matches(name[:40], FUNCTIONS | CONDITION_FUNCTIONS, 1, 0.75)
-    return f"unknown function {brief(name)}; did you mean {near[0]}?" if near else ""
+    if not near:
+        return ""
+    advice = character_advice(name) or f"did you mean {near[0]}?"
+    return f"unknown function {brief(name)}; {advice}"

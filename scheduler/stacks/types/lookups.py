@@ -42,6 +42,8 @@ TASK_WAIT_S: Final = 20.0
 PATIENCE_S: Final = 60.0
 """Hidden dependencies end at a template's edge, so a step waits this long for what another nested stack is doing."""
 NAMES_SHOWN_MAX: Final = 8
+ANY_ZONE: Final = {"nova": None}
+"""The synonyms of a zone. OpenStack's only zone is called so by default, so a template that names it has no wish."""
 UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 

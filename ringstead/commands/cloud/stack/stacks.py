@@ -76,7 +76,7 @@ def plan(session: Session, **options: Any) -> None:
 
     It also checks quotas, room and what the pools can enforce, and exits with 1 if it finds a problem.
     """
-    found = session.send(_plan_request(**options))["answer"]
+    found = _plan_of(session, _plan_request(**options))
     if session.as_json:
         click.echo(json.dumps(found))
     else:
@@ -138,8 +138,21 @@ def delete(session: Session, name: str, project: str, force: bool, yes: bool) ->
     _run(session, stacks.DeleteStack(found["stack_id"], project))
 
 
+def _plan_of(session: Session, request: Request[Any]) -> Fields:
+    """Ask for a plan. If the template has several mistakes, each is printed on a line of its own."""
+    try:
+        found: Fields = session.send(request)["answer"]
+    except RingsteadError as error:
+        if "\n" not in str(error):
+            raise
+        for mistake in str(error).split("\n"):
+            click.echo(safe_text(mistake), err=True)
+        raise type(error)("nothing was changed; correct the mistakes above") from None
+    return found
+
+
 def _shown_plan(session: Session, request: Request[Any], force: bool) -> Fields:
-    found: Fields = session.send(request)["answer"]
+    found = _plan_of(session, request)
     print_plan(found, err=session.as_json)
     if found["problems"] and not force:
         raise RingsteadError("nothing was changed; solve the problems, or try anyway with --force")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import partial
 from typing import Any, Final
+from urllib.parse import urlencode
 
 from scheduler.public_names import zone_label
 from scheduler.records.types import ServerState
@@ -13,9 +14,9 @@ from scheduler.requests.answers.neutron import network_view, subnet_view
 from scheduler.requests.answers.servers import ServerDetails
 from scheduler.requests.networks import ListNetworks
 from scheduler.stacks.hot.schema import Property, Values
-from scheduler.stacks.resource_type import Cloud
+from scheduler.stacks.resource_type import Cloud, Resource
 from scheduler.stacks.types.compute import server_disks, server_nics
-from scheduler.stacks.types.lookups import shown_name
+from scheduler.stacks.types.lookups import ANY_ZONE, shown_name
 
 _setting = partial(Property, on_change="update")
 
@@ -47,7 +48,12 @@ PROPERTIES: Final = {
     ),
     "key_name": Property("string", "The key pair to log in with.", refers_to="nova.keypair"),
     "admin_pass": Property("string", "The password of the guest's usual account.", on_change="refuse", secret=True),
-    "availability_zone": Property("string", "Its zone. Members of a scaling group without one are spread over zones."),
+    "admin_user": _setting(
+        "string", "It has no effect, as in Heat. Name the account with `user` in a cloud-config.", has_effect=False
+    ),
+    "availability_zone": Property(
+        "string", "Its zone. Members of a scaling group without one are spread over zones.", synonyms=ANY_ZONE
+    ),
     "networks": _setting(
         "list", "Its NICs. By default the project's only network.", items=Property("map", fields=server_nics.FIELDS)
     ),
@@ -71,17 +77,19 @@ ATTRIBUTES: Final = {
     "accessIPv4": "The IPv4 address that its owner has noted.",
     "accessIPv6": "The IPv6 address that its owner has noted.",
     "tags": "Its tags.",
+    "console_urls": "Under `novnc` and `serial`, the page of the web console that opens them after signing in.",
 }
 _STATUSES: Final = {ServerState.BUILDING: "BUILD", ServerState.STOPPED: "SHUTOFF"}
 
 
-async def attributes_of(cloud: Cloud, server: ServerDetails, ports: Iterable[PortDetails]) -> Values:
+async def attributes_of(cloud: Resource, server: ServerDetails, ports: Iterable[PortDetails]) -> Values:
     """`ATTRIBUTES`, and further keys for `show`."""
     record, addresses = server.record, await _addresses(cloud, server, ports)
     networks = {
         key: [each["addr"] for each in sorted(found, key=lambda each: each["OS-EXT-IPS:type"] != "fixed")]
         for key, found in addresses.items()
     }
+    key = urlencode({"name": record.id, "project": record.project})
     return {
         "name": shown_name(record),
         "networks": networks,
@@ -91,6 +99,7 @@ async def attributes_of(cloud: Cloud, server: ServerDetails, ports: Iterable[Por
         "accessIPv4": record.access_ipv4,
         "accessIPv6": record.access_ipv6,
         "tags": list(record.tags),
+        "console_urls": dict.fromkeys(("novnc", "serial"), f"{cloud.service_url}/console/servers/console?{key}"),
         "id": record.id,
         "status": _STATUSES.get(record.state, record.state.name),
         "flavor": {"original_name": record.flavor, "ram": record.memory_mib, "vcpus": record.vcpus},

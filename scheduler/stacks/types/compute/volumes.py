@@ -27,7 +27,7 @@ from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.resource_type import Cloud, Demand, Outcome, Preview, Resource, ResourceFailed, ResourceType, Step
 from scheduler.stacks.types.compute import steps
 from scheduler.stacks.types.compute.steps import GIB, idle_volume, known, metadata_of, run, type_name
-from scheduler.stacks.types.lookups import differences, find, or_none, resolve, shown_name
+from scheduler.stacks.types.lookups import ANY_ZONE, differences, find, or_none, resolve, shown_name
 
 _setting = partial(Property, on_change="update")
 _SOURCES: Final = ("image", "snapshot_id", "source_volid", "backup_id")
@@ -45,7 +45,7 @@ class Volume(ResourceType):
         "size": _setting(
             "integer", "In GiB. It can only grow. It is detached meanwhile if its pool needs that.", minimum=1
         ),
-        "availability_zone": Property("string", "Its zone. Without one, it can follow its server."),
+        "availability_zone": Property("string", "Its zone. Without one, it can follow its server.", synonyms=ANY_ZONE),
         "volume_type": _setting("string", "Its type. It is detached during a change."),
         "metadata": _setting("map", "Keys and values.", default={}),
         "image": Property("string", "The image to fill it from.", old_names=("imageRef",), refers_to="glance.image"),

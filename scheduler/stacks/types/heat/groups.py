@@ -183,6 +183,7 @@ class ResourceGroup(Group):
 
     name = "OS::Heat::ResourceGroup"
     member_property = "resource_def"
+    is_off_when_empty = True
     properties = {
         "count": Property("integer", "How many.", default=1, minimum=0, maximum=MEMBER_COUNT_MAX, on_change="update"),
         "resource_def": DEFINITION,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import string
-from collections.abc import Callable, Sequence, Set
+from collections.abc import Callable, Mapping, Sequence, Set
 from typing import Final
 
 import trio
@@ -30,6 +30,9 @@ _CLASSES: Final = {
     "octdigits": string.octdigits,
 }
 _AT_LEAST: Final = Property("integer", "The fewest characters from it.", default=1, minimum=1, maximum=512)
+_NO_POLLING: Final = Property(
+    "string", "It has no effect: no service is polled while it waits.", on_change="update", has_effect=False
+)
 
 
 class Placeholder(ResourceType):
@@ -58,6 +61,9 @@ class Value(ResourceType):
     reveals_properties = True
     takes_large_values = True
     changes_attributes = {"type": ("value",)}
+
+    def declared_fields(self, written: Values) -> Mapping[str, Property]:
+        return {"value": Property("string")} if written.get("type") == "string" else {}
 
     def validate(self, properties: Values) -> None:
         self.predict(properties)
@@ -150,6 +156,8 @@ class Trial(ResourceType):
             fields={action: Property("number", "Seconds.") for action in ("create", "update", "delete")},
             on_change="update",
         ),
+        "client_name": _NO_POLLING,
+        "entity_name": _NO_POLLING,
     }
     attributes = {"output": "The string."}
     reveals_properties = True

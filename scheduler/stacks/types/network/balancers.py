@@ -118,7 +118,13 @@ class LoadBalancer(OctaviaType):
         **_COMMON,
         "vip_subnet": Property("string", "The subnet that it listens on.", required=True, refers_to="neutron.subnet"),
         "vip_address": Property("string", "By default any free address."),
-        "provider": Property("string", "Both names mean HAProxy.", allowed=rules.PROVIDERS),
+        "provider": Property(
+            "string",
+            "Both names mean HAProxy, and `haproxy` is taken as the first.",
+            allowed=rules.PROVIDERS,
+            synonyms={"haproxy": rules.PROVIDERS[0]},
+        ),
+        "flavor": updatable("string", "It has no effect: all load balancers are alike.", has_effect=False),
     }
     attributes = shown("vip_address vip_port_id vip_subnet_id pools flavor_id")
     record, table, view = BalancerRecord, octavia.COMMON, staticmethod(octavia.balancer)

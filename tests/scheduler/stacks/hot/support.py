@@ -9,9 +9,10 @@ import pytest
 from scheduler.records.stack_source import StackSource
 from scheduler.stacks.catalog import resource_types
 from scheduler.stacks.hot.errors import TemplateError
+from scheduler.stacks.hot.mistakes import checked
+from scheduler.stacks.hot.quoting import with_quotes
 from scheduler.stacks.hot.schema import Property, Schema
-from scheduler.stacks.hot.scope import Scope, bind
-from scheduler.stacks.hot.validation import validate
+from scheduler.stacks.hot.scope import Scope
 
 HEAD = "heat_template_version: wallaby\n"
 
@@ -39,10 +40,16 @@ class Thing(Schema):
 
 
 def bound(text: str, head: str = HEAD, **source: Any) -> Scope:
-    """Validated, with the real types and `Thing`."""
-    scope = bind(StackSource(head + text, "app.yaml", **source), {**resource_types(), "Thing": Thing()})
-    validate(scope)
-    return scope
+    """Quoted and validated as by a request, with the real types and `Thing`."""
+    types = {**resource_types(), "Thing": Thing()}
+    quoted = with_quotes(StackSource(head + text, "app.yaml", **source), types)
+    return checked(quoted.source, types)[0]
+
+
+def warning(text: str, **source: Any) -> str:
+    """The only warning about a valid template."""
+    (found,) = bound(text, **source).library.warnings
+    return found
 
 
 def mistake(text: str, head: str = HEAD, **source: Any) -> str:

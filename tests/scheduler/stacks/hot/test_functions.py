@@ -10,8 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from scheduler.stacks.hot.errors import TemplateError
-from scheduler.stacks.hot.functions import _hashable
 from scheduler.stacks.hot.schema import Unknown
+from scheduler.stacks.hot.sizes import comparison_key
 from scheduler.stacks.hot.versions import CONDITION_FUNCTIONS, FUNCTIONS
 from tests.scheduler.stacks.hot.support import HEAD, bound
 
@@ -102,4 +102,4 @@ def test_any_arguments_give_a_value_or_a_message(head, name, arguments):
 
 def test_numbers_cannot_make_a_set_slow():
     """Python gives each of these pairs one hash."""
-    assert len({hash(_hashable([each])) for each in (-1, -2, 1.0, 2.0**61)}) == 4
+    assert len({hash(comparison_key([each])) for each in (-1, -2, 1.0, 2.0**61)}) == 4

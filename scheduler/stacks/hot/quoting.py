@@ -1,0 +1,317 @@
+"""Puts quotes around the values that are declared as text, before a source is checked and stored.
+
+Problem: without quotes, YAML reads `1.10` as 1.1, `012345` as 5349 and `NO` as false. What was typed is lost before
+anybody knows that it is meant for a string.
+
+Idea: read the files once with the place of each such value, follow the declared types, and add the quotes that the user
+has left out. Lines keep their numbers.
+
+Rejected: a reader that keeps each value's spelling. Stored sources would then give other values than they did, and healing
+a stack would change its passwords. A source that carries its quotes means the same to every release.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from typing import Any, Final, NamedTuple
+
+import yaml
+
+from scheduler.records.stack_source import StackSource
+from scheduler.stacks.hot.document import Reader, metered_json, plain_value
+from scheduler.stacks.hot.errors import TemplateError, TooLarge, brief
+from scheduler.stacks.hot.inline import INLINE_TYPE
+from scheduler.stacks.hot.library import checked_chars
+from scheduler.stacks.hot.limits import (
+    NESTING_MAX,
+    NODE_BYTES,
+    PARSED_BYTES_MAX,
+    TOO_MUCH,
+    WARNINGS_MAX,
+    WORK_BYTES_MAX,
+    Meter,
+)
+from scheduler.stacks.hot.pacing import pace, paced
+from scheduler.stacks.hot.properties import current_name
+from scheduler.stacks.hot.references import find_file, registry_base
+from scheduler.stacks.hot.registry import Registry, merge_registry
+from scheduler.stacks.hot.schema import BadProperty, Property, Schema, Values
+
+_TEXTS: Final = Property("list", items=Property("string"))
+_NO_TEXT: Final = Property("any")
+_PARAMETERS: Final = {"string": Property("string"), "comma_delimited_list": _TEXTS}
+_JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"|(-?[0-9]++(?:[.eE][-+.eE0-9]*+)?)')
+_COMPARES_AS_HEAT: Final = re.compile(r"""["'](True|False)["']|=\s*(True|False)\b""")
+
+
+class Quoted(NamedTuple):
+    """A source with its quotes, and what a plan must say about them."""
+
+    source: StackSource
+    warnings: tuple[str, ...] = ()
+
+
+@dataclass(eq=False, slots=True)
+class _Bare:
+    """A value without quotes that would not turn back into its `text`. It stands at `start:end` of its file.
+
+    aliases   the places that repeat it
+    """
+
+    text: str
+    start: int
+    end: int
+    is_text: bool = False
+    aliases: list[_Bare] = field(default_factory=list)
+
+
+class _File(Reader):
+    """A file whose `data` has a `_Bare` for each such value. One that can't be read has no data: binding reports it."""
+
+    def __init__(self, name: str, text: str, meter: Meter) -> None:
+        self.name = name
+        self.text = text
+        self.bare: list[_Bare] = []
+        self.data: dict[str, Any] = {}
+        self._offset = len(text) - len(text.removeprefix("\ufeff"))
+        pace(len(text))
+        with suppress(ValueError, RecursionError, yaml.YAMLError):
+            self.data = _map(self._read(text[self._offset :], meter))
+
+    def _read(self, text: str, meter: Meter) -> Any:
+        if text.lstrip().startswith("{"):
+            with suppress(json.JSONDecodeError):
+                return self._read_json(text, meter)
+            self.bare.clear()
+        super().__init__(text, meter)
+        return self.document()
+
+    def _read_json(self, text: str, meter: Meter) -> Any:
+        """JSON has no words without quotes, but `1.10` is a number there too."""
+        numbers = (each for each in paced(_JSON_TOKEN.finditer(text)) if each[1])
+        fractions = (each for each in numbers if not each[1].lstrip("-").isdigit())
+
+        def fraction(written: str) -> Any:
+            return self._noted(written, float(written), next(fractions).end())
+
+        data = metered_json(text, json.JSONDecoder(parse_float=fraction), Meter(meter.limit_bytes))
+        meter.weigh(data)
+        return data
+
+    def scalar(self, event: Any) -> Any:
+        value = plain_value(event.value)
+        return value if event.tag else self._noted(event.value, value, event.end_mark.index)
+
+    def alias(self, event: Any, value: Any) -> Any:
+        if not isinstance(value, _Bare):
+            return value
+        repeated = _Bare(value.text, self._offset + event.start_mark.index, self._offset + event.end_mark.index)
+        value.aliases.append(repeated)
+        return repeated
+
+    def _noted(self, written: str, value: Any, end: int) -> Any:
+        end += self._offset
+        if value is None or str(value) == written or not self.text.endswith(written, 0, end):
+            return value
+        self.bare.append(_Bare(written, end - len(written), end))
+        return self.bare[-1]
+
+    def with_quotes(self) -> str:
+        """Return the text with quotes around the values that are marked. An alias is spelt out if it differs."""
+        edited = [each for each in self.bare if each.is_text]
+        for anchor in paced(self.bare):
+            edited += [each for each in anchor.aliases if each.is_text != anchor.is_text]
+        pieces = []
+        position = 0
+        for each in paced(sorted(edited, key=lambda each: each.start)):
+            pieces.append(self.text[position : each.start])
+            pieces.append(f'"{each.text}"' if each.is_text else each.text)
+            position = each.end
+        return "".join([*pieces, self.text[position:]])
+
+
+def with_quotes(source: StackSource, types: Mapping[str, Schema], stored: Collection[str] = ()) -> Quoted:
+    """Quote what is declared as text, except in the files that are named in `stored`. Raises TemplateError."""
+    checked_chars(source)
+    search = _Search(source, types)
+    try:
+        search.run()
+    except TooLarge:
+        raise TemplateError(TOO_MUCH, source.name) from None
+    except BadProperty:
+        return Quoted(source)  # its registry is malformed, which binding reports with the line
+    files = dict(source.files)
+    for name, file in search.files.items():
+        if name not in stored:
+            files[name] = file.with_quotes()
+    environments = tuple(
+        name if name in files else file.with_quotes()
+        for name, file in zip(source.environments, search.environments, strict=True)
+    )
+    template = source.template if source.name in stored else search.root.with_quotes()
+    quoted = replace(source, template=template, files=files, environments=environments)
+    return Quoted(quoted, tuple(_differences_from_heat(search, stored)))
+
+
+def _differences_from_heat(search: _Search, stored: Collection[str]) -> Iterator[str]:
+    """Warn if `true` is kept in a source that seems to expect the `True` that Heat makes of it."""
+    for file in (search.root, *search.files.values(), *search.environments):
+        kept = (each for each in file.bare if each.is_text and each.text in ("true", "false"))
+        if file.name in stored or (first := next(kept, None)) is None:
+            continue
+        texts = paced((search.root.text, *search.source.files.values()))
+        if any(map(_COMPARES_AS_HEAT.search, texts)):
+            line = file.text.count("\n", 0, first.start) + 1
+            yield (
+                f"{file.name}:{line}: true and false keep their spelling in a string, but this stack also mentions "
+                "True or False, as Heat spells them. If it compares them, spell both sides alike."
+            )
+        return
+
+
+def respellings(old: Values, new: Values) -> list[str]:
+    """Warn of the parameters whose value an update changes only because its spelling now counts. No value is shown."""
+    found = []
+    for name, value in paced(new.items()):
+        was, now = (each if isinstance(each, list) else [each] for each in (old.get(name), value))
+        if was != now and was == [_as_yaml_reads(each) for each in paced(now)]:
+            found.append(
+                f"the parameter {brief(name)} changes: it was read as a number or a boolean, and now keeps its spelling. "
+                "To keep the present value, give that value in quotes."
+            )
+    return found[:WARNINGS_MAX]
+
+
+def _as_yaml_reads(value: object) -> object:
+    return str(plain_value(value)) if isinstance(value, str) else value
+
+
+class _Search:
+    """Marks the bare values of a source that are meant as text. It skips whatever is malformed."""
+
+    def __init__(self, source: StackSource, types: Mapping[str, Schema]) -> None:
+        self.source = source
+        self.files: dict[str, _File] = {}
+        self._types = types
+        self._parsing = Meter(PARSED_BYTES_MAX)
+        self._work = Meter(WORK_BYTES_MAX)
+        self._declared: dict[_File, dict[str, Property]] = {}
+        self.root = _File(source.name, source.template, self._parsing)
+        self.environments = [
+            self._file(each) if each in source.files else _File("environment", each, self._parsing)
+            for each in source.environments
+        ]
+
+    def run(self) -> None:
+        own = self._template(self.root, self._registry(), 0)
+        for environment in self.environments:
+            self._fields(own, environment.data.get("parameters"))
+            for declared in self._declared.values():
+                self._fields(declared, environment.data.get("parameter_defaults"))
+
+    def _file(self, key: str) -> _File:
+        if key not in self.files:
+            self.files[key] = _File(key, self.source.files[key], self._parsing)
+        return self.files[key]
+
+    def _registry(self) -> Registry:
+        merged: dict[str, Any] = {"resources": {}}
+        for environment in self.environments:
+            base = registry_base(environment.name, environment.data)
+
+            def key_of(name: str, base: str = base) -> str:
+                return find_file(name, base, self.source.files) or name
+
+            merge_registry(merged, environment.data.get("resource_registry"), ("resource_registry",), key_of)
+        resources = merged.pop("resources")
+        return Registry(merged, list(resources.items()), self._work)
+
+    def _template(self, file: _File, registry: Registry, depth: int) -> dict[str, Property]:
+        """Mark the values in a template and in those that it nests. Returns its parameters."""
+        if file in self._declared:
+            return self._declared[file]
+        self._declared[file] = declared = {}
+        for name, body in paced(_map(file.data.get("parameters")).items()):
+            declared[name] = _PARAMETERS.get(str(_map(body).get("type")), _NO_TEXT)
+            self._mark(declared[name], _map(body).get("default"))
+            for constraint in _list(_map(body).get("constraints")) if declared[name].type != "any" else ():
+                self._mark(_TEXTS, _map(constraint).get("allowed_values"))
+        for name, body in paced(_map(file.data.get("resources")).items()):
+            self._resource(file, registry, name, _map(body), depth)
+        self._arguments([file.data.get("resources"), file.data.get("outputs")])
+        return declared
+
+    def _resource(self, file: _File, registry: Registry, name: str, body: Values, depth: int) -> None:
+        written = _map(body.get("properties"))
+        if not isinstance(body.get("type"), str) or depth > NESTING_MAX:
+            return
+        try:
+            target, mapped_by = registry.resolve(body["type"], registry.entries(name), self._types)
+        except BadProperty:
+            return
+        reference = target
+        if target == INLINE_TYPE:
+            reference = str(_map(written.get("template")).get("get_file"))
+            written = _map(written.get("parameters"))
+            mapped_by = ""
+        elif schema := self._types.get(target):
+            self._fields(schema.declared_fields(written) or {}, written)
+            if schema.member_property:
+                member = _map(written.get(schema.member_property))
+                self._resource(file, registry.below(name, "", self._work), "0", member, depth + 1)
+            return
+        if key := find_file(reference, "" if mapped_by else file.name, self.source.files):
+            below = registry.below(name, mapped_by, self._work)
+            self._fields(self._template(self._file(key), below, depth + 1), written)
+
+    def _fields(self, fields: Mapping[str, Property], written: object) -> None:
+        self._mark(Property("map", fields=fields), written)
+
+    def _mark(self, declared: Property, node: object) -> None:
+        self._work.spend(NODE_BYTES)
+        if isinstance(node, _Bare):
+            # A single value stands for a list of one in a parameter.
+            node.is_text |= (declared.items or declared).type == "string"
+        elif isinstance(node, list):
+            for each in node if declared.items else ():
+                self._mark(declared.items or declared, each)
+        elif isinstance(node, dict) and list(node) == ["if"]:
+            for each in _list(node["if"])[1:]:
+                self._mark(declared, each)
+        elif isinstance(node, dict) and declared.fields:
+            for key, each in node.items():
+                self._work.spend(0 if key in declared.fields else len(declared.fields))
+                name = current_name(declared.fields, key)
+                if name in declared.fields:
+                    self._mark(declared.fields[name], each)
+
+    def _arguments(self, node: object) -> None:
+        """Mark what functions put into a text. No type is declared there, so `true` and `false` stay as Heat has them."""
+        if not isinstance(node, dict | list):
+            return
+        pace()
+        call, arguments = next(iter(node.items())) if isinstance(node, dict) and len(node) == 1 else ("", None)
+        inserted: list[Any] = []
+        if call.startswith("str_replace"):
+            inserted = list(_map(_map(arguments).get("params")).values())
+        elif call == "list_join":
+            inserted = [item for each in _list(arguments)[1:] for item in _list(each)]
+        elif call == "repeat":
+            inserted = [item for each in _map(_map(arguments).get("for_each")).values() for item in _list(each)]
+        for each in inserted:
+            if isinstance(each, _Bare) and each.text not in ("true", "false"):
+                each.is_text = True
+        for each in node.values() if isinstance(node, dict) else node:
+            self._arguments(each)
+
+
+def _map(value: object) -> dict[str, Any]:
+    return value if isinstance(value, dict) else {}
+
+
+def _list(value: object) -> list[Any]:
+    return value if isinstance(value, list) else []

@@ -1,0 +1,1 @@
+"""The subset of YAQL that the function `yaql` evaluates."""
