@@ -31,19 +31,20 @@ _TYPES: Final = {
     "OS::Neutron::(LoadBalancer|Pool|PoolMember|HealthMonitor)": (
         "use OS::Octavia::LoadBalancer, Listener, Pool, PoolMember and HealthMonitor, which have other properties"
     ),
-    "OS::(Octavia|Neutron::LBaaS)::L7(Policy|Rule)": "a stack can't make it; use `openstack loadbalancer l7policy create`",
+    "OS::(Octavia|Neutron::LBaaS)::L7(Policy|Rule)": "",
     "OS::Neutron::ExtraRoute": "use OS::Neutron::ExtraRouteSet, which takes a list of routes",
     "OS::Neutron::Firewall(Policy|Rule)?": "use OS::Neutron::SecurityGroup",
-    "OS::Neutron::ProviderNet": _OUTSIDE.format("network create"),
     "OS::Neutron::SubnetPool": _OUTSIDE.format("subnet pool create"),
     "OS::Neutron::QoS.*": _OUTSIDE.format("network qos policy create"),
     "OS::Neutron::(AddressScope|FloatingIPPortForward|RBACPolicy|Segment|Trunk|NetworkGateway|L2Gateway.*|Metering.*)": "",
     "OS::Neutron::(FlowClassifier|PortChain|PortPair(Group)?|TaaS::.*|VPNService|IKEPolicy|IPsec.*)": "",
-    "OS::Glance::(Web)?Image": _OUTSIDE.format("image create"),
-    "OS::Barbican::.*": "a stack can't make it; use `openstack secret store`, and give a listener the certificate's name",
+    "OS::Glance::Image": "use OS::Glance::WebImage",
+    "OS::Barbican::(GenericContainer|RSAContainer|Order)": (
+        "the key manager holds only certificates; use OS::Barbican::CertificateContainer, or OS::Heat::RandomString"
+    ),
     "OS::Nova::Flavor": _OUTSIDE.format("flavor create"),
-    "OS::Nova::HostAggregate": _OUTSIDE.format("aggregate create"),
-    "OS::Cinder::((Encrypted)?VolumeType|QoSSpecs|QoSAssociation)": _OUTSIDE.format("volume type create"),
+    "OS::Cinder::EncryptedVolumeType": "volume types have no encryption; remove it",
+    "OS::Cinder::(VolumeType|QoSSpecs|QoSAssociation)": _OUTSIDE.format("volume type create"),
     r"OS::\w+::Quota": "a stack can't set quotas; use `openstack quota set`",
     "OS::Octavia::(AvailabilityZone|Flavor)(Profile)?": "all load balancers are alike; remove it",
     "OS::Keystone::.*": "a stack can't change users or projects; use `openstack user` and `openstack project`",
@@ -85,6 +86,8 @@ _PROPERTIES: Final = {
     "OS::Aodh::Alarm": _QUEUES,
     "OS::Aodh::EventAlarm": _QUEUES,
     "OS::Aodh::LBMemberHealthAlarm": _QUEUES,
+    "OS::Barbican::Secret": {"expiration": "a secret ends with its stack; remove it"},
+    "OS::Glance::WebImage": dict.fromkeys(("id", "owner", "members", "active", "kernel_id", "ramdisk_id"), _REMOVE),
     "OS::Heat::TestResource": dict.fromkeys(("constraint_prop_secs", "attr_wait_secs"), _REMOVE),
     "OS::Nova::KeyPair": {"user": "a key pair belongs to the project; remove it"},
     "OS::Nova::Server": {
@@ -99,13 +102,16 @@ _PROPERTIES: Final = {
     "OS::Octavia::LoadBalancer": {"availability_zone": _REMOVE},
     "OS::Neutron::FloatingIP": dict.fromkeys(("dns_name", "dns_domain"), _REMOVE),
     "OS::Neutron::Net": dict.fromkeys(("dhcp_agent_ids", "dns_domain", "availability_zone_hints"), _REMOVE),
+    "OS::Neutron::ProviderNet": dict.fromkeys(("dns_domain", "availability_zone_hints"), _REMOVE),
     "OS::Neutron::Port": dict.fromkeys(("dns_name", "propagate_uplink_status"), _REMOVE),
     "OS::Neutron::Router": dict.fromkeys(("l3_agent_id", "l3_agent_ids", "availability_zone_hints"), _REMOVE),
     "OS::Neutron::Subnet": {"segment": _REMOVE},
 }
 _ATTRIBUTES: Final = {
+    "OS::Barbican::CertificateContainer": dict.fromkeys(("secret_refs", "consumers"), "read container_ref"),
     "OS::Nova::Server": {"os_collect_config": "there are no software deployments; remove it"},
     "OS::Neutron::Net": dict.fromkeys(("l2_adjacency", "segments"), _REMOVE),
+    "OS::Neutron::ProviderNet": {"segments": _REMOVE},
     "OS::Neutron::Port": {"dns_assignment": "read fixed_ips", "propagate_uplink_status": _REMOVE},
 }
 

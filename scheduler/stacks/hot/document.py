@@ -288,6 +288,10 @@ class Reader:
         """Return what stands in the place of an alias whose anchor has this value."""
         return value
 
+    def is_repeat(self, first: Any, second: Any) -> bool:
+        """Whether a key that appears twice has the same value, so that nothing is lost."""
+        return bool(first == second) and repr(first) == repr(second)  # 1 equals True
+
     def _value(self, event: Any, depth: int, *, is_key: bool = False) -> Any:
         kind = type(event)
         self._meter.spend(NODE_BYTES)
@@ -320,9 +324,10 @@ class Reader:
             key = self._value(event, depth, is_key=True)
             if not isinstance(key, str):
                 raise BadProperty("a key must be a string; quote text with `{{`, or remove one pair of braces")
-            if key in found:
-                raise BadProperty(f"the key {brief(key)} appears twice; remove or rename one")
             value = self._value(self._take(), depth)
+            if key in found and not self.is_repeat(found[key], value):
+                self.event = event
+                raise BadProperty(f"the key {brief(key)} appears twice; remove or rename one")
             if key == "<<" and not getattr(event, "style", ""):
                 merged += reversed(value) if isinstance(value, list) else [value]
             else:

@@ -50,6 +50,10 @@ class BadCall(BadName):
     """The template's: a function that its version lacks, or `get_attr` of nothing. Heat refuses it in an output too."""
 
 
+class LeftOut(BadProperty):
+    """The template's: it uses a resource that its stack does not have, or not yet."""
+
+
 class MissingProperty(BadProperty):
     """The template's: the map at `path` lacks the required key `name`."""
 
@@ -79,6 +83,12 @@ def character_advice(text: str, *, only_invisible: bool = False) -> str:
         if not is_harmless and (advice := odd_character(character)):
             return advice
     return ""
+
+
+def described(value: object) -> str:
+    """Name the kind of a value that was not expected. A string may be one only because of an odd character."""
+    advice = character_advice(value) if isinstance(value, str) else ""
+    return f"{kind_of(value)}; {advice}" if advice else kind_of(value)
 
 
 def nearest(name: object, known: Iterable[str]) -> str:
@@ -125,7 +135,7 @@ def as_map(value: object, *path: Any, keys: Collection[str] | None = None, what:
     if value is None:
         return {}
     if not isinstance(value, dict):
-        raise BadProperty(f"expected a map (`key: value`), but this is {kind_of(value)}", *path)
+        raise BadProperty(f"expected a map (`key: value`), but this is {described(value)}", *path)
     if keys is not None:
         for key in value:
             if key not in keys:
@@ -136,7 +146,7 @@ def as_map(value: object, *path: Any, keys: Collection[str] | None = None, what:
 def as_list(value: object, *path: Any) -> list[Any]:
     """None counts as an empty list."""
     if value is not None and not isinstance(value, list):
-        raise BadProperty(f"expected a list (`[a, b]`), but this is {kind_of(value)}", *path)
+        raise BadProperty(f"expected a list (`[a, b]`), but this is {described(value)}", *path)
     return value or []
 
 

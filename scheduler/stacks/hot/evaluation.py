@@ -14,7 +14,7 @@ from typing import Any, ClassVar, Final, NamedTuple
 
 from scheduler.stacks.hot.advice import lacked
 from scheduler.stacks.hot.definition import Definition, Resolver
-from scheduler.stacks.hot.errors import BadCall, BadName, Path, TooLarge, brief, suggestion, unknown
+from scheduler.stacks.hot.errors import BadCall, BadName, LeftOut, Path, TooLarge, brief, suggestion, unknown
 from scheduler.stacks.hot.functions import PURE, BadArguments, Undecided, expect, known, positional
 from scheduler.stacks.hot.limits import DEPTH_MAX, NODE_BYTES, Meter
 from scheduler.stacks.hot.pacing import pace
@@ -239,7 +239,7 @@ class Evaluation:
             self.reads.append(Read(at))  # it may turn out to be a secret
         if expect(str, name) not in self._context.resources:
             if name in self._context.template.resources:
-                raise BadProperty(f"the condition of {name} is false; use it within `if`, or under the same condition")
+                raise LeftOut(f"the condition of {name} is false; use it within `if`, or under the same condition")
             kind = BadName if attribute is None else BadCall
             if name in self._context.parameters:
                 raise kind(f"{name} is a parameter, not a resource; write {{get_param: {name}}}")

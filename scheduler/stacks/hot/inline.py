@@ -11,7 +11,7 @@ from collections.abc import Sequence, Set
 from dataclasses import replace
 from typing import Any, Final
 
-from scheduler.stacks.hot.errors import BadName, Path, as_map
+from scheduler.stacks.hot.errors import BadName, LeftOut, Path, as_map
 from scheduler.stacks.hot.evaluation import Context, Evaluation
 from scheduler.stacks.hot.library import Library
 from scheduler.stacks.hot.limits import Meter
@@ -91,7 +91,10 @@ def inline_schema(library: Library[Any], context: Context, name: str, meter: Met
     written = context.template.resources[name].get("properties")
     node = UNKNOWN if isinstance(written, Unknown) else as_map(written, *at[:-1]).get("template")
     evaluation = Evaluation(context)
-    value = evaluation.value(node, at)
+    try:
+        value = evaluation.value(node, at)
+    except LeftOut:  # it reads a resource that is defined after this one
+        value = UNKNOWN
     meter.spend(evaluation.meter.spent_bytes)
     if evaluation.reads or first_unknown(value):
         raise BadName("the template must be known at the start, and can't be hidden; use get_file", *at)

@@ -89,7 +89,7 @@ def _for_value(path: Path) -> tuple[Path, Change] | None:
             return path, lambda _: {"type": _NO_TYPE}
         case ("resources", _, "type", *_):
             return path[:2], lambda old: {"type": _NO_TYPE, "properties": old.get("properties")}
-        case ("resources", _, "condition", *_):
+        case ("resources", _, "condition" | "external_id", *_):
             return path[:3], lambda _: UNKNOWN
         case ("resources", _, key, *_) if key in _VALUE_KEYS:
             return path, lambda _: UNKNOWN

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-from scheduler.stacks.hot.errors import MissingProperty, Path, character_advice, kind_of, unknown
+from scheduler.stacks.hot.errors import MissingProperty, Path, described, unknown
 from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.schema import BadProperty, Property, Unknown
 from scheduler.stacks.hot.versions import mistaken_call
@@ -18,10 +18,7 @@ _TRUTH: Final = dict.fromkeys(("true", "t", "yes", "y", "on", "1"), True) | dict
 
 
 def mismatch(expected: str, value: object, *path: Any) -> BadProperty:
-    problem = mistaken_call(value) or f"expected {expected}, but this is {kind_of(value)}"
-    if isinstance(value, str) and (advice := character_advice(value)):
-        problem += f"; {advice}"
-    return BadProperty(problem, *path)
+    return BadProperty(mistaken_call(value) or f"expected {expected}, but this is {described(value)}", *path)
 
 
 def to_string(value: object) -> str:

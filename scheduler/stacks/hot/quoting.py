@@ -59,7 +59,7 @@ class Quoted(NamedTuple):
 class _Bare:
     """A value without quotes that would not turn back into its `text`. It stands at `start:end` of its file.
 
-    aliases   the places that repeat it
+    aliases   the places that refer to it
     """
 
     text: str
@@ -112,6 +112,10 @@ class _File(Reader):
         repeated = _Bare(value.text, self._offset + event.start_mark.index, self._offset + event.end_mark.index)
         value.aliases.append(repeated)
         return repeated
+
+    def is_repeat(self, first: Any, second: Any) -> bool:
+        """Leave keys that appear twice to binding, which compares the real values."""
+        return True
 
     def _noted(self, written: str, value: Any, end: int) -> Any:
         end += self._offset
@@ -282,6 +286,8 @@ class _Search:
         elif isinstance(node, dict) and list(node) == ["if"]:
             for each in _list(node["if"])[1:]:
                 self._mark(declared, each)
+        elif isinstance(node, dict) and declared.has_text_values:
+            self._mark(_TEXTS, list(node.values()))
         elif isinstance(node, dict) and declared.fields:
             for key, each in node.items():
                 self._work.spend(0 if key in declared.fields else len(declared.fields))

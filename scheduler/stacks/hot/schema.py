@@ -67,6 +67,8 @@ class Property:
     """What an explicit null gives, if that is not the default."""
     synonyms: Mapping[str, Any] = field(default_factory=dict)
     """Words that other clouds use, each with the value that it has here."""
+    has_text_values: bool = False
+    """For a map that takes any key: the cloud stores its values as text."""
     has_effect: bool = True
     """False if it is accepted only because Heat's templates have it. A plan then warns with its description."""
 

@@ -52,6 +52,18 @@ async def create(client, name="web", template=TEMPLATE, **body):
     return answer.headers["location"]
 
 
+async def test_a_number_in_the_body_keeps_its_spelling_for_a_string(api):
+    """In the parameters, the environment and the template."""
+    alice = await api.user()
+    declared = '"a": {"type": "string"}, "b": {"type": "string"}, "n": {"type": "number"}, '
+    declared += '"c": {"type": "string", "default": 3.30}'
+    body = f"""{{"stack_name": "s", "template": {{"heat_template_version": "pike", "parameters": {{{declared}}}}},
+        "parameters": {{"a": 1.10, "n": 4.50}}, "environment": {{"parameters": {{"b": 2.20}}}}}}"""
+    answer = await alice.post(f"{V1}/stacks", content=body, headers={"content-type": "application/json"})
+    shown = (await ended(alice, answer.headers["location"]))["parameters"]
+    assert [shown[name] for name in "abcn"] == ["1.10", "2.20", "3.30", "4.5"]
+
+
 async def test_stacks_are_filtered_sorted_and_paged(api):
     """The newest comes first, and hidden and deleted stacks appear only on request."""
     alice = await api.user()

@@ -17,9 +17,11 @@ from scheduler.errors import ServiceError
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.rules import NewRule
 from scheduler.requests import balancers, networks, ports, routers, security_groups
+from scheduler.requests.certificates import ListCertificates
 from scheduler.requests.stack_plans import PlanStack
 from scheduler.stacks.types.network import members
 from tests.scheduler.lifecycle.world import World
+from tests.support.balancers import certificate_pem
 from tests.support.model_hosts import model_cloud, model_hosts
 from tests.support.stacks import running_stacks, source_of
 
@@ -260,3 +262,48 @@ async def test_rules_change_in_one_step_on_xcp_ng(xcp, autojump_clock):
     )
     for words in ("cannot enforce", "no free VLAN", "static routes", "no image for routers", "run on libvirt hosts"):
         assert words in found
+
+
+def _secure(*domains: str, is_whole: bool = False) -> dict:
+    """A load balancer whose listener has a new certificate, from its parts or from one secret."""
+    key, mark, chain = certificate_pem(*domains).decode().partition("-----BEGIN CERTIFICATE")
+    listener = {"protocol": "TERMINATED_HTTPS", "default_tls_container_ref": "$tls"}
+    wanted = template(
+        "net subnet balancer listener", balancer={"provider": "haproxy", "flavor": "small"}, listener=listener
+    )
+    payloads = {"tls": key + mark + chain} if is_whole else {"key": key, "chain": mark + chain}
+    for name, payload in payloads.items():
+        wanted["resources"][name] = {"type": "OS::Barbican::Secret", "properties": {"payload": payload}}
+    parts = {"certificate_ref": {"get_resource": "chain"}, "private_key_ref": {"get_resource": "key"}}
+    wanted["resources"].setdefault("tls", {"type": "OS::Barbican::CertificateContainer", "properties": parts})
+    return wanted
+
+
+async def test_a_template_brings_and_renews_a_certificate(stacks, autojump_clock):
+    """The listener stays, the old certificate goes, and no plan shows a key."""
+    await stacks.create("s", _secure("a.example.test"))
+    listener_id = (await stacks.ids("s"))["listener"]
+    for domain, is_whole in (("b.example.test", False), ("c.example.test", True)):
+        wanted = _secure(domain, is_whole=is_whole)
+        plan = await stacks.do(PlanStack, "s", source_of(wanted), with_properties=True)
+        assert (plan.problems, "PRIVATE KEY" in repr(plan)) == ((), False)
+        await stacks.update("s", wanted)
+        (found,) = await stacks.ask(ListCertificates("demo"))
+        assert (found.record.domains, len(found.balancers)) == ((domain,), 1)
+        assert (await stacks.ids("s"))["listener"] == listener_id
+        await stacks.check("s")
+    await stacks.delete("s")
+    assert not await stacks.ask(ListCertificates("demo"))
+
+
+async def test_a_provider_network(stacks, autojump_clock):
+    """Only an administrator can have one."""
+    properties = {"network_type": "vlan", "segmentation_id": 77}
+    wanted = {"resources": {"net": {"type": "OS::Neutron::ProviderNet", "properties": properties}}}
+    assert "only administrators" in (await stacks.do(PlanStack, "s", source_of(wanted))).problems[0]
+    stacks.caller = replace(stacks.caller, admin=True)
+    await stacks.create("s", wanted)
+    (found,) = await stacks.ask(networks.ListNetworks("demo", (await stacks.ids("s"))["net"]))
+    assert (found.record.vlan, found.record.shared) == (77, True)
+    await stacks.check("s")
+    await stacks.delete("s")

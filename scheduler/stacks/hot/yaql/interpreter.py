@@ -2,8 +2,7 @@
 
 There are no variables and no definitions, so only a function over a list repeats anything, and each step pays the meter.
 
-Invariant: what this subset accepts has the result that the yaql package gives. Anything else is an error, which quotes no
-value.
+Invariant: where the yaql package gives a result, this gives the same one or an error. No error quotes a value.
 """
 
 from __future__ import annotations

@@ -62,7 +62,7 @@ PROPERTIES: Final = {
     ),
     **server_disks.PROPERTIES,
     "scheduler_hints": Property("map", "Where it goes.", fields=_HINTS),
-    "metadata": _setting("map", "Keys and values, which the guest can read.", default={}),
+    "metadata": _setting("map", "Keys and values, which the guest can read.", default={}, has_text_values=True),
     "tags": _setting("list", "Its tags.", items=Property()),
     "config_drive": Property("boolean", "Give it a config drive even without a key, user data or metadata."),
     "diskConfig": Property("string", "A note: the guest grows its own partitions.", allowed=("AUTO", "MANUAL")),

@@ -47,7 +47,7 @@ class Volume(ResourceType):
         ),
         "availability_zone": Property("string", "Its zone. Without one, it can follow its server.", synonyms=ANY_ZONE),
         "volume_type": _setting("string", "Its type. It is detached during a change."),
-        "metadata": _setting("map", "Keys and values.", default={}),
+        "metadata": _setting("map", "Keys and values.", default={}, has_text_values=True),
         "image": Property("string", "The image to fill it from.", old_names=("imageRef",), refers_to="glance.image"),
         "snapshot_id": Property("string", "The snapshot to copy.", refers_to="cinder.snapshot"),
         "source_volid": Property("string", "The volume to copy.", refers_to="cinder.volume"),

@@ -21,6 +21,7 @@ from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unk
 from scheduler.stacks.resource_type import Preview, Resource, ResourceFailed, Step
 from scheduler.stacks.types.lookups import finish, or_none, resolve, shown_name
 from scheduler.stacks.types.network.base import (
+    DESCRIPTION,
     ENABLED,
     NAME,
     OWNER,
@@ -38,6 +39,8 @@ from scheduler.stacks.types.network.base import (
 NETWORK: Final = Property(
     "string", "Its network.", required=True, old_names=("network_id",), refers_to="neutron.network"
 )
+_KINDS: Final = ("vlan", "flat", "vxlan")
+_MTU: Final = updatable("integer", minimum=subnets.MTU_MIN, maximum=subnets.MTU_MAX)
 
 
 def _is_provided(settings: Values) -> bool:
@@ -93,10 +96,10 @@ class Net(NetworkType):
         "tenant_id": OWNER,
         "value_specs": value_specs(
             {
-                "mtu": updatable("integer", minimum=subnets.MTU_MIN, maximum=subnets.MTU_MAX),
+                "mtu": _MTU,
                 "port_security_enabled": Property("boolean"),
                 EXTERNAL: updatable("boolean", default=False),
-                TYPE: Property(allowed=("vlan", "flat", "vxlan")),
+                TYPE: Property(allowed=_KINDS),
                 PHYSICAL: Property(),
                 SEGMENT: Property("integer"),
             }
@@ -109,7 +112,7 @@ class Net(NetworkType):
         if "=" in (settings["name"] or ""):
             raise BadProperty("a network's name can't contain an equals sign", "name")
         if settings[TYPE] == "flat" and not settings[PHYSICAL]:
-            raise BadProperty(f"a flat network needs {PHYSICAL}", "value_specs")
+            raise BadProperty(f"a flat network needs {PHYSICAL}", "value_specs" if self._specs else PHYSICAL)
 
     async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
         offer = await offer_of(preview)
@@ -157,4 +160,20 @@ class Net(NetworkType):
             await finish(step, deleted.task_id)
 
 
-TYPES: Final = (Net(),)
+class ProviderNet(Net):
+    """A network on a physical network of the hosts, which is shared by default. For administrators."""
+
+    name = "OS::Neutron::ProviderNet"
+    properties = {
+        **{key: each for key, each in Net.properties.items() if key != "value_specs"},
+        "shared": replace(Net.properties["shared"], default=True),
+        TYPE: Property("string", "Its kind.", required=True, allowed=_KINDS, old_names=("network_type",)),
+        PHYSICAL: Property("string", "The hosts' network that carries it.", old_names=("physical_network",)),
+        SEGMENT: Property("integer", "Its VLAN tag or VNI.", old_names=("segmentation_id",)),
+        EXTERNAL: updatable("boolean", "Whether routers use it.", default=False, old_names=("router_external",)),
+        "mtu": _MTU,
+        "description": DESCRIPTION,
+    }
+
+
+TYPES: Final = (Net(), ProviderNet())

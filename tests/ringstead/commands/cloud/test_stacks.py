@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 import trio
+from click.testing import CliRunner
 
 from ringstead.commands.cloud.client import Controller
 from ringstead.commands.cloud.stack.files import read_source
@@ -52,6 +53,21 @@ async def run(words, code=0):
     answer = await trio.to_thread.run_sync(call, stack, shlex.split(words))
     assert answer.code == code, answer
     return answer.out + answer.error
+
+
+@pytest.mark.slow
+async def test_a_plan_prints_all_mistakes_and_its_warnings(cloud):
+    """Each on a line of its own."""
+    write("a.yaml", {"resources": {"a": {"type": "AWS::S3::Bucket"}, "b": {"type": "OS::Heat::Valeu"}}})
+    result = await trio.to_thread.run_sync(CliRunner().invoke, stack, ["plan", "a", "a.yaml"])
+    first, second = result.stderr.splitlines()
+    assert first.endswith("use Ringstead::Bucket")
+    assert second.endswith("did you mean OS::Heat::Value?")
+    assert "correct the mistakes above" in await run("apply a a.yaml --yes", 2)
+    write("a.yaml", {"outputs": {"o": {"value": {"get_resource": "gone"}}}})
+    printed = await run("apply a a.yaml --yes")
+    assert "Warning: a.yaml: outputs.o.value: unknown resource gone" in printed
+    assert re.search("o +error: unknown resource gone", printed)
 
 
 @pytest.mark.slow

@@ -8,9 +8,13 @@ import re
 
 import pytest
 
+from ring.messages import short_message
+from scheduler.stacks.catalog import resource_types
+from scheduler.stacks.hot import advice
+from scheduler.stacks.hot.errors import TemplateError
 from scheduler.stacks.hot.limits import Meter
 from scheduler.stacks.hot.patterns import Pattern
-from tests.scheduler.stacks.hot.support import HEAD, bound, mistake
+from tests.scheduler.stacks.hot.support import HEAD, bound, mistake, warning
 
 THING = "resources:\n  db: {type: Thing}\n  web:\n    type: Thing\n"
 PROPERTY = THING + "    properties:\n      "
@@ -27,11 +31,12 @@ PROPERTY = THING + "    properties:\n      "
         ("resources:\n  a: {type: OS::Nova::Sever}", 3, "did you mean OS::Nova::Server?"),
         ("resources:\n  a: {type: 'http://127.0.0.1/a.yaml'}", 3, "fetches no URL"),
         ("resources:\n  a/b: {type: Thing}", 3, "can't have a `/`"),
-        ("conditions:\n  a: {not: b}\n  b: {not: a}", 4, "depends on itself"),
-        ("conditions:\n  a: {get_resource: b}", 3, "a condition can't use get_resource"),
+        ("conditions:\n  a: {not: b}\n  b: {not: a}\n" + THING + "    condition: a", 4, "depends on itself"),
+        ("conditions:\n  a: {get_resource: b}\n" + THING + "    condition: a", 3, "a condition can't use get_resource"),
         ("parameters:\n  a: {type: string}", 3, "The Parameter (a) was not provided."),
-        ("outputs:\n  a: {value: {get_atr: [a, b]}}", 3, "did you mean get_attr?"),
-        (THING + "  db: {type: Thing}", 6, "the key db appears twice"),
+        (THING + "outputs:\n  a: {value: {get_attr: [db, adress]}}", 7, "did you mean address?"),
+        (THING + "outputs:\n  a: {value: {get_attr: [dbb, address]}}", 7, "did you mean db?"),
+        (THING + "  db: {type: Other}", 6, "the key db appears twice"),
         (THING + "    depends_on: dbb", 6, "did you mean db?"),
         (THING + "    depends_on: web", 4, "web -> web"),
         (THING + "    deletion_policy: Snapshot", 6, "Delete or Retain"),
@@ -47,7 +52,24 @@ PROPERTY = THING + "    properties:\n      "
         (PROPERTY + "flavor: {get_resource: {get_attr: [db, address]}}", 7, "can't come from a resource"),
         (PROPERTY + "flavor: {list_join: [a, b]}", 7, "write list_join: [SEPARATOR, LIST, ...]"),
         (PROPERTY + "flavor: {Ref: db}", 7, "use get_resource"),
-        (PROPERTY + "flavor: {yaql: {}}", 7, "yaql is not supported"),
+        (PROPERTY + "flavor: {yaql: {}}", 7, "yaql lacks expression"),
+        ("resources:\n  a: {type: OS::Heat::SoftwareDeployment}", 3, "as its user_data"),
+        ("resources:\n  a: {type: OS::Mistral::CronTrigger}", 3, "use Ringstead::BackupSchedule"),
+        ("resources:\n  a: {type: AWS::EC2::Instance}", 3, "use OS::Nova::Server"),
+        ("resources:\n  a: {type: OS::Cinder::VolumeType}", 3, "use `openstack volume type create`"),
+        (
+            "resources:\n  a: {type: OS::Neutron::Net, properties: {dns_domain: a}}",
+            3,
+            "dns_domain is not supported: remove",
+        ),
+        ("resources:\n  a: {type: Thing\u200b}", 3, "remove the invisible character U+200B zero width space"),
+        ("resources:\n\u00a0\u00a0a: {type: Thing}", 3, "a plain space instead of U+00A0"),
+        ("resources:\n  a:\n    type:\u00a0Thing", 3, "U+00A0"),
+        ("description: a\nresources:\u00a0{}\noutputs: {}", 4, "U+00A0 no-break space in line 3"),
+        ("parameters:\n  a\ufeff: {type: string}", 3, "byte-order mark"),
+        (PROPERTY + "fla\u00advor: a", 7, "U+00AD soft hyphen"),
+        (PROPERTY + "size: 1\u2060", 7, "U+2060 word joiner"),
+        (PROPERTY + "flavor: {\u00a0get_param: a}", 7, "U+00A0"),
     ],
 )
 def test_a_mistake_has_its_line_and_advice(text, line, words):
@@ -56,6 +78,99 @@ def test_a_mistake_has_its_line_and_advice(text, line, words):
     assert message.startswith(f"app.yaml:{line}: ")
     assert words in message
     assert mistake(text.replace("\n", "\r\n"), "\ufeff" + HEAD) == message
+
+
+def test_invisible_characters_in_the_names_of_given_values():
+    """The names look right on the screen."""
+    text = "parameters: {size: {type: number, default: 1}}"
+    assert "U+200B" in mistake(text, parameters={"size\u200b": 2})
+    assert "U+200B" in mistake(text, environments=("parameters:\n  size\u200b: 2",))
+    assert "U+200B" in warning(text, environments=("parameter_defaults:\n  size\u200b: 2",))
+
+
+def test_advice_names_only_types_that_exist():
+    """And no type that exists has advice."""
+    types = resource_types()
+    named = re.findall(r"\w+::[\w:]+", " ".join(advice._TYPES.values()))
+    assert set(named) <= types.keys()
+    assert not [name for name in types for pattern in advice._TYPES if re.fullmatch(pattern, name)]
+    for name, lacked in advice._PROPERTIES.items():
+        assert not lacked.keys() & types[name].properties.keys()
+
+
+MANY = """parameters:
+  count: {type: number, default: many}
+  name: {type: strin}
+  zone: {type: string}
+resources:
+  a:
+    type: Thing
+    properties:
+      flavour: small
+      size: 0
+      any: [{get_param: nam}, {get_param: count}, {get_resource: c}]
+  b: {type: Thin, properties: {size: {get_resource: nothing}}}
+  c: {type: inner.yaml, depends_on: z}
+  d: {type: OS::Nova::Server, properties: {flavour: small, image: {get_attr: [b, image]}}}
+outputs:
+  o: {value: {get_attr: [a, adress]}}
+"""
+
+
+def test_all_mistakes_are_reported_at_once():
+    """Each has its own line, and none is the consequence of another."""
+    inner = HEAD + "parameters: {p: {type: string}}\nresources:\n  r: {type: Thing, properties: {size: x}}"
+    files = {"inner.yaml": inner, "env.yaml": "parameters:\n  zome: a"}
+    with pytest.raises(TemplateError) as caught:
+        bound(MANY, files=files, environments=("env.yaml",))
+    assert [": ".join(each.split(": ")[:2]) for each in str(caught.value).split("\n")] == [
+        "app.yaml:3: parameters.count",
+        "app.yaml:4: parameters.name.type",
+        "app.yaml:10: resources.a.properties.flavour",
+        "app.yaml:11: resources.a.properties.size",
+        "app.yaml:12: resources.a.properties.any.0",
+        "app.yaml:13: resources.b.type",
+        "app.yaml:13: resources.b.properties.size",
+        "app.yaml:14: resources.c.properties",
+        "app.yaml:14: resources.c.depends_on.0",
+        "app.yaml:15: resources.d.properties.flavour",
+        "app.yaml:17: outputs.o.value",
+        "env.yaml:2: parameters.zome",
+        "inner.yaml:4: resources.r.properties.size",
+    ]
+
+
+def test_a_report_of_very_many_mistakes_says_that_it_is_incomplete():
+    """It fits into one message."""
+    with pytest.raises(TemplateError) as caught:
+        bound("resources:\n" + "".join(f"  r{i}: {{type: Thing, properties: {{size: 0}}}}\n" for i in range(60)))
+    assert re.search(r"\nand at least \d+ more$", str(caught.value))
+    assert short_message(str(caught.value)) == str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        ("parameter_groups: [{help: a, parameters: []}]", "2: parameter_groups.0.help: unknown key help"),
+        ("conditions:\n  a: {equals: [{get_param: gone}, 1]}", "3: conditions.a.equals.0: The Parameter (gone)"),
+        ("outputs:\n  a: {value: {get_atr: [a, b]}}", "did you mean get_attr? The output a will have no value."),
+        ("outputs:\n  a: {value: {get_resource: gone}}", "3: outputs.a.value: unknown resource gone"),
+        (
+            "resources:\n  a: {type: OS::Nova::Server, properties: {flavor: a, image: b, admin_user: c}}",
+            "3: resources.a.properties.admin_user: It has no effect",
+        ),
+        ("resources:\n  a: {type: OS::Heat::TestResource, properties: {client_name: nova}}", "It has no effect"),
+    ],
+)
+def test_a_part_without_effect_gives_a_warning(text, words):
+    """Heat deploys such templates."""
+    assert words in warning(text)
+
+
+def test_a_key_may_be_repeated_with_its_value():
+    """Nothing is lost."""
+    assert bound(THING + "  db: {type: Thing}").resources.keys() == {"db", "web"}
+    assert "appears twice" in mistake("description: 1\ndescription: true")
 
 
 def test_json_has_lines_only_if_it_has_several():

@@ -14,7 +14,7 @@ from scheduler.stacks.hot.errors import TemplateError
 from scheduler.stacks.hot.references import environment_files, template_files
 from scheduler.stacks.hot.schema import BadProperty, Member
 from scheduler.stacks.hot.validation import validate
-from tests.scheduler.stacks.hot.support import HEAD, bound, mistake
+from tests.scheduler.stacks.hot.support import HEAD, bound, mistake, warning
 
 CLOUD = SimpleNamespace(reference=lambda name: f"id of {name}", attribute=lambda _, path: f"the {path[0]}")
 INNER = f"""{HEAD}
@@ -102,21 +102,43 @@ def test_a_nested_template():
         child.output("wrong", CLOUD)
 
 
-@pytest.mark.parametrize("count", [0, 2])
-def test_members_are_checked(count):
-    """Also those of an empty group."""
-    text = f"""resources:
+GROUP = """resources:
   g:
     type: OS::Heat::ResourceGroup
     properties:
-      count: {count}
-      resource_def: {{type: inner.yaml, properties: {{a: x, n: '1%index%'}}}}
+      count: 2
+      resource_def: {type: inner.yaml, properties: {a: x, n: '1%index%'}}
 """
-    bound(text, files=FILES)
-    assert mistake(text.replace("1%index%", "x"), files=FILES).startswith(
+
+
+def test_members_are_checked():
+    """Also the attributes that are read of them."""
+    bound(GROUP, files=FILES)
+    assert mistake(GROUP.replace("1%index%", "x"), files=FILES).startswith(
         "app.yaml:7: resources.g.properties.resource_def.properties.n: "
     )
-    assert "did you mean refs?" in mistake(text + "outputs: {o: {value: {get_attr: [g, ref]}}}", files=FILES)
+    assert "did you mean refs?" in mistake(GROUP + "  t: {type: Thing, metadata: {get_attr: [g, ref]}}", files=FILES)
+    assert "did you mean refs?" in warning(GROUP + "outputs: {o: {value: {get_attr: [g, ref]}}}", files=FILES)
+
+
+def test_the_mistakes_of_an_empty_group_are_warnings():
+    """At any depth. Its definition is hidden, because it may hold a secret."""
+    empty = GROUP.replace("count: 2", "count: 0")
+    assert "once the group g has members" in warning(empty.replace("1%index%", "x"), files=FILES)
+    assert "must be at least 1" in warning(empty.replace("1%index%", "0"), files=FILES)
+    assert "did you mean refs?" in warning(empty + "  t: {type: Thing, metadata: {get_attr: [g, ref]}}", files=FILES)
+    scope = bound(empty.replace("1%index%", "x") + "outputs: {o: {value: {get_attr: [g, a]}}}", files=FILES)
+    assert scope.resources["g"].secret == {"resource_def"}
+    assert not scope.is_secret_output("o")
+
+
+def test_an_empty_scaling_group_is_checked():
+    """An alarm can give it members."""
+    text = """resources:
+  g:
+    type: OS::Heat::AutoScalingGroup
+    properties: {min_size: 0, max_size: 1, resource: {type: Thing, properties: {size: 0}}}"""
+    assert "must be at least 1" in mistake(text)
 
 
 def test_former_members_do_not_count(monkeypatch):
@@ -150,7 +172,7 @@ outputs:
     (lookup,) = validate(scope)
     assert lookup.value not in str(lookup.error(f"no {lookup.value}"))
     assert scope.locate("t", BadProperty(f"hunter2 {lookup.value}")).problem == "****** ******"
-    assert "hunt" not in mistake(text + "  o: {value: {get_file: {str_split: [e, {get_param: p}, 0]}}}", files=FILES)
+    assert "hunt" not in warning(text + "  o: {value: {get_file: {str_split: [e, {get_param: p}, 0]}}}", files=FILES)
 
 
 def test_the_manuals_examples():
