@@ -298,12 +298,12 @@ async def test_a_template_brings_and_renews_a_certificate(stacks, autojump_clock
 
 async def test_a_provider_network(stacks, autojump_clock):
     """Only an administrator can have one."""
-    properties = {"network_type": "vlan", "segmentation_id": 77}
+    properties = {"network_type": "vxlan", "segmentation_id": 77}
     wanted = {"resources": {"net": {"type": "OS::Neutron::ProviderNet", "properties": properties}}}
     assert "only administrators" in (await stacks.do(PlanStack, "s", source_of(wanted))).problems[0]
     stacks.caller = replace(stacks.caller, admin=True)
     await stacks.create("s", wanted)
     (found,) = await stacks.ask(networks.ListNetworks("demo", (await stacks.ids("s"))["net"]))
-    assert (found.record.vlan, found.record.shared) == (77, True)
+    assert (found.record.vni, found.record.shared) == (77, True)
     await stacks.check("s")
     await stacks.delete("s")

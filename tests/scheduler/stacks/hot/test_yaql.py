@@ -35,13 +35,17 @@ def using(expression: str, data: object = DATA) -> str:
         ("(($.data.id - 1) / 2) + (($.data.id - 1) mod 2)", 2),
         ("[7 / 2, -7 / 2, 7.0 / 2, -7 mod 3, 2 + 3 * 4, 10 - 3 - 2, - 2 * 3]", [3, -4, 3.5, 2, 14, 5, -6]),
         (
-            "[not 1 = 2, not true or true, true or false and false, 0 or 5, 1 and null, 1 < 2, 'a' >= 'b', "
-            "2 in [1, 2], 'a' in 'cat']",
+            (
+                "[not 1 = 2, not true or true, true or false and false, 0 or 5, 1 and null, 1 < 2, 'a' >= 'b', "
+                "2 in [1, 2], 'a' in 'cat']"
+            ),
             [True, True, True, 5, None, True, False, True, True],
         ),
         (
-            "[str(true), str(null), str(1.5), int('12'), int(2.9), int(null), "
-            "int(not true), float('1.5'), bool(''), abs(-2)]",
+            (
+                "[str(true), str(null), str(1.5), int('12'), int(2.9), int(null), "
+                "int(not true), float('1.5'), bool(''), abs(-2)]"
+            ),
             ["true", "null", "1.5", 12, 2, 0, 0, 1.5, False, 2],
         ),
         (
@@ -50,13 +54,17 @@ def using(expression: str, data: object = DATA) -> str:
         ),
         ("['a\\tb', \"q\\\"\", `\\d`, '\\d', '\\u00e9\\x41\\101', word]", ["a\tb", 'q"', "\\d", "\\d", "éAA", "word"]),
         (
-            "[' a  b '.split(), ' A '.trim().toLower(), 'ab'.toUpper(), "
-            "'abcd'.substring(1, 2), 'abcd'.substring(-2), 'aa'.replace('a', 'b')]",
+            (
+                "[' a  b '.split(), ' A '.trim().toLower(), 'ab'.toUpper(), "
+                "'abcd'.substring(1, 2), 'abcd'.substring(-2), 'aa'.replace('a', 'b')]"
+            ),
             [["a", "b"], "a", "AB", "bc", "cd", "bb"],
         ),
         (
-            "[[1, true, null].join('-'), ','.join(['a', 'b']), 'ab'.startsWith('a'), "
-            "'ab'.endsWith('a'), len('abc'), $.data.ports.len()]",
+            (
+                "[[1, true, null].join('-'), ','.join(['a', 'b']), 'ab'.startsWith('a'), "
+                "'ab'.endsWith('a'), len('abc'), $.data.ports.len()]"
+            ),
             ["1-true-null", "a,b", True, False, 3, 2],
         ),
         ("$.data.ports.where($.number > 22).select($.name + ':' + str($.number))", ["http:80"]),
@@ -65,8 +73,10 @@ def using(expression: str, data: object = DATA) -> str:
             [["ssh", "http"], 80, "http"],
         ),
         (
-            "[$.data.ports.any($.number = 22), $.data.ports.all($.number = 22), "
-            "[].first(0), [1, 2].last(), [1, 2].contains(2)]",
+            (
+                "[$.data.ports.any($.number = 22), $.data.ports.all($.number = 22), "
+                "[].first(0), [1, 2].last(), [1, 2].contains(2)]"
+            ),
             [True, False, 0, 2, True],
         ),
         (
