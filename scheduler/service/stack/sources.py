@@ -23,7 +23,7 @@ from scheduler.stacks.hot.errors import TemplateError, unknown
 from scheduler.stacks.hot.mistakes import checked
 from scheduler.stacks.hot.pacing import pace, paced
 from scheduler.stacks.hot.quoting import respellings, with_quotes
-from scheduler.stacks.hot.schema import Values
+from scheduler.stacks.hot.schema import BadProperty, Values
 from scheduler.stacks.hot.sizes import size_of
 from scheduler.stacks.hot.validation import Lookup, validate
 from scheduler.stacks.state import Tree, read_source
@@ -73,7 +73,21 @@ async def for_creation(
     """Raises TemplateError. `stored` names the files that an update keeps, which must keep their values."""
     computing = context.service.stacks.scopes.computing
     arguments = source, identity, stored
-    return await computing.parse(_checked, *arguments, project=str(identity.project_id), what="the template")
+    project = str(identity.project_id)
+    wanted = await computing.parse(_checked, *arguments, project=project, what="the template")
+    if not context.tools.has_format_5():
+        await computing.compute(partial(_refuse_new_types, wanted.scope), project)
+    return wanted
+
+
+def _refuse_new_types(scope: Bound) -> None:
+    """Refuse the types that an earlier controller could not delete. Raises TemplateError."""
+    for name, definition in paced(scope.resources.items()):
+        if definition.schema.needs_format_5:
+            problem = f"{definition.schema.name} can be used once an operator has run `ringstead upgrade finish`"
+            raise scope.error(BadProperty(problem, "resources", name, "type"))
+        if sample := scope.sample(name):
+            _refuse_new_types(sample[0])
 
 
 def _checked(source: StackSource, identity: Identity, stored: Collection[str] = ()) -> Wanted:

@@ -122,6 +122,8 @@ class Schema:
     """Its properties may be as large as any computed value, because it sends none of them to the cloud."""
     member_property: str = ""
     """For groups: the property with the definition of a member, which is validated like a resource."""
+    needs_format_5: bool = False
+    """Release 0.4 lacks the type, and so could not delete its resources."""
     is_off_when_empty: bool = False
     """For groups: it gets members only by an update, so a mistake in the definition of none does no harm."""
 

@@ -307,3 +307,10 @@ async def test_a_provider_network(stacks, autojump_clock):
     assert (found.record.vni, found.record.shared) == (77, True)
     await stacks.check("s")
     await stacks.delete("s")
+
+
+async def test_new_types_wait_for_the_end_of_an_upgrade(stacks, autojump_clock):
+    """The earlier release could not delete them."""
+    object.__setattr__(stacks.service.tools, "has_format_5", lambda: False)
+    with pytest.raises(ServiceError, match="once an operator has run `ringstead upgrade finish`"):
+        await stacks.create("s", _secure())

@@ -1,7 +1,7 @@
 """Parses a YAQL expression into a tree of calls.
 
 Operators, members and indexes become calls too, and `a.f(b)` becomes `f(a, b)`, so the interpreter knows few kinds of node.
-Precedence and escapes follow the yaql package's grammar (yaql/language/factory.py and lexer.py).
+Precedence and escapes follow the grammar of OpenStack's yaql package.
 
 Invariant: an error gives a position, and quotes only names. The expression may have been made from a secret.
 """

@@ -18,6 +18,7 @@ class HostAggregate(ResourceType):
     """A set of hosts that flavors can ask for by its metadata. For administrators."""
 
     name = "OS::Nova::HostAggregate"
+    needs_format_5 = True
     properties = {
         "name": Property("string", "Its name.", required=True, on_change="update"),
         "availability_zone": Property(

@@ -21,6 +21,7 @@ class WebImage(ResourceType):
     """A private image of the project. The operator's setting `image_import_allow` must admit its URL."""
 
     name = "OS::Glance::WebImage"
+    needs_format_5 = True
     properties = {
         "name": Property("string", "Its name."),
         "location": Property("string", "The URL of its file.", required=True),

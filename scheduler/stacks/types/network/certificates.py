@@ -52,6 +52,7 @@ class Secret(ResourceType):
     """
 
     name = "OS::Barbican::Secret"
+    needs_format_5 = True
     properties = {
         "name": Property("string", "Its name."),
         "payload": Property("string", "Its content.", required=True, secret=True),
@@ -89,6 +90,7 @@ class CertificateContainer(ResourceType):
     """A certificate for a listener's `default_tls_container_ref`. Its parts are the `get_resource` of secrets in PEM."""
 
     name = "OS::Barbican::CertificateContainer"
+    needs_format_5 = True
     properties = {
         "name": Property("string", "Its name."),
         "certificate_ref": Property("string", "The secret with the certificate.", required=True),

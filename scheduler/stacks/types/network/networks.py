@@ -164,6 +164,7 @@ class ProviderNet(Net):
     """A network on a physical network of the hosts, which is shared by default. For administrators."""
 
     name = "OS::Neutron::ProviderNet"
+    needs_format_5 = True
     properties = {
         **{key: each for key, each in Net.properties.items() if key != "value_specs"},
         "shared": replace(Net.properties["shared"], default=True),

@@ -74,6 +74,7 @@ def test_a_stopped_try_at_a_nested_template_uses_up_no_limit() -> None:
     outputs = f"  many: {{value: {[0] * 40_000}}}\n"
     source = StackSource(empty, files={"large.yaml": f"{empty}outputs:\n{outputs}"})
     library = Library(source, {}, need_values=True)
+    library.read()
     size_bytes = library.size_bytes
     with pytest.raises(pacing.Overrun):
         pacing.briefly(lambda: library.template("large.yaml", ""))
