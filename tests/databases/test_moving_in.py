@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 
 import psycopg
 import pytest
@@ -63,6 +64,13 @@ def test_a_database_moves_in_and_on(tmp_path) -> None:
         app.column(shop, "CREATE TABLE last AS SELECT 'words' AS text")
         (moment,) = app.column(shop, "SELECT clock_timestamp()::text")
         node("database db delete shop store --yes")
+        dropped_s = time.time()
+        until(
+            lambda: node.json("database show shop")["repository"]["latest_s"] > dropped_s,
+            "the archive",
+            poll_s=5,
+            timeout_s=600,
+        )
         before = json.loads(node(f"database restore shop --to '{moment}' --as before --public --wait --json"))
         check(before)
         node("database delete shop --force --wait")

@@ -34,10 +34,10 @@ class Holes:
             self._store((*self._all()[1 - COUNT_MAX :], Hole(first_s, 0.0, reason)))
 
     def close(self, last_s: float) -> None:
-        """End the open hole, if there is one. After the clock has stepped back, it ends before it began."""
+        """End the open hole, if there is one. The clock may have stepped back since it began."""
         holes = self._all()
         if holes and not holes[-1].last_s:
-            first_s, last_s = sorted((holes[-1].first_s, last_s))
+            first_s = min(holes[-1].first_s, last_s)
             self._store((*holes[:-1], replace(holes[-1], first_s=first_s, last_s=last_s)))
 
     def _all(self) -> tuple[Hole, ...]:

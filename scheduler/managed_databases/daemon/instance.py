@@ -26,7 +26,7 @@ from scheduler.managed_databases.daemon.errors import GuestError
 from scheduler.managed_databases.daemon.jobs import Jobs
 from scheduler.managed_databases.daemon.log import Log
 from scheduler.managed_databases.daemon.machine import Machine, rename, replace_file
-from scheduler.managed_databases.daemon.postgresql import dumps, preparation
+from scheduler.managed_databases.daemon.postgresql import preparation
 from scheduler.managed_databases.daemon.postgresql.backups import Backups
 from scheduler.managed_databases.daemon.postgresql.contents import Contents
 from scheduler.managed_databases.daemon.postgresql.server import Server, check_configuration
@@ -353,7 +353,7 @@ class Instance:
                 return job
             raise GuestError("this instance has no repository")
         if call.kind is JobKind.EXPORT:
-            dumps.export(self._backups.repository, call.id)
+            self._transfers.export_for_upgrade(call.id)
             return job
         if call.kind in (JobKind.ARCHIVE, JobKind.FINISH):
             return replace(job, moment_s=self._backups.archive())

@@ -52,6 +52,34 @@ ESCALATION = """
     INSERT INTO traps VALUES (1);
     CREATE FUNCTION bait(more trap[] DEFAULT '{1}') RETURNS int RETURN 1"""
 
+SUPERUSERS_OWN = """
+    ALTER DATABASE {0} SET timezone = 'Asia/Tokyo'; ALTER DATABASE {0} SET app.region = 'eu'; SET app.region = 'eu';
+    CREATE TABLE apps AS SELECT 1; ALTER TABLE apps OWNER TO app;
+    CREATE TABLE tenants AS SELECT 1 AS n; ALTER TABLE tenants ENABLE ROW LEVEL SECURITY;
+    CREATE MATERIALIZED VIEW days AS
+        SELECT '2020-01-01 20:00Z'::timestamptz::date AS day, current_setting('app.region'), count(*) FROM apps, tenants;
+    CREATE FUNCTION quietly() RETURNS int SET session_replication_role = replica SET app.x = 1 RETURN 1;
+    CREATE AGGREGATE mean(numeric) (sfunc = numeric_avg_accum, stype = internal, finalfunc = numeric_avg)"""
+VERSION_9 = b"""-- PostgreSQL database dump
+CREATE DATABASE old WITH TEMPLATE = template0 OWNER = ann;
+\\connect old
+SET default_with_oids = false;
+CREATE SCHEMA tenant;
+CREATE EXTENSION IF NOT EXISTS plpgsql WITH SCHEMA pg_catalog;
+SET search_path = public, pg_catalog;
+CREATE TABLE users (n integer);
+COPY users (n) FROM stdin;
+1
+\\.
+SET search_path = tenant, pg_catalog;
+CREATE TABLE users (n integer);
+ALTER TABLE users OWNER TO ann;
+COPY users (n) FROM stdin;
+2
+\\.
+-- PostgreSQL database dump complete
+"""
+
 
 @pytest.fixture(scope="module")
 def old() -> Iterator[OldServer]:
@@ -204,6 +232,34 @@ def test_unusual_servers(shop: LocalDaemon, store: SecureStore) -> None:
     )
 
 
+def test_what_the_superuser_owned_goes_on_working(shop: LocalDaemon, store: SecureStore) -> None:
+    """Also in the database `postgres`, with its settings, and with names that are no UTF-8."""
+    with old_server(1) as server:
+        server.sql("postgres", f"{SUPERUSERS_OWN.format('postgres')}; ALTER ROLE app CREATEROLE")
+        server.sql("postgres", "CREATE DATABASE raw TEMPLATE template0 ENCODING SQL_ASCII LOCALE 'C'")
+        server.run(
+            "psql", "raw", given=b"CREATE SCHEMA gr\xf6\xdfe CREATE TABLE t (n int); CREATE EXTENSION pgstattuple;"
+        )
+        job = imported(shop, store, server_script(server.uri("postgres"), with_roles=True), database="main")
+        assert "CREATEROLE of app" in " ".join(job.notes)
+        imported(shop, store, [server.run("pg_dump", "--create", "raw")])
+    for database in ("main", "raw"):
+        shop.call(ChangeUser("ann", granted=(database,)))
+    assert (
+        shop.sql("ann", "main", "SELECT day::text || count || current_setting('app.region') FROM days")
+        == "2020-01-021eu"
+    )
+    assert shop.job(JobKind.CHECK).text == "3 databases, 4 tables"
+
+
+def test_a_dump_of_version_9(shop: LocalDaemon, store: SecureStore) -> None:
+    """It names its tables through the search path, and the database's owner in CREATE DATABASE."""
+    job = imported(shop, store, [VERSION_9])
+    assert "states no encoding" in " ".join(job.notes)
+    assert [shop.sql("ann", "old", f"TABLE {schema}.users") for schema in ("public", "tenant")] == [1, 2]
+    shop.sql("ann", "old", "ALTER TABLE tenant.users ADD note text; CREATE TABLE more ()")
+
+
 def test_a_failed_import_leaves_nothing(shop: LocalDaemon, store: SecureStore, old: OldServer) -> None:
     before, dump = catalog(shop), old.run("pg_dumpall")
     for script, options, words in (
@@ -301,7 +357,13 @@ def test_a_copy_for_the_next_version(
     shop.call(SetRoot(SECRET))
     shop.sql("postgres", "postgres", "CREATE ROLE dba CREATEROLE; SET ROLE dba; GRANT readers TO ann")
     shop.sql("postgres", "postgres", "CREATE TABLE own AS SELECT 7; CREATE VIEW hashes AS TABLE pg_authid")
-    shop.sql("postgres", "shop", "CREATE EXTENSION earthdistance CASCADE")
+    shop.sql("postgres", "shop", f"CREATE EXTENSION earthdistance CASCADE; {SUPERUSERS_OWN.format('shop')}")
+    shop.sql("postgres", "shop", "CREATE EXTENSION file_fdw; CREATE SERVER files FOREIGN DATA WRAPPER file_fdw")
+    shop.sql("postgres", "shop", "CREATE FOREIGN TABLE file (n int) SERVER files OPTIONS (filename 'PG_VERSION')")
+    shop.sql("postgres", "postgres", "CREATE DATABASE latin TEMPLATE template0 ENCODING LATIN1 LOCALE 'C'")
+    shop.sql(
+        "postgres", "latin", "COMMENT ON DATABASE latin IS 'Größe'; CREATE SCHEMA größe; CREATE EXTENSION pgstattuple"
+    )
     shop.sql("ann", "shop", ESCALATION)
     shop.sql(
         "ann", "shop", "CREATE TABLE places AS SELECT 1.0 AS n; CREATE INDEX ON places USING gist (ll_to_earth(n, n))"
@@ -311,6 +373,9 @@ def test_a_copy_for_the_next_version(
     copy = make(source, programs)
     assert copy.configure(bucket="").version.startswith("17.")
     check_store(copy)
+    assert copy.sql("postgres", "shop", "SELECT day::text || n FROM days, file") == "2020-01-0217"
+    comment = "SELECT shobj_description(oid, 'pg_database') FROM pg_database WHERE datname = 'latin'"
+    assert copy.sql("postgres", "latin", comment) == "Größe"
     assert copy.sql("ann", "shop", "SELECT pg_has_role('readers', 'member')")
     assert copy.sql("ann", "shop", "SHOW is_superuser") == "off"
     assert copy.sql("postgres", "postgres", "SELECT count(*) FROM hashes, own")

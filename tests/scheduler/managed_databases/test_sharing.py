@@ -81,7 +81,11 @@ def test_what_must_keep_its_owner(shop: LocalDaemon) -> None:
     secured = "CREATE TABLE {0} (n serial); INSERT INTO {0} DEFAULT VALUES; ALTER TABLE {0} ENABLE ROW LEVEL SECURITY"
     shop.sql("ann", "shop", secured.format("earlier"))
     definer = "CREATE FUNCTION roles() RETURNS int8 SECURITY DEFINER RETURN (SELECT count(*) FROM pg_authid)"
-    shop.sql("postgres", "shop", definer)
+    shop.sql("postgres", "shop", f"{definer}; CREATE VIEW hashes AS TABLE pg_authid")
+    shop.sql("ann", "shop", "CREATE VIEW counted AS SELECT count(*) FROM earlier")
+    shop.sql(
+        "ann", "shop", "CREATE FUNCTION counted() RETURNS int8 SECURITY DEFINER RETURN (SELECT count(*) FROM earlier)"
+    )
 
     shop.call(Add(users=(Login("bob", SECRET, ("shop",)),)))
     shop.sql("ann", "shop", secured.format("later"))
@@ -93,6 +97,12 @@ def test_what_must_keep_its_owner(shop: LocalDaemon) -> None:
     assert shop.sql("bob", "shop", "TABLE guests") == 1
     with pytest.raises(psycopg.errors.InsufficientPrivilege):
         shop.sql("guest", "shop", "TABLE t")
+    assert shop.sql("bob", "shop", "SELECT count + counted() FROM counted") == 2
+    assert shop.sql("postgres", "shop", "SELECT count(*) FROM hashes")
+    with pytest.raises(psycopg.errors.InsufficientPrivilege):
+        shop.sql("bob", "shop", "TABLE hashes")
+    shop.call(DeleteUser("ann"))
+    assert shop.sql("bob", "shop", "SELECT count(*) FROM later") == 0
 
 
 def test_a_table_in_use_is_handed_over_later(shop: LocalDaemon) -> None:

@@ -36,6 +36,6 @@ SAMPLE = Sample(
     references="instance instance_id CreateDatabase.source ListDatabases.part_id",
     plain="engine version volume_type LogicalDatabase.name encoding"
     " collation NewUser.name NewUser.databases UpdateDatabaseUser.user DeleteDatabaseUser.user new_user granted revoked"
-    " DeleteLogicalDatabase.database StartDatabaseImport.database StartDatabaseExport.database locale",
+    " DeleteLogicalDatabase.database StartDatabaseImport.database StartDatabaseExport.database locale transfer",
     records=instance_records,
 )

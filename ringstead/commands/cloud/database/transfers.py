@@ -63,8 +63,7 @@ class _Transfer:
                 state = self.session.send(requests.FollowDatabaseTransfer(*self.key, wait_s), typed=True)
                 break
             except RingsteadError as error:
-                may_pass = isinstance(error, ClusterDown) or "does not answer" in str(error)
-                if not may_pass or time.monotonic() > give_up_s:
+                if not _is_silence(error) or time.monotonic() > give_up_s:
                     raise _Unknown(str(error)) from None
                 time.sleep(1)
         if state.state == "failed":
@@ -81,6 +80,11 @@ class _Transfer:
 
 class _Unknown(RingsteadError):
     """Nobody can tell what has become of a transfer."""
+
+
+def _is_silence(error: RingsteadError) -> bool:
+    """Tell whether the controller or the guest gave no answer, so that the request may have been carried out."""
+    return isinstance(error, ClusterDown) or "does not answer" in str(error)
 
 
 @contextmanager
@@ -165,14 +169,14 @@ def _run_import(transfer: _Transfer, script: Iterable[bytes], start: requests.St
     sent_bytes = 0
     due_s = time.monotonic() + WAIT_S
     for index, piece in enumerate(_cut(script, TRANSFER_PIECE_BYTES)):
-        content = zlib.compress(f"-- {start.id}\n".encode() + piece, 1, _GZIP)
+        content = zlib.compress(f"-- {start.transfer}\n".encode() + piece, 1, _GZIP)
         is_last = len(piece) < TRANSFER_PIECE_BYTES
         try:
             transfer.session.send(requests.PutDatabaseImportPiece(*transfer.key, index, content))
             if index == 0:
                 transfer.session.send(start)
-        except ClusterDown as error:
-            if is_last:  # the guest may have all of it
+        except RingsteadError as error:
+            if is_last and _is_silence(error):  # the guest may have all of it
                 raise _Unknown(str(error)) from None
             raise
         sent_bytes += len(piece)

@@ -184,7 +184,7 @@ class Backups:
             with suppress(GuestError, ValueError):
                 self._sound_s = float(self.repository.run("repo-get", MOMENT_OBJECT))
         if self._sound_s:
-            self.holes.open(self._sound_s, reason)
+            self.holes.open(min(self._sound_s, time.time()), reason)  # the clock may have been years ahead
 
     def _has_stepped_back(self) -> bool:
         return self._stepped_file.exists() or any(each.ended_s > time.time() + 1 for each in self.known)

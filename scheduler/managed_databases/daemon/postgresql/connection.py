@@ -57,12 +57,16 @@ def literal(text: str) -> str:
 
 
 class Connection:
-    """`row_count` is the number of rows that the last statement has read or written."""
+    """`row_count` is the number of rows that the last statement has read or written.
+
+    Bytes that are no UTF-8 pass as surrogates, both ways.
+    """
 
     def __init__(self, peer: socket.socket) -> None:
         self._peer = peer
         self._received = bytearray()
         self.row_count = 0
+        self.has_no_encoding = False
 
     def query(self, statements: str, copied: Iterable[bytes] = ()) -> list[list[str]]:
         """Run statements as one transaction, and return the rows as text, with NULL as empty text.
@@ -93,6 +97,8 @@ class Connection:
                 elif kind == b"C":
                     last_word = body.rstrip(b"\0").rpartition(b" ")[2]
                     self.row_count = int(last_word) if last_word.isdigit() else 0
+                elif kind == b"S":
+                    self.has_no_encoding |= body == b"server_encoding\0SQL_ASCII\0"
                 elif kind == b"G":
                     error = self._copy_in(copied)
                 elif kind == b"E":
@@ -165,7 +171,7 @@ def _row(body: bytes) -> list[str]:
     values, at = [], 2
     while at < len(body):
         length = max(0, struct.unpack_from("!i", body, at)[0])
-        values.append(body[at + 4 : at + 4 + length].decode(errors="replace"))
+        values.append(body[at + 4 : at + 4 + length].decode(errors="surrogateescape"))
         at += 4 + length
     return values
 
@@ -187,6 +193,8 @@ def connect(
         login = "".join(f"{name}\0{value}\0" for name, value in fields.items())
         connection = Connection(peer)
         connection.exchange(b"", b"\0\3\0\0" + login.encode(errors="surrogateescape") + b"\0")
+        if connection.has_no_encoding:  # its names may be no UTF-8
+            connection.query("SET client_encoding = SQL_ASCII")
         yield connection
         with suppress(OSError):
             peer.send(b"X\0\0\0\4", socket.MSG_NOSIGNAL)

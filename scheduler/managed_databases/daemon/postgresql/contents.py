@@ -15,7 +15,7 @@ from threading import Lock
 from typing import Any, Final
 
 from scheduler.managed_databases.daemon.errors import GuestError
-from scheduler.managed_databases.daemon.machine import Machine
+from scheduler.managed_databases.daemon.machine import Machine, replace_file
 from scheduler.managed_databases.daemon.postgresql import sharing
 from scheduler.managed_databases.daemon.postgresql.connection import SUPERUSER, Connection, connect, identifier, literal
 from scheduler.managed_databases.daemon.postgresql.sharing import OWNER_PREFIX
@@ -56,7 +56,7 @@ class Contents:
         self._machine = machine
         self._changing = Lock()
         self._share_until_s = 0.0
-        self._unshared: set[str] = set()
+        self._unshared_folder = machine.volume / "unshared"
 
     def close_system_databases(self) -> None:
         """Once for each new cluster."""
@@ -151,7 +151,8 @@ class Contents:
             inside.query(sharing.membership(role, user))
             sharing.install_trigger(inside)
             if not sharing.share(inside, self._share_until_s):
-                self._unshared.add(database)
+                self._unshared_folder.mkdir(exist_ok=True)
+                replace_file(self._unshared_folder / f"{os.urandom(8).hex()}.name", database.encode())
 
     def _revoke(self, connection: Connection, user: str, database: str) -> None:
         """Shut a user out of a database. Its objects go to the other users, unless they are in use."""
@@ -164,13 +165,22 @@ class Contents:
 
     def share_the_rest(self) -> None:
         """Go on with what a grant could not hand over. Raises GuestError while some of it is still in use."""
-        for database in sorted(self._unshared):
-            self._unshared.discard(database)
-            with connect(self._machine, database) as inside:
-                if not sharing.share(inside, math.inf):
-                    self._unshared.add(database)
-        if self._unshared:
-            raise GuestError(f"tables of {min(self._unshared)} are in use, so not all of its users can alter them yet")
+        in_use = []
+        for reminder in self._unshared_folder.glob("*.name"):
+            database = reminder.read_text()
+            try:
+                with connect(self._machine, database) as inside:
+                    is_done = sharing.share(inside, math.inf)
+            except GuestError as error:
+                if error.kind != "missing":
+                    raise
+                is_done = True
+            if is_done:
+                reminder.unlink()
+            else:
+                in_use.append(database)
+        if in_use:
+            raise GuestError(f"tables of {min(in_use)} are in use, so not all of its users can alter them yet")
 
     def _change_user(self, connection: Connection, call: ChangeUser) -> None:
         owners, user = _owners(connection), identifier(call.name)
@@ -200,6 +210,7 @@ class Contents:
         heirs = {each: self._own(connection, each) for each in used if each in _owners(connection)}
         for database, heir in heirs.items():
             with connect(self._machine, database) as inside:
+                sharing.keep_policies_in_force(inside, name)
                 inside.query(f"REASSIGN OWNED BY {user} TO {identifier(heir)}; DROP OWNED BY {user}")
         connection.query(f"DROP ROLE {user}")
 

@@ -13,7 +13,8 @@ Invariants. These keep their owner:
 - what a database's only user has made, so that its dumps name that user;
 - what belongs to a role without all rights, which would lose it;
 - a table with row security, because policies don't bind the owner;
-- the superuser's functions that need or lend its rights, and the parts of extensions.
+- what works with its owner's rights: a definer's function, a foreign table, and a view that reads more than plain tables;
+- functions in untrusted languages, and the parts of extensions.
 """
 
 from __future__ import annotations
@@ -45,31 +46,50 @@ _PLAIN_CATALOGS: Final = {
     "pg_ts_dict": ("dictowner", "TEXT SEARCH DICTIONARY"),
 }
 _PLAIN_OBJECTS: Final = " ".join(
-    f"UNION ALL SELECT '{catalog}'::regclass, oid, {column}, '{kind}', false FROM {catalog} WHERE oid >= {FIRST_USER_OID}"
+    f"UNION ALL SELECT '{catalog}'::regclass, oid, {column}, '{kind}', 'free' FROM {catalog} WHERE oid >= {FIRST_USER_OID}"
     for catalog, (column, kind) in _PLAIN_CATALOGS.items()
 )
+_ROLE: Final = "(SELECT datdba FROM pg_database WHERE datname = current_database())"
+_READ_BY_VIEW: Final = """SELECT FROM pg_rewrite r, regexp_matches(ev_action::text, ':relid ([0-9]+)', 'g') AS id,
+    pg_class used WHERE ev_class = c.oid AND used.oid = id[1]::oid AND used.oid <> c.oid"""
+"""pg_depend leaves out the catalogs, so this searches the view's rule."""
+_RELATION_HOLD: Final = f"""CASE
+    WHEN relkind IN ('v', 'm') AND EXISTS (
+        {_READ_BY_VIEW} AND used.oid < {FIRST_USER_OID} AND NOT has_table_privilege('public', used.oid, 'SELECT'))
+        THEN 'private'
+    WHEN relkind IN ('v', 'm') AND EXISTS ({_READ_BY_VIEW} AND (
+        used.relrowsecurity OR used.relkind = 'f' OR NOT has_table_privilege({_ROLE}, used.oid, 'SELECT'))) THEN 'bound'
+    WHEN relkind = 'S' AND EXISTS (
+        SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'a')) THEN 'bound'
+    WHEN relkind = 'f' OR relrowsecurity THEN 'bound'
+    ELSE 'free' END"""
+_ROUTINE_HOLD: Final = """CASE
+    WHEN prokind <> 'a' AND NOT lanpltrusted OR rolsuper AND (prosecdef OR prorettype = 'event_trigger'::regtype)
+        THEN 'private'
+    WHEN prosecdef THEN 'bound'
+    ELSE 'free' END"""
 OBJECTS: Final = f"""(
-    SELECT classid, objid, owner, kind, is_bound, name.identity FROM (
-        SELECT 'pg_class'::regclass, oid, relowner, 'TABLE', relrowsecurity OR relkind = 'S' AND EXISTS (
-            SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'a'))
+    SELECT classid, objid, owner, kind, hold, name.identity FROM (
+        SELECT 'pg_class'::regclass, oid, relowner, 'TABLE', {_RELATION_HOLD}
         FROM pg_class c WHERE oid >= {FIRST_USER_OID} AND relkind IN ('r', 'p', 'v', 'm', 'f', 'S')
-        UNION ALL SELECT 'pg_proc'::regclass, p.oid, proowner, 'ROUTINE', prokind <> 'a' AND NOT lanpltrusted
-            OR rolsuper AND (prosecdef OR prorettype = 'event_trigger'::regtype)
+        UNION ALL SELECT 'pg_proc'::regclass, p.oid, proowner, 'ROUTINE', {_ROUTINE_HOLD}
         FROM pg_proc p JOIN pg_language l ON l.oid = prolang JOIN pg_authid a ON a.oid = proowner
         WHERE p.oid >= {FIRST_USER_OID}
-        UNION ALL SELECT 'pg_namespace'::regclass, oid, nspowner, 'SCHEMA', false FROM pg_namespace
+        UNION ALL SELECT 'pg_namespace'::regclass, oid, nspowner, 'SCHEMA', 'free' FROM pg_namespace
         WHERE nspname !~ '^pg_' AND nspname <> 'information_schema' AND nspowner <> 'pg_database_owner'::regrole
-        UNION ALL SELECT 'pg_largeobject'::regclass, oid, lomowner, 'LARGE OBJECT', false FROM pg_largeobject_metadata
+        UNION ALL SELECT 'pg_largeobject'::regclass, oid, lomowner, 'LARGE OBJECT', 'free' FROM pg_largeobject_metadata
         {_PLAIN_OBJECTS}
-    ) AS found (classid, objid, owner, kind, is_bound), pg_identify_object(classid, objid, 0) AS name
+    ) AS found (classid, objid, owner, kind, hold), pg_identify_object(classid, objid, 0) AS name
     WHERE coalesce(name.schema, '') !~ '^pg_' AND NOT EXISTS (
         SELECT FROM pg_depend d
         WHERE (d.classid, d.objid, objsubid) = (found.classid, found.objid, 0) AND deptype IN ('e', 'i'))
 ) AS objects"""
-"""What users have made and can own, with its `kind` for ALTER. One that `is_bound` has to keep its owner."""
-_ROLE: Final = "(SELECT datdba FROM pg_database WHERE datname = current_database())"
+"""What users have made and can own, with its `kind` for ALTER.
+
+Its `hold` is `free`, `bound` if it has to keep its owner, or `private` if it is not granted to others either.
+"""
 _MEMBERS: Final = f"SELECT member FROM pg_auth_members WHERE roleid = {_ROLE}"
-_IS_HANDED_OVER: Final = f"""NOT is_bound AND owner IN (
+_IS_HANDED_OVER: Final = f"""hold = 'free' AND owner IN (
     SELECT oid FROM pg_authid WHERE rolsuper
     UNION ALL {_MEMBERS} AND (SELECT count(DISTINCT member) FROM ({_MEMBERS}) AS members) > 1)"""
 _HAND_OVER: Final = f"format('ALTER %s %s OWNER TO %s', kind, identity, {_ROLE}::regrole)"
@@ -137,8 +157,8 @@ def membership(role: str, user: str) -> str:
 
 def share(inside: Connection, until_s: float) -> bool:
     """Hand over and grant what exists in this database. Tells whether all was done by that monotonic time."""
+    is_granted = grant_all(inside, until_s)  # first, because a view is free only if the role can read its tables
     handed_over = inside.column(f"SELECT {_HAND_OVER} FROM {OBJECTS} WHERE {_IS_HANDED_OVER}")
-    is_granted = grant_all(inside, until_s)
     return _run_in_batches(inside, handed_over, until_s) and is_granted
 
 
@@ -146,8 +166,7 @@ def grant_all(inside: Connection, until_s: float) -> bool:
     """Grant the database's role all privileges on other roles' objects. That waits for no lock on a table."""
     statements = inside.column(
         f"SELECT format('GRANT ALL ON %s %s TO %s', kind, identity, {_ROLE}::regrole) FROM {OBJECTS}"
-        f" WHERE owner <> {_ROLE} AND (kind IN ('TABLE', 'SCHEMA', 'LARGE OBJECT') OR kind = 'ROUTINE' AND NOT is_bound)"
-        f" AND owner NOT IN ({_MEMBERS} AND (SELECT count(DISTINCT member) FROM ({_MEMBERS}) AS members) = 1)"
+        f" WHERE owner <> {_ROLE} AND kind IN ('TABLE', 'SCHEMA', 'LARGE OBJECT', 'ROUTINE') AND hold <> 'private'"
     )
     return _run_in_batches(inside, statements, until_s)
 
@@ -156,9 +175,18 @@ def hand_over_objects_of(inside: Connection, user: str, heir: str, until_s: floa
     """Give one role's objects to another, in small transactions. Tells whether all was done by that monotonic time."""
     statements = inside.column(
         f"SELECT format('ALTER %s %s OWNER TO %I', kind, identity, {literal(heir)}) FROM {OBJECTS}"
-        f" WHERE NOT is_bound AND pg_get_userbyid(owner) = {literal(user)}"
+        f" WHERE hold = 'free' AND pg_get_userbyid(owner) = {literal(user)}"
     )
     return _run_in_batches(inside, statements, until_s)
+
+
+def keep_policies_in_force(inside: Connection, user: str) -> None:
+    """Make row security bind the other users before they come to own this user's tables."""
+    for table in inside.column(
+        f"SELECT oid::regclass FROM pg_class WHERE relrowsecurity AND pg_get_userbyid(relowner) = {literal(user)}"
+        f" AND EXISTS ({_MEMBERS} AND member <> relowner)"
+    ):
+        inside.query(f"ALTER TABLE {table} FORCE ROW LEVEL SECURITY")
 
 
 def _run_in_batches(inside: Connection, statements: Sequence[str], until_s: float) -> bool:

@@ -55,6 +55,14 @@ class Transfers:
                 imports.clean_up(self._machine)
                 self._may_have_leftovers = False
 
+    def export_for_upgrade(self, name: str) -> None:
+        """Export all databases. An import would be in the copy by half, so none may run meanwhile."""
+        if self._import_id:
+            raise GuestError("an import is running in the old instance; wait for it")
+        with self._importing:
+            imports.clean_up(self._machine)
+            dumps.export(self._repository, name)
+
     def _run(self, job_id: str, work: Callable[[], Job]) -> Job:
         try:
             return work()
@@ -69,6 +77,7 @@ class Transfers:
     def _import(self, call: StartImport) -> Job:
         if self._import_id:
             raise GuestError("another import is running in this instance; wait for it")
+        self._jobs.show_progress(call.id, "waiting for other work on dumps", lambda: 0)
         with self._importing:
             self._import_id = call.id
             try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from itertools import chain
@@ -97,6 +98,11 @@ def _encoding(statements: list[Statement]) -> str:
     return chosen[-1] if chosen else "UTF8"
 
 
+def database_named(statement: Statement) -> str:
+    """Return the database that a statement of ABOUT_DATABASES is about."""
+    return name_of(statement.tokens[statement.words.index("DATABASE") + 1])
+
+
 def without_grantor(statement: Statement) -> str:
     """Return a grant of membership without `GRANTED BY`. From version 16 on, the grantor needs an option that it lacked."""
     has_grantor = statement.words[-3:-1] == ["GRANTED", "BY"]
@@ -120,7 +126,7 @@ class _ExactCopy:
     def __init__(self, machine: Machine, admin: Connection) -> None:
         self._machine = machine
         self._admin = admin
-        self._properties: list[Statement] = []
+        self._properties: dict[str, list[Statement]] = defaultdict(list)
         self.table_count = 0
         self.row_count = 0
 
@@ -129,16 +135,17 @@ class _ExactCopy:
             return
         is_needed_now = statement.begins(r"CREATE DATABASE|ALTER DATABASE \S+ OWNER TO")
         if statement.begins(ABOUT_DATABASES) and not is_needed_now:
-            self._properties.append(statement)  # one could keep the loading role out
+            self._properties[database_named(statement)].append(statement)  # one could keep the loading role out
         else:
-            self._run(statement)
+            _run_outside(self._admin, statement)
 
     def is_worth_a_database(self, database: str | None, statement: Statement) -> bool:
         return True
 
     def plan(self, database: str | None, encoding: str) -> Plan:
         superusers = self._admin.column("SELECT rolname FROM pg_authid WHERE rolsuper")
-        return Plan(database or "postgres", database or "postgres", superusers)
+        name = database or "postgres"
+        return Plan(name, name, superusers, self._properties[name])
 
     def note_loaded(self, plan: Plan, loaded: Loaded) -> None:
         self.table_count += loaded.table_count
@@ -153,19 +160,28 @@ class _ExactCopy:
                 if DATABASE_ROLE.fullmatch(owner):
                     sharing.install_trigger(inside)
                 analyze(inside)
-        for statement in self._properties:
-            self._run(statement)
+                # Its comment and settings are in its own encoding.
+                inside.query("SELECT set_config('client_encoding', current_setting('server_encoding'), false)")
+                for statement in self._properties.pop(name, ()):
+                    _run_outside(inside, statement)
+        for statement in chain.from_iterable(self._properties.values()):
+            _run_outside(self._admin, statement)
+        self._admin.query(
+            "REVOKE ALL ON DATABASE postgres, template1 FROM PUBLIC"
+        )  # pg_dumpall leaves their grants out
 
-    def _run(self, statement: Statement) -> None:
+
+def _run_outside(admin: Connection, statement: Statement) -> None:
+    """Run a statement about roles or databases."""
+    try:
         try:
-            try:
-                self._admin.query(statement.text)
-            except SqlError:
-                if not statement.begins(MEMBERSHIP):
-                    raise
-                self._admin.query(without_grantor(statement))
-        except SqlError as error:
-            raise failure("roles and databases", statement, error) from None
+            admin.query(statement.text)
+        except SqlError:
+            if not statement.begins(MEMBERSHIP):
+                raise
+            admin.query(without_grantor(statement))
+    except SqlError as error:
+        raise failure("roles and databases", statement, error) from None
 
 
 def analyze(inside: Connection) -> None:

@@ -19,7 +19,7 @@ import pickle
 import re
 import tempfile
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from typing import IO, Final
@@ -27,7 +27,7 @@ from typing import IO, Final
 from scheduler.managed_databases.daemon.errors import GuestError, SqlError
 from scheduler.managed_databases.daemon.machine import Machine
 from scheduler.managed_databases.daemon.postgresql import sharing
-from scheduler.managed_databases.daemon.postgresql.connection import Connection, connect, identifier, literal
+from scheduler.managed_databases.daemon.postgresql.connection import SESSION, Connection, connect, identifier, literal
 from scheduler.managed_databases.daemon.postgresql.loading.script import Script, Statement, name_of
 
 LOADER: Final = f"{sharing.OWNER_PREFIX}loader"
@@ -52,9 +52,10 @@ _CLEANING: Final = r"DROP|ALTER (FOREIGN )?(TABLE|DOMAIN) .* DROP (CONSTRAINT|DE
 _SKIPPED_SETTINGS: Final = "SET (DEFAULT_TABLESPACE|DEFAULT_WITH_OIDS)"
 _USER_SCHEMAS: Final = "FROM pg_namespace WHERE nspname !~ '^pg_' AND nspname <> 'information_schema'"
 _SEARCH_EVERYWHERE: Final = (
-    "SELECT pg_catalog.set_config('search_path', pg_catalog.string_agg(pg_catalog.quote_ident(nspname), ','"
-    f" ORDER BY nspname <> 'public', nspname), false) {_USER_SCHEMAS}"
+    "SELECT pg_catalog.set_config('search_path', pg_catalog.string_agg(pg_catalog.quote_ident(nspname), ',' ORDER BY"
+    f" pg_catalog.array_position(pg_catalog.current_schemas(false), nspname), nspname <> 'public'), false) {_USER_SCHEMAS}"
 )
+"""The present path stays first, because dumps from before version 10 name their tables through it."""
 _OPEN_TO_THE_LOADER: Final = f"""
     SELECT format('GRANT ALL ON SCHEMA %I TO {LOADER}', nspname) {_USER_SCHEMAS}
     UNION ALL SELECT format('GRANT USAGE ON FOREIGN SERVER %I TO {LOADER}', srvname) FROM pg_foreign_server
@@ -69,12 +70,14 @@ class Plan:
     name, title   its name now, and in messages
     superusers    the roles that were superusers where the dump was made
     heir          gets what belonged to a superuser or to nobody; empty in an exact copy
+    properties    the dump's statements about the database itself, whose settings are in force during the load
     add_role      makes a role that the dump uses but lacks, and tells whether it could
     """
 
     name: str
     title: str
     superusers: Collection[str]
+    properties: Sequence[Statement]
     heir: str = ""
     keeps_owners: bool = True
     add_role: Callable[[str], bool] = lambda name: False
@@ -122,6 +125,8 @@ def _changed_relation(statement: Statement) -> str:
 
 def _needs_superuser(statement: Statement) -> bool:
     """Tell whether it is a function that only a superuser can have made, or that an event trigger will run."""
+    if statement.begins("CREATE AGGREGATE"):
+        return any(_follows(statement, word, "=") in ("internal", '"internal"') for word in ("STYPE", "MSTYPE"))
     if not statement.begins("CREATE (OR REPLACE )?(FUNCTION|PROCEDURE)"):
         return False
     if statement.begins(r"CREATE FUNCTION \S+ \( \) RETURNS") and "event_trigger" in statement.tokens[6]:
@@ -131,6 +136,31 @@ def _needs_superuser(statement: Statement) -> bool:
     at = statement.tokens.index("LANGUAGE") if "LANGUAGE" in statement.tokens else statement.words.index("LANGUAGE")
     language = name_of(statement.tokens[at + 1].strip("'"))
     return language in ("c", "internal") or "LEAKPROOF" in statement.tokens[at : at + 8]
+
+
+def _follows(statement: Statement, *words: str) -> str:
+    """Return the token after the first occurrence of these words, or an empty one."""
+    for at in range(len(statement.words) - len(words)):
+        if tuple(statement.words[at : at + len(words)]) == words:
+            return statement.tokens[at + len(words)]
+    return ""
+
+
+def _parameters_of(statement: Statement) -> list[str]:
+    """Return the parameters that a function sets while it runs. Whoever made it was allowed to set them."""
+    if not statement.begins("CREATE (OR REPLACE )?(FUNCTION|PROCEDURE)"):
+        return []
+    words = statement.words
+    return [statement.tokens[at + 1] for at in range(len(words) - 2) if (words[at], words[at + 2]) == ("SET", "TO")]
+
+
+def _settings_in(properties: Sequence[Statement]) -> Iterator[Statement]:
+    """Yield a database's own settings as SET, except those that would disturb the load."""
+    for statement in properties:
+        if statement.begins(r"ALTER DATABASE \S+ SET \S+ TO"):
+            name = name_of(statement.tokens[4]).lower()
+            if name not in (*SESSION, "session_authorization"):
+                yield Statement(statement.text.removeprefix(statement.before(3)))
 
 
 class _Postponed:
@@ -181,14 +211,18 @@ class Loader:
         self._owners = owners
         self._rights = rights
         self._expected_rows: Counter[str] = Counter()
+        self._full_names: dict[str, str] = {}
         self._superuser_tables: list[str] = []
         self._has_begun = False
         self._is_authorized_as_other = False
         (self._loader_pid,) = ordinary.column("SELECT pg_backend_pid()")
         self._open_up()
+        for setting in _settings_in(plan.properties):
+            with suppress(SqlError):  # it may name something that is not loaded yet
+                self._set(setting)
         # The last commit of the load waits for all earlier ones.
-        for setting in ("synchronous_commit = off", "transaction_timeout = 0"):
-            self.run(Statement(f"SET {setting}"))
+        self.run(Statement("SET synchronous_commit = off"))
+        self.run(Statement("SET transaction_timeout = 0"))
 
     def run(self, statement: Statement) -> None:
         """Run or postpone the dump's next statement. Raises GuestError, which names the database and the object."""
@@ -217,17 +251,19 @@ class Loader:
                 self._compare(table, row_count)
         report("applying owners and grants")
         self._admin.query(f"SELECT pg_catalog.pg_terminate_backend({self._loader_pid}, 60000)")
-        forced_tables = self._force_row_security()
         for statement in self._owners:
             with self._naming(statement):
                 self._change_owner(statement)
         with self._naming(Statement("", "its remaining objects")):
             self._drop_loader()
+            if self.plan.heir:  # the superuser's views and functions go on reading the other roles' tables
+                sharing.grant_all(self._admin, math.inf)
         for statement in self._rights:
             if statement.begins("REFRESH"):
                 report(statement.subject)
             with self._naming(statement):
                 self._apply_right(statement)
+        forced_tables = self._force_row_security()
         return Loaded(len(self._expected_rows), sum(self._expected_rows.values()), forced_tables)
 
     @contextmanager
@@ -248,6 +284,7 @@ class Loader:
                 if error.code not in (_UNKNOWN_OBJECT, _DENIED):
                     raise
         if statement.begins("SET SEARCH_PATH"):  # before version 10, names were not qualified
+            self._full_names.clear()
             self._owners.add(statement)
             self._rights.add(statement)
 
@@ -262,7 +299,7 @@ class Loader:
         elif statement.owner == owner and not self.plan.heir:  # the superuser has just made it
             self._change_owner(statement)
         elif statement.begins("ALTER TABLE"):
-            self._superuser_tables.append(statement.tokens[2])
+            self._superuser_tables.append(self._full_name(statement.tokens[2]))
 
     def _postpone_right(self, statement: Statement) -> None:
         if not self.plan.keeps_owners:
@@ -287,7 +324,7 @@ class Loader:
         elif is_harmless or _needs_superuser(statement) or (is_superusers_own and not self.plan.heir):
             self._execute(self._admin, statement)
         else:
-            self._run_as_loader(statement, is_superusers_own)
+            self._run_as_loader(statement)
 
     def _create_schema(self, statement: Statement) -> None:
         schema = statement.tokens[5 if statement.begins("CREATE SCHEMA IF NOT EXISTS") else 2]
@@ -307,7 +344,7 @@ class Loader:
         if called == "lo_close":
             self._admin.query("COMMIT")
 
-    def _run_as_loader(self, statement: Statement, is_superusers_own: bool) -> None:
+    def _run_as_loader(self, statement: Statement) -> None:
         if statement.begins("COPY"):  # its data can't be sent twice, so it gets the wide path at once
             if self._belongs_to_superuser(statement.tokens[1]):
                 self._execute(self._admin, statement)
@@ -322,24 +359,27 @@ class Loader:
                 with _searching_everywhere(self._ordinary):
                     self._execute(self._ordinary, statement)
             elif error.code == _DENIED:
-                self._run_denied(statement, is_superusers_own)
+                self._run_denied(statement)
             else:
                 raise
 
-    def _run_denied(self, statement: Statement, is_superusers_own: bool) -> None:
+    def _run_denied(self, statement: Statement) -> None:
         """Run a statement for which the loading role has lacked a right."""
         self._open_up()
+        parameters = ", ".join(_parameters_of(statement))
         try:
+            if parameters:
+                self._admin.query(f"GRANT SET ON PARAMETER {parameters} TO {LOADER}")
             self._execute(self._ordinary, statement)
         except SqlError as error:
-            is_for_superuser = (
-                statement.begins("CREATE EXTENSION")
-                or (is_superusers_own and statement.begins("CREATE (FUNCTION|PROCEDURE)"))
-                or self._belongs_to_superuser(_changed_relation(statement))
+            is_for_superuser = statement.begins("CREATE EXTENSION") or self._belongs_to_superuser(
+                _changed_relation(statement)
             )
             if error.code != _DENIED or not is_for_superuser:
                 raise
             self._execute(self._admin, statement)
+        if parameters:
+            self._admin.query(f"REVOKE SET ON PARAMETER {parameters} FROM {LOADER}")
 
     def _open_up(self) -> None:
         """Let the loading role use the schemas and servers that exist, and refer to the superuser's tables."""
@@ -360,7 +400,7 @@ class Loader:
             if not statement.begins(r"COPY \S+ (\( .* \) )?FROM STDIN(?= $)"):
                 raise GuestError("only COPY FROM stdin without options is loaded, as pg_dump writes it", "invalid")
             session.query(statement.text, self._script.copy_data())
-            self._expected_rows[statement.tokens[1]] += self._script.copied_row_count
+            self._expected_rows[self._full_name(statement.tokens[1])] += self._script.copied_row_count
             return
         while True:
             try:
@@ -371,7 +411,15 @@ class Loader:
                 if not (missing and self.plan.add_role(missing[1])):
                     raise
         if statement.begins("INSERT INTO"):
-            self._expected_rows[statement.tokens[2]] += session.row_count
+            row_count = session.row_count
+            self._expected_rows[self._full_name(statement.tokens[2])] += row_count
+
+    def _full_name(self, relation: str) -> str:
+        """Return a relation's name with its schema."""
+        if relation not in self._full_names:
+            found = f"pg_catalog.pg_identify_object('pg_class'::regclass, {literal(relation)}::regclass, 0)"
+            (self._full_names[relation],) = self._admin.column(f"SELECT identity FROM {found}")
+        return self._full_names[relation]
 
     def _with_own_role(self, statement: Statement) -> str:
         """Return the statement's text. In a dump of another instance, the role of that database stands for this one's."""

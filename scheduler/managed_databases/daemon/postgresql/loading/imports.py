@@ -11,8 +11,8 @@ Invariants:
 
 from __future__ import annotations
 
-import math
 import os
+from collections import defaultdict
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -24,6 +24,7 @@ from scheduler.managed_databases.daemon.postgresql.loading.cluster import (
     ABOUT_DATABASES,
     ABOUT_ROLES,
     Report,
+    database_named,
     load_script,
 )
 from scheduler.managed_databases.daemon.postgresql.loading.database import DATABASE_ROLE, LOADER, Loaded, Plan
@@ -116,11 +117,13 @@ def _is_empty(machine: Machine, database: str) -> bool:
         return not inside.query(_HAS_CONTENTS)
 
 
-def _creation_options(statement: Statement) -> dict[str, str]:
-    """Return the encoding and the locale of `CREATE DATABASE`, as SQL."""
+def _creation_options(statement: Statement | None) -> dict[str, str]:
+    """Return the owner, the encoding and the locale of `CREATE DATABASE`, as SQL."""
+    if statement is None:
+        return {}
     options = {}
     for at, word in enumerate(statement.words[3:-2], 3):
-        if word in ("ENCODING", *_LOCALE_OPTIONS) and statement.words[at + 1] == "=":
+        if word in ("OWNER", "ENCODING", *_LOCALE_OPTIONS) and statement.words[at + 1] == "=":
             options[word] = statement.tokens[at + 2]
     return options
 
@@ -134,7 +137,7 @@ class _Import:
         self._wanted = wanted
         self._roles = Roles(admin)
         self._databases: dict[str | None, _Database] = {}
-        self._system_creations: dict[str | None, Statement] = {}
+        self._about_system_databases: dict[str | None, list[Statement]] = defaultdict(list)
         self._notes: list[str] = []
 
     def run_global(self, statement: Statement) -> None:
@@ -156,13 +159,24 @@ class _Import:
 
     def plan(self, database: str | None, encoding: str) -> Plan:
         if database not in self._databases:
-            self._create(database, self._system_creations.get(database), encoding)
+            waiting = self._about_system_databases[database]
+            creation = next((each for each in waiting if each.begins("CREATE")), None)
+            self._create(database, creation, encoding)
+            for statement in waiting:
+                if statement is not creation:
+                    self._run_about_database(statement)
         elif database is None:
             raise GuestError("two of the dumps name no database; import them one by one", "invalid")
         made = self._databases[database]
         roles = self._roles
         return Plan(
-            made.hidden_name, made.name, roles.superusers, made.role, self._wanted.keeps_owners, roles.add_missing
+            made.hidden_name,
+            made.name,
+            roles.superusers,
+            made.properties,
+            made.role,
+            self._wanted.keeps_owners,
+            roles.add_missing,
         )
 
     def note_loaded(self, plan: Plan, loaded: Loaded) -> None:
@@ -175,14 +189,13 @@ class _Import:
             )
 
     def _run_about_database(self, statement: Statement) -> None:
-        source = name_of(statement.tokens[statement.words.index("DATABASE") + 1])
-        if statement.begins("CREATE DATABASE"):
+        source = database_named(statement)
+        if source in SYSTEM_DATABASES and source not in self._databases:
+            self._about_system_databases[source].append(statement)  # it may have nothing to import
+        elif statement.begins("CREATE DATABASE"):
             if source in self._databases:
                 raise GuestError(f"the dumps have the database {source} twice", "invalid")
-            if source in SYSTEM_DATABASES:
-                self._system_creations[source] = statement
-            else:
-                self._create(source, statement, "")
+            self._create(source, statement, "UTF8")
         elif made := self._databases.get(source):
             if statement.begins(r"ALTER DATABASE \S+ OWNER TO"):
                 self._add_owner(made, name_of(statement.tokens[-1]))
@@ -216,6 +229,8 @@ class _Import:
             raise GuestError(f"the database {name} can't be created: {error}{advice}", error.kind) from None
         self._admin.query(f"REVOKE ALL ON DATABASE {hidden_name} FROM PUBLIC")
         self._databases[source] = made
+        if owner := _creation_options(creation).get("OWNER"):  # before version 11, pg_dumpall names it here
+            self._add_owner(made, name_of(owner))
 
     def _name_for(self, source: str | None) -> str:
         if self._wanted.database and self._databases:
@@ -236,17 +251,19 @@ class _Import:
 
     def _creation(self, made: _Database, creation: Statement | None, fallback: LogicalDatabase) -> str:
         """Return CREATE DATABASE with the dump's encoding and locale. Plain dumps often state no locale."""
-        if creation is None and not self._wanted.locale:
+        stated = _creation_options(creation)
+        encoding = stated.get("ENCODING", "").strip("'") or fallback.encoding
+        options = {option: value for option, value in stated.items() if option in _LOCALE_OPTIONS}
+        if creation and "ENCODING" not in stated:
+            self._notes.append(f"the dump states no encoding, so {made.name} has {encoding}")
+        if self._wanted.locale:
+            options = {"LOCALE": literal(self._wanted.locale)}
+        if not options:
             collation = fallback.collation or "the default"
             self._notes.append(f"the dump states no locale, so {made.name} sorts by {collation}; --locale chooses one")
-            return contents.creation(
-                self._admin, LogicalDatabase(made.hidden_name, fallback.encoding, fallback.collation)
-            )
-        options = _creation_options(creation) if creation else {"ENCODING": literal(fallback.encoding)}
-        if self._wanted.locale:
-            options = {"ENCODING": options.get("ENCODING", "'UTF8'"), "LOCALE": literal(self._wanted.locale)}
+            return contents.creation(self._admin, LogicalDatabase(made.hidden_name, encoding, fallback.collation))
         chosen = " ".join(f"{option} {value}" for option, value in options.items())
-        return f"CREATE DATABASE {made.hidden_name} TEMPLATE template0 {chosen}"
+        return f"CREATE DATABASE {made.hidden_name} TEMPLATE template0 ENCODING {literal(encoding)} {chosen}"
 
     def commit(self, *, has_end_mark: bool) -> Result:
         if not self._databases and not self._roles.defined:
@@ -274,10 +291,8 @@ class _Import:
         with connect(self._machine, made.hidden_name, timeout_s=None) as inside:
             for user in (*made.users, *newcomers):
                 inside.query(sharing.membership(made.role, user))
-            if newcomers or self._roles.demoted:
-                sharing.grant_all(inside, math.inf)
             sharing.install_trigger(inside)
-            owners = inside.column(f"SELECT DISTINCT pg_get_userbyid(owner) FROM {sharing.OBJECTS} WHERE NOT is_bound")
+            owners = inside.column(f"SELECT DISTINCT pg_get_userbyid(owner) FROM {sharing.OBJECTS} WHERE hold = 'free'")
         other_owners = [name for name in owners if name != made.role and name not in self._roles.superusers]
         if set(other_owners) - set(newcomers) and newcomers:
             self._notes.append(

@@ -44,6 +44,7 @@ class Roles:
     def __init__(self, admin: Connection) -> None:
         self._admin = admin
         self._existing = set(admin.column("SELECT rolname FROM pg_authid"))
+        self._has_grant_options = int(admin.column("SHOW server_version_num")[0]) >= 160000
         self._made: dict[str, None] = {}
         self._guessed: list[str] = []
         self._with_password: set[str] = set()
@@ -137,6 +138,8 @@ class Roles:
         for word, token in zip(statement.words[3:], statement.tokens[3:], strict=True):
             if word == "LOGIN":
                 self._let_log_in(name)
+            elif word == "CREATEROLE" and not self._has_grant_options:  # it could grant itself any role
+                self._left_out.append(f"CREATEROLE of {name}")
             elif word != "SUPERUSER":
                 attributes.append(token)
             # An MD5 hash can't be used with SCRAM, which the instance demands.
@@ -164,8 +167,7 @@ class Roles:
 
     def _grant_text(self, statement: Statement) -> str:
         """Return the grant as this version takes it. Empty if version 15 would make it stronger than it was."""
-        has_options = int(self._admin.column("SHOW server_version_num")[0]) >= 160000
-        if has_options:
+        if self._has_grant_options:
             return without_grantor(statement)
         if "FALSE" in statement.words[4:]:
             return ""
