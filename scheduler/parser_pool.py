@@ -109,6 +109,11 @@ class FairTurns:
         self._running: set[str] = set()
         self._used_s: dict[str, float] = {}
 
+    @property
+    def is_contended(self) -> bool:
+        """Whether anyone waits for a place."""
+        return bool(self._waiting)
+
     @asynccontextmanager
     async def turn(self, project: str) -> AsyncIterator[None]:
         """Wait for a place, and hold it."""

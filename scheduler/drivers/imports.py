@@ -41,8 +41,13 @@ class ImportVerbs(Protocol):
         """Name and address of the host to which a command sends the file itself."""
         ...
 
-    async def fill(self, server_id: str, fingerprint: str, size_bytes: int, pieces: AsyncIterable[bytes]) -> str:
-        """Send the file. Returns why it was refused, or nothing. A server that is DONE is left as it is."""
+    async def fill(
+        self, server_id: str, fingerprint: str, size_bytes: int, pieces: AsyncIterable[bytes], project: str = ""
+    ) -> str:
+        """Send the file. Returns why it was refused, or nothing. A server that is DONE is left as it is.
+
+        It may wait for the project's turn on the host.
+        """
         ...
 
 

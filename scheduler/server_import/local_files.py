@@ -9,13 +9,14 @@ from __future__ import annotations
 import os
 import stat
 import tarfile
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeAlias
 
 from scheduler.images.reader import CHUNK_BYTES, CutShort, Reader
-from scheduler.server_import import ova, ovf, vmdk
+from scheduler.server_import import manifest, ova, ovf, vmdk
 from scheduler.server_import.machine import BadFile, damaged, printable
 from scheduler.server_import.stream import uncompressed
 
@@ -44,19 +45,46 @@ def parts_of(path: Path) -> list[Part]:
     whole = _whole(path.resolve())
     start = Reader(chunks([whole]), "").peek(512)
     if ova.is_tar(start):
-        files = _members(whole)
-        name = next((name for name in files if name.lower().endswith(".ovf")), "")
-        if not name:
-            raise BadFile("the archive has no OVF descriptor, so it is no OVA")
-        return _archive(name, ovf.parse(_small(name, files[name])), files)
-    if not ovf.decode(start).lstrip().startswith("<"):
-        return [whole]
-    descriptor, path = ovf.parse(_small(path.name, whole)), whole.path
-    beside = (
-        each for each in path.parent.iterdir() if descriptor.file_of(each.name) or each == path.with_suffix(".mf")
-    )
+        return _parts_of_ova(whole)
+    if ovf.decode(start).lstrip().startswith("<"):
+        return _parts_of_ovf(whole)
+    return [whole]
+
+
+def _parts_of_ova(whole: Span) -> list[Part]:
+    files = _members(whole)
+    name = next((name for name in files if name.lower().endswith(".ovf")), "")
+    if not name:
+        raise BadFile("the archive has no OVF descriptor, so it is no OVA")
+    manifests = [_small(each, span) for each, span in files.items() if manifest.is_manifest(each)]
+    return _archive(name, ovf.parse(_small(name, files[name])), files, manifests)
+
+
+def _parts_of_ovf(whole: Span) -> list[Part]:
+    path = whole.path
+    descriptor = ovf.parse(_small(path.name, whole))
+    beside = sorted(path.parent.iterdir())
     name = path.name if path.suffix.lower() == ".ovf" else f"{path.name}.ovf"
-    return _archive(name, descriptor, {name: whole} | {each.name: _whole(each) for each in beside})
+    files: dict[str, Part] = {name: whole}
+    files |= {each.name: _whole(each) for each in beside if descriptor.file_of(each.name)}
+    manifests = _manifests_beside(path, descriptor, beside)
+    stems = {each.stem.lower() for each in (path, *manifests)}
+    files |= {each.name: b"" for each in beside if manifest.is_certificate(each.name) and each.stem.lower() in stems}
+    return _archive(name, descriptor, files, list(manifests.values()))
+
+
+def _manifests_beside(path: Path, descriptor: ovf.Descriptor, beside: Iterable[Path]) -> dict[Path, bytes]:
+    """Read the manifest that is named like the descriptor, and then those that list its files: either may be renamed."""
+    own, others = {}, {}
+    for each in (each for each in beside if manifest.is_manifest(each.name)):
+        if each.stem.lower() == path.stem.lower():
+            own[each] = _small(each.name, _whole(each))
+            continue
+        with suppress(BadFile, OSError):  # it may be another export's; the files that stay unlisted get a note
+            data = _small(each.name, _whole(each))
+            if any(name == path.name or descriptor.file_of(name) for name, _ in manifest.parse(data)):
+                others[each] = data
+    return own | others
 
 
 def chunks(parts: Iterable[Part]) -> Iterator[bytes]:
@@ -71,6 +99,22 @@ def chunks(parts: Iterable[Part]) -> Iterator[bytes]:
                 if not (chunk := file.read(min(CHUNK_BYTES, left_bytes))):
                     raise CutShort(printable(part.path.name))
                 yield chunk
+
+
+def split(parts: Iterable[Part], offset: int) -> tuple[list[Part], list[Part]]:
+    """Cut a stream into the parts before that byte, and the rest."""
+    before: list[Part] = []
+    after: list[Part] = []
+    for part in parts:
+        cut = min(offset, len(part))
+        offset -= cut
+        if isinstance(part, bytes):
+            before.append(part[:cut])
+            after.append(part[cut:])
+        else:
+            before.append(Span(part.path, part.offset, cut))
+            after.append(Span(part.path, part.offset + cut, part.size_bytes - cut))
+    return list(filter(len, before)), list(filter(len, after))
 
 
 def _whole(path: Path) -> Span:
@@ -108,11 +152,16 @@ def _members(whole: Span) -> dict[str, Span]:
     return found
 
 
-def _archive(first: str, descriptor: ovf.Descriptor, files: Mapping[str, Span]) -> list[Part]:
-    """An empty manifest tells the host that it need not hash."""
+def _archive(
+    first: str, descriptor: ovf.Descriptor, files: Mapping[str, Part], manifests: Sequence[bytes]
+) -> list[Part]:
+    """Pack an OVA. An empty manifest tells the host that it need not hash. Of certificates, only the names are sent."""
     ova.require_files(descriptor, files)
-    manifest = next((_small(name, span) for name, span in files.items() if name.lower().endswith(".mf")), b"")
-    members: dict[str, Part] = {"checksums.mf": manifest, first: files[first]}
+    checksums = manifests[0] if manifests else b""
+    if len(manifests) > 1:  # hosts of release 0.4 read only one
+        checksums = manifest.written(manifest.merged(map(manifest.parse, manifests)))
+    members: dict[str, Part] = {"checksums.mf": checksums, first: files[first]}
+    members |= {name: b"" for name in files if manifest.is_certificate(name)}
     for file, disk in descriptor.files.items():
         own = {name: files[name] for name in sorted(files) if descriptor.file_of(name) == file}
         vmdk.read_header(uncompressed(Reader(chunks(own.values()), printable(file))), disk)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
@@ -12,6 +13,8 @@ from scheduler.images.formats import damaged as damaged
 UEFI_VARIABLES: Final = "efidisk0"
 TPM_STATE: Final = "tpmstate0"
 """The keys of two small disks that the host keeps as firmware state."""
+UNCHECKED: Final = "not checked: "
+"""Begins a note about a check that can't run."""
 DEVICES_MAX: Final = 256
 _TEXT_CHARACTERS_MAX: Final = 100
 
@@ -37,7 +40,7 @@ class Nic:
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """The guest boots from the first of `disks`. `notes` say what is not carried over."""
+    """The guest boots from the first of `disks`. `notes` say what is not carried over, or not checked."""
 
     name: str
     source: str
@@ -65,6 +68,15 @@ class Machine:
     def server_name(self) -> str:
         """Its name, changed as far as a server's name needs it."""
         return self.name.replace("/", "-")[:63].strip("- ") or "imported"
+
+
+def sorted_notes(notes: Iterable[str]) -> dict[str, list[str]]:
+    """Put notes under their headings."""
+    found: dict[str, list[str]] = {}
+    for note in notes:
+        heading = "Not checked" if note.startswith(UNCHECKED) else "Not carried over"
+        found.setdefault(heading, []).append(note.removeprefix(UNCHECKED))
+    return found
 
 
 def printable(text: str) -> str:

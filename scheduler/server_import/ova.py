@@ -9,18 +9,17 @@ import hashlib
 import re
 import tarfile
 from collections.abc import Iterable, Iterator
-from itertools import groupby
+from dataclasses import replace
+from itertools import chain, groupby, islice
 from typing import Final
 from urllib.parse import unquote
 
 from scheduler.images.reader import Piece, Reader
-from scheduler.server_import import ovf, vmdk
-from scheduler.server_import.machine import BadFile, damaged, printable
+from scheduler.server_import import manifest, ovf, vmdk
+from scheduler.server_import.machine import UNCHECKED, BadFile, damaged, printable
 from scheduler.server_import.stream import Batch, uncompressed
 
 MEMBERS_MAX: Final = 20_000
-_ALGORITHMS: Final = ("sha1", "sha256", "sha512")
-_CHECKSUM: Final = re.compile(r"(?i)SHA(?:2?-)?(1|256|512) ?\((.{1,999})\) ?= *([0-9a-f]+)")
 _EXTENSIONS: Final = (tarfile.XHDTYPE, tarfile.XGLTYPE, tarfile.GNUTYPE_LONGNAME)
 _EXTENSION_BYTES_MAX: Final = 1 << 16
 
@@ -89,17 +88,29 @@ class Ova:
 
     def __init__(self, file: Reader) -> None:
         self._file = file
-        self._manifest: dict[tuple[str, str], str] | None = None
+        self._manifest: manifest.Checksums | None = None
+        self._certificate = ""
         self._digests: dict[tuple[str, str], str] = {}
         """Like the manifest, by file and algorithm."""
-        self._members = self._without_manifest()
+        self._members = self._contents()
         name, size_bytes = next(self._members, ("", 0))
         if not name.lower().endswith(".ovf"):
             raise BadFile("the archive does not begin with an OVF descriptor; unpack it, and import the .ovf file")
         content = Reader(self._verified(name, size_bytes), name)
         self._descriptor = ovf.parse(read_small(content, name, size_bytes))
         content.drain()
-        self.machine = self._descriptor.machine
+        following = list(islice(self._members, 1))  # reads the manifests and certificates that come before it
+        self._members = chain(following, self._members)
+        notes = (UNCHECKED + each for each in self._unchecked(unquote(name)))
+        self.machine = replace(self._descriptor.machine, notes=(*self._descriptor.machine.notes, *notes))
+
+    def _unchecked(self, descriptor_name: str) -> Iterator[str]:
+        if self._manifest is None:
+            yield "the files' checksums, unless a manifest after the disks lists them; nor any signature"
+        else:
+            yield from manifest.unchecked(self._manifest, self._descriptor, descriptor_name, self._digests)
+        if self._certificate:
+            yield f"the signature in {printable(self._certificate)}"
 
     def batches(self) -> Iterator[Batch]:
         done: set[str] = set()
@@ -114,13 +125,17 @@ class Ova:
         require_files(self._descriptor, done)
         self._file.drain()
 
-    def _without_manifest(self) -> Iterator[tuple[str, int]]:
+    def _contents(self) -> Iterator[tuple[str, int]]:
+        """Yield the members other than manifests and certificates, and take note of those."""
         for name, size_bytes in members(self._file):
-            if not name.lower().endswith(".mf"):
-                yield name, size_bytes
-            elif self._manifest is None:
-                self._manifest = _checksums(read_small(self._file, name, size_bytes))
+            if manifest.is_manifest(name):
+                checksums = manifest.parse(read_small(self._file, name, size_bytes))
+                self._manifest = manifest.merged([self._manifest or {}, checksums])
                 self._compare(self._digests)
+            elif manifest.is_certificate(name):
+                self._certificate = name
+            else:
+                yield name, size_bytes
 
     def _joined(self, name: str, chunks: Iterable[tuple[str, int]]) -> Iterator[Piece]:
         def pieces() -> Iterator[Piece]:
@@ -138,7 +153,9 @@ class Ova:
         return self._hashed(unquote(name), self._file.pieces(size_bytes))
 
     def _hashed(self, name: str, pieces: Iterable[Piece]) -> Iterator[Piece]:
-        needed = [each for each in _ALGORITHMS if self._manifest is None or (name, each) in self._manifest]
+        # The descriptor, which comes first, may be listed under another name.
+        listed = self._manifest if self._digests else None
+        needed = [each for each in manifest.ALGORITHMS if listed is None or (name, each) in listed]
         hashes = [hashlib.new(each, usedforsecurity=False) for each in needed]
         for piece in pieces:
             for each in hashes:
@@ -153,12 +170,3 @@ class Ova:
             if self._manifest and self._manifest.get(key, digest) != digest:
                 edited = ", or delete the .mf file if you have edited it" * key[0].lower().endswith(".ovf")
                 raise BadFile(f"{printable(key[0])} does not match its checksum in the manifest; copy it again{edited}")
-
-
-def _checksums(manifest: bytes) -> dict[tuple[str, str], str]:
-    found = {}
-    for line in filter(None, map(str.strip, ovf.decode(manifest).rstrip("\0").splitlines())):
-        if (match := _CHECKSUM.fullmatch(line)) is None:
-            raise damaged(f"the manifest's line {printable(line)!r} is no checksum")
-        found[unquote(match[2]).rpartition("/")[2], f"sha{match[1]}"] = match[3].lower()
-    return found

@@ -9,8 +9,8 @@ from typing import Final, Protocol
 
 from scheduler.images.reader import Piece, Reader
 from scheduler.server_import import ova, ovf, vma
-from scheduler.server_import.machine import BadFile, Machine
-from scheduler.server_import.stream import Batch, uncompressed
+from scheduler.server_import.machine import UNCHECKED, BadFile, Machine
+from scheduler.server_import.stream import Batch, has_checksum, uncompressed
 
 HEAD_BYTES: Final = 4 << 20
 """The beginning of a file, which holds its whole description."""
@@ -31,15 +31,20 @@ class Export(Protocol):
 
 def open_export(chunks: Iterable[Piece]) -> Export:
     """Reads the description. Raises BadFile."""
-    return _export(uncompressed(Reader(chunks, "the file")))
+    file = Reader(chunks, "the file")
+    is_protected = has_checksum(file)
+    return _export(uncompressed(file), is_protected=is_protected)
 
 
 def describe(head: bytes) -> Machine:
     """The machine in the file whose first HEAD_BYTES these are. Raises BadFile."""
     pieces = (head[start : start + _PIECE_BYTES] for start in range(0, HEAD_BYTES, _PIECE_BYTES))
-    content = uncompressed(Reader(pieces, "the file"))
+    file = Reader(pieces, "the file")
+    is_protected = has_checksum(file)
+    content = uncompressed(file)
     bounded = iter(lambda: content.read(_HEAD_CONTENT_BYTES_MAX - content.position), b"")
-    return replace(_export(Reader(bounded, content.name)).machine, fingerprint=fingerprint(head))
+    export = _export(Reader(bounded, content.name), is_protected=is_protected)
+    return replace(export.machine, fingerprint=fingerprint(head))
 
 
 def describe_packed(head: bytes, packed: Sequence[str]) -> Machine:
@@ -56,10 +61,15 @@ def fingerprint(head: bytes) -> str:
     return hashlib.sha256(head[:HEAD_BYTES]).hexdigest()
 
 
-def _export(file: Reader) -> Export:
+def _export(file: Reader, *, is_protected: bool) -> Export:
+    """Open uncompressed content. `is_protected` says that its compression has a checksum."""
     start = file.peek(512)
     if start.startswith(vma.MAGIC):
-        return vma.Vma(file)
+        backup = vma.Vma(file)
+        if not is_protected:
+            note = f"{UNCHECKED}the disks' data, because a VMA has no checksums but those of its compression"
+            backup.machine = replace(backup.machine, notes=(*backup.machine.notes, note))
+        return backup
     if ova.is_tar(start):
         return ova.Ova(file)
     if not start:

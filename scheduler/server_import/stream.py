@@ -9,12 +9,13 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from scheduler.images.formats import compression_of
+from scheduler.images.formats import MAGICS, compression_of
 from scheduler.images.reader import MAGIC_BYTES, BadFrame, Piece, Reader, decompress
 from scheduler.server_import.machine import damaged
 
 _WINDOW_LOG_MAX: Final = 29
 """An import's process has 1 GiB of memory, and zstd holds its window there."""
+_ZSTD_CHECKSUM_FLAG: Final = 4
 
 
 @dataclass(slots=True)
@@ -37,6 +38,14 @@ def extend(extents: list[Extent], key: str, offset: int, pieces: list[Piece]) ->
         extents.append(Extent(key, offset, 0, []))
     extents[-1].size_bytes += sum(map(len, pieces))
     extents[-1].pieces += pieces
+
+
+def has_checksum(file: Reader) -> bool:
+    """Tell whether the file is compressed with a checksum of its content. For Zstandard that is optional (RFC 8878)."""
+    start = file.peek(MAGIC_BYTES)
+    if start.startswith(MAGICS["zstd"][0]):
+        return any(flags & _ZSTD_CHECKSUM_FLAG for flags in start[4:5])
+    return compression_of(start) == "gzip"
 
 
 def uncompressed(file: Reader) -> Reader:

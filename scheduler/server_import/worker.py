@@ -36,7 +36,6 @@ from scheduler.server_import.stream import Batch, Extent
 THREADS_MAX: Final = 4
 """The host's other cores are for its guests."""
 MEMORY_BYTES_MAX: Final = 1 << 30
-SILENCE_S: Final = 300.0
 _UNANSWERED_MAX: Final = 8
 _PIECES_MAX: Final = 512
 """The buffers of one `sendmsg`; Linux takes 1024."""
@@ -131,9 +130,10 @@ def _write_all(batches: Iterable[Batch], targets: Mapping[str, _NbdDisk | _State
 
 def _run(job: Job) -> Result:
     source = socket.socket(fileno=job.source)
-    source.settimeout(SILENCE_S)  # which leaves it non-blocking, as the agent needs it
+    source.setblocking(True)
     servers = [_NbdDisk(each) for each in job.disks]
-    _confine(job)
+    confine(job.cpu_s_max)
+    threading.Thread(target=_end_with_agent, daemon=True).start()
     head = b"".join(_received(source, min(HEAD_BYTES, job.size_bytes)))
     if fingerprint(head) != job.fingerprint:
         return Result(failure="the file has changed since the import was planned")
@@ -146,15 +146,15 @@ def _run(job: Job) -> Result:
     return Result(firmware_state={key: each.data.rstrip(b"\0").hex() for key, each in state.items()})
 
 
-def _confine(job: Job) -> None:
+def confine(cpu_s_max: int) -> None:
+    """Give up this process's rights, and limit its memory and time. Call it before any thread starts."""
     for encoding in ("utf-8-sig", "utf-16", "cp1252"):  # nothing can be imported afterwards
         codecs.lookup(encoding)
-    limits = {resource.RLIMIT_DATA: MEMORY_BYTES_MAX, resource.RLIMIT_CPU: job.cpu_s_max, resource.RLIMIT_CORE: 0}
+    limits = {resource.RLIMIT_DATA: MEMORY_BYTES_MAX, resource.RLIMIT_CPU: cpu_s_max, resource.RLIMIT_CORE: 0}
     for kind, limit in limits.items():
         with suppress(ValueError):  # it is lower already
             resource.setrlimit(kind, (limit, limit))
     sandbox.confine_self()
-    threading.Thread(target=_end_with_agent, daemon=True).start()
 
 
 def _end_with_agent() -> None:

@@ -23,6 +23,7 @@ from scheduler.libvirt.agent.access import shared_group
 from scheduler.libvirt.agent.connection import Domain, Libvirt
 from scheduler.libvirt.agent.files import read_record, write_record
 from scheduler.libvirt.agent.identity import Identity
+from scheduler.libvirt.agent.import_feeds import Feeds
 from scheduler.libvirt.agent.machine import MIB, Machine, boot_id, default_uri, read_machine
 from scheduler.libvirt.agent.runs import Runs
 from scheduler.libvirt.agent.settings import AgentSettings
@@ -70,6 +71,7 @@ class Host:
         """By id, with their secrets."""
         self.watch = Watch(self.changed)
         self.locks = Locks()
+        self.imports = Feeds()
         self.readers: Counter[tuple[str, str]] = Counter()
         """By SR and disk id: how many exports and copies read a disk."""
         self.unreleased: set[str] = set()

@@ -41,8 +41,9 @@ from scheduler.records.types import ServerRecord, ServerState, TaskRecord, TaskS
 from scheduler.requests.answers.servers import ImportBegun, ImportPlan, ServerDetails, ServerWork
 from scheduler.requests.server_imports import BeginImport, EndImport, FindImportHost, PlanImport, UploadImport
 from scheduler.server_import import devices
+from scheduler.server_import.describer import describe_confined
 from scheduler.server_import.machine import TPM_STATE, UEFI_VARIABLES, BadFile, Machine
-from scheduler.server_import.reading import HEAD_BYTES, describe
+from scheduler.server_import.reading import HEAD_BYTES
 from scheduler.service.compute.defaults import with_defaults
 from scheduler.service.repeats import own_record, placed, repeatable, task_id_of
 from scheduler.service.server_details import server_details
@@ -153,7 +154,7 @@ async def upload_import(request: UploadImport, context: Context) -> ServerDetail
             break
     if len(head) < min(HEAD_BYTES, request.size_bytes):
         raise RequestError("the upload was interrupted; import the file again")
-    machine = await run_parser(describe, bytes(head), project=project, what="the file's description")
+    machine = await run_parser(describe_confined, bytes(head), project=project, what="the file's description")
     begun = await BeginImport(request.wanted, machine).perform(context)
     await _await_task(context, begun.task_id)
     server_id, verbs = await _importing(context, begun.server_id, project)
@@ -164,7 +165,7 @@ async def upload_import(request: UploadImport, context: Context) -> ServerDetail
             yield piece
 
     async with aclosing(whole()) as pieces:
-        damage = await verbs.fill(server_id, machine.fingerprint, request.size_bytes, pieces)
+        damage = await verbs.fill(server_id, machine.fingerprint, request.size_bytes, pieces, project)
     work = await EndImport(server_id, project, request.start).perform(context)
     if damage:
         await context.controller.await_task(work.task_id, WAIT_S_MAX)

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import random
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 import trio
 
 from bench.exports import Content, vma
 from ringstead.api.core.rights import may
+from ringstead.commands.cloud.compute import import_upload
 from scheduler.drivers.hypervisor import PowerAction, WrongState
 from scheduler.errors import ServiceError
+from scheduler.libvirt.calls.imports import ImportDisks
 from scheduler.libvirt.nvram import Nvram
 from scheduler.networks.operations.subnets import NewNetwork
 from scheduler.records import store
@@ -20,8 +23,9 @@ from scheduler.records.types import ServerRecord, ServerState
 from scheduler.requests import servers
 from scheduler.requests.networks import CreateNetwork
 from scheduler.requests.projects import SetQuota
-from scheduler.requests.server_imports import EndImport, PlanImport, UploadImport
+from scheduler.requests.server_imports import BeginImport, EndImport, PlanImport, UploadImport
 from scheduler.requests.stats import ShowCloudHealth
+from scheduler.server_import.local_files import parts_of
 from scheduler.server_import.reading import describe
 from scheduler.service.compute.server_imports import NewImport
 from scheduler.service.service import Caller
@@ -112,6 +116,37 @@ async def test_a_repetition_finishes_the_server_and_never_overwrites_it(cloud, h
     found = (await cloud.server("web")).record
     assert (found.state, found.options) == (ServerState.STOPPED, done.options)
     assert await contents(hosts, half.id) == [ROOT, DATA]
+
+
+@pytest.mark.parametrize("is_changed", [False, True])
+async def test_the_command_sends_only_the_rest_after_a_break(cloud, hosts, tmp_path, monkeypatch, capsys, is_changed):
+    """Unless the part that has arrived differs from its file now."""
+    first, file = backup(b"x" * 15 * MIB), tmp_path / "web.vma"
+    file.write_bytes(second := backup(b"y" * 15 * MIB) if is_changed else first)
+    machine = describe(first)
+    begun = await cloud.ask(BeginImport(WANTED, machine))
+    await cloud.idle()
+    pool = hosts.pool()
+    agent = pool.hosts.agent((await pool.hosts.vm(begun.server_id)).host)
+    with trio.CancelScope() as scope:
+
+        async def break_off(stream):
+            await stream.send_all(first[: -2 * MIB])
+            scope.cancel()
+
+        await agent.call_with(ImportDisks(begun.server_id, machine.fingerprint, len(first), "demo", True), break_off)
+
+    monkeypatch.setattr(import_upload, "cluster_settings", lambda *_: SimpleNamespace(cluster_key_file=None))
+    monkeypatch.setattr(import_upload, "load_wire_key", lambda _: agent.access.key)
+    monkeypatch.setattr(import_upload, "client_context", lambda _: agent.access.client_tls)
+    command = import_upload.Upload(parts_of(file), tmp_path, None, quiet=False)
+    words = agent.name, agent.address, begun.server_id, describe(second).fingerprint, "demo"
+    assert await trio.to_thread.run_sync(command.send, *words) == ""
+    said = capsys.readouterr().err
+    assert ("to send only the rest" in said, "all of it is sent again" in said) == (True, is_changed)
+    rest = (b"y" if is_changed else b"x") * 15 * MIB
+    assert await contents(hosts, begun.server_id) == [ROOT + bytes(4 * MIB) + rest, DATA]
+    await cloud.ask(EndImport("web", "demo"))
 
 
 async def test_a_refused_import_leaves_nothing(cloud, hosts):

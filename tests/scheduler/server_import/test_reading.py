@@ -13,8 +13,9 @@ from contextlib import suppress
 import pytest
 
 from bench.exports import CLUSTER, Content, descriptor, vma, write_manifest, write_ova, write_vmdk
+from scheduler.server_import.describer import describe_confined
 from scheduler.server_import.local_files import chunks, parts_of
-from scheduler.server_import.machine import BadFile
+from scheduler.server_import.machine import BadFile, sorted_notes
 from scheduler.server_import.reading import describe, open_export
 from scheduler.zstd import zstd
 
@@ -114,6 +115,68 @@ def test_the_manifest_is_verified_wherever_it_is(ovf, vmdk, place, algorithm, ta
         refused(changed, words)
 
 
+def unchecked(file):
+    """What the plan for a path or an upload says is not checked."""
+    head = file if isinstance(file, bytes) else b"".join(chunks(parts_of(file)))
+    return sorted_notes(describe(head).notes).get("Not checked", [])
+
+
+@pytest.mark.parametrize(
+    ("descriptor_name", "manifest_name"),
+    [("web (1).ovf", "web.mf"), ("web.ovf", "web (1).mf"), ("web (1).ovf", "web (1).mf"), ("web.xml", "WEB.MF")],
+)
+def test_the_manifest_is_verified_whatever_was_renamed(ovf, vmdk, descriptor_name, manifest_name):
+    """The manifests of other exports in the folder do no harm, not even unreadable ones."""
+    write_manifest(ovf.with_name(manifest_name), [ovf, vmdk])
+    ovf.with_name("a.mf").write_text("Manifest-Version: 1.0")
+    ovf.with_name("b.mf").write_text("SHA1(other.vmdk)= 00")
+    ovf = ovf.rename(ovf.with_name(descriptor_name))
+    assert (disks_of(ovf), unchecked(ovf)) == ([RAW], [])
+    vmdk.write_bytes(vmdk.read_bytes().replace(b"CID=1234", b"CID=4321"))
+    refused(ovf, "my disk.vmdk does not match")
+
+
+def test_each_check_that_cannot_run_is_named(ovf, vmdk):
+    """For a folder, an archive and an upload alike. An edited copy of the descriptor can still be imported."""
+
+    def everywhere(*files):
+        ova = write_ova(ovf.with_suffix(".ova"), files)
+        assert unchecked(files[0]) == unchecked(ova) == unchecked(ova.read_bytes())
+        assert disks_of(files[0]) == disks_of(ova.read_bytes()) == [RAW]
+        return unchecked(ova)
+
+    assert unchecked(ovf) == ["the files' checksums, because the export has no manifest"]
+    (late,) = unchecked(write_ova(ovf.with_suffix(".ova"), [ovf, vmdk]).read_bytes())
+    assert "unless a manifest after the disks lists them" in late
+    listing = write_manifest(ovf.with_suffix(".mf"), [ovf])
+    assert everywhere(ovf, listing, vmdk) == ["the checksum of my disk.vmdk, which the manifest does not list"]
+    second = write_manifest(ovf.with_name("disks.mf"), [vmdk])
+    assert everywhere(ovf, listing, second, vmdk) == []
+    edited = ovf.with_name("edited.ovf")
+    edited.write_text(ovf.read_text().replace(">256<", ">512<"))
+    assert everywhere(edited, second, vmdk) == ["the checksum of edited.ovf, which the manifest does not list"]
+    ovf.with_suffix(".cert").write_text("SHA256(web.mf)= 00")
+    assert everywhere(ovf, listing, second, ovf.with_suffix(".cert"), vmdk) == ["the signature in web.cert"]
+    write_manifest(listing, [ovf, vmdk], "MD5")
+    refused(ovf, "the manifest uses MD5")
+
+
+def test_a_vma_says_when_its_data_has_no_checksum():
+    """Zstandard's is optional."""
+    plain = b"".join(vma("", {"sata0": Content.of(RAW)}))
+    checked = zstd.compress(plain, options={zstd.CompressionParameter.checksum_flag: 1})
+    files = plain, zstd.compress(plain), checked, gzip.compress(plain)
+    assert [len(unchecked(each)) for each in files] == [1, 1, 0, 0]
+
+
+def test_the_sandbox_gives_the_same_description(ovf, vmdk):
+    """And the same refusal."""
+    head = gzip.compress(write_ova(ovf.with_suffix(".ova"), [ovf, vmdk]).read_bytes())
+    assert describe_confined(head) == describe(head)
+    with pytest.raises(BadFile, match=r"my disk\.vmdk is missing"):
+        describe_confined(gzip.decompress(head), [ovf.name])
+
+
 def test_compressed_chunks_with_long_names(ovf, vmdk):
     """They are joined in the order of their numbers, and a blank disk needs no file."""
     name, packed = "ü" * 60, gzip.compress(vmdk.read_bytes())
@@ -125,6 +188,7 @@ def test_compressed_chunks_with_long_names(ovf, vmdk):
     write_manifest(ovf.with_suffix(".mf"), parts)
     backwards = write_ova(ovf.with_suffix(".ova"), [*parts[::-1], ovf], tarfile.PAX_FORMAT)
     assert disks_of(ovf) == disks_of(backwards) == [RAW, bytes(1024)]
+    assert unchecked(ovf)[-1] == f"any parts of {name} after the 3 that the manifest lists"
     refused(backwards.read_bytes(), "does not begin with an OVF descriptor")
     parts[1].unlink()
     refused(ovf, "a part of .* is missing")

@@ -19,10 +19,12 @@ from ringstead.settings.wire_tls import TlsFiles, server_context
 from scheduler.drivers.nbd import NbdClient
 from scheduler.libvirt.agent.channel import answer
 from scheduler.libvirt.agent.disks import imports
+from scheduler.libvirt.agent.import_feeds import Feed
 from scheduler.libvirt.agent.storage import qemu
 from scheduler.libvirt.agent.storage.base import QemuImage
 from scheduler.libvirt.calls.imports import ImportDisks
 from scheduler.libvirt.wire import Access
+from scheduler.parser_pool import FairTurns
 from scheduler.server_import.local_files import parts_of
 from scheduler.server_import.reading import fingerprint
 from scheduler.server_import.worker import Job
@@ -32,7 +34,7 @@ RAW = b"data" * (8 << 20)
 
 @pytest.mark.parametrize("is_damaged", [False, True])
 async def test_over_tls(tmp_path, monkeypatch, nursery, is_damaged):
-    """The data arrives, and a refusal in the middle of the upload comes back."""
+    """The data arrives, and a refusal in the middle of the upload comes back. This host can't resume, like those of 0.4."""
     key_file, disk, file = tmp_path / "key", tmp_path / "disk", tmp_path / "vma"
     make_cluster_key(key_file)
     issue_all(TlsFiles(key_file), "127.0.0.1", (), datetime.now(UTC))
@@ -44,7 +46,7 @@ async def test_over_tls(tmp_path, monkeypatch, nursery, is_damaged):
     async def fill(host, call, channel):
         async with (
             qemu.served(QemuImage(f"driver=raw,file.filename={disk}"), writable=True) as server,
-            imports._socket_of(channel.unframed()) as source,
+            imports._socket_of(Feed(call, channel.unframed(), FairTurns(1))) as source,
         ):
             await NbdClient(server, "the disk").handshake("", None)
             return (

@@ -26,8 +26,9 @@ from scheduler.parser_pool import run_parser
 from scheduler.records.hardware import CHOICES
 from scheduler.requests.security_groups import ListSecurityGroups
 from scheduler.requests.server_imports import PlanImport, UploadImport
-from scheduler.server_import.machine import BadFile, Machine
-from scheduler.server_import.reading import HEAD_BYTES, describe_packed
+from scheduler.server_import.describer import describe_confined
+from scheduler.server_import.machine import BadFile, Machine, sorted_notes
+from scheduler.server_import.reading import HEAD_BYTES
 from scheduler.service.compute.server_imports import NewImport
 
 routes = Routes()
@@ -74,7 +75,7 @@ async def _machine(visit: Visit) -> Machine:
     """Describe the file whose beginning is the body. `packed` names the files that the script has packed."""
     head, packed = await read_body(visit.request, HEAD_BYTES), _all(visit, "packed")
     try:
-        return await run_parser(describe_packed, head, packed, project=visit.project, what="the file's description")
+        return await run_parser(describe_confined, head, packed, project=visit.project, what="the file's description")
     except BadFile as error:
         raise Refused(f"The file can't be imported: {error}.", field="file") from None
 
@@ -114,7 +115,8 @@ async def show_plan(visit: Visit) -> Sequence[Block]:
     elif plan.problem:
         blocks.append(Notice("It can't be imported like this", "bad", [plan.problem]))
     lines = {label.capitalize() if label.islower() else label: text for label, text in plan.lines}
-    return [*blocks, Facts("Plan", lines), *[Notice("Not carried over", "warn", plan.notes)] * bool(plan.notes)]
+    notices = [Notice(heading, "warn", notes) for heading, notes in sorted_notes(plan.notes).items()]
+    return [*blocks, Facts("Plan", lines), *notices]
 
 
 @routes.action("/servers/import", "Import server", cloud(UploadImport.action), form=_form, takes_file=True)

@@ -11,7 +11,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+import click
 import trio
+import xxhash
 
 from ringstead.commands.access import cluster_settings
 from ringstead.commands.cloud.following import Progress
@@ -20,9 +22,9 @@ from ringstead.settings.cluster_key import load_wire_key
 from ringstead.settings.wire_tls import client_context
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.images.reader import CutShort
-from scheduler.libvirt.calls.imports import ImportDisks
-from scheduler.libvirt.wire import PIECE_BYTES, Access, Agent, first_error
-from scheduler.server_import.local_files import Part, Span, chunks
+from scheduler.libvirt.calls.imports import Arrived, ImportDisks, PauseImport
+from scheduler.libvirt.wire import PIECE_BYTES, Access, Agent, first_error, is_unknown_call
+from scheduler.server_import.local_files import Part, Span, chunks, split
 from scheduler.server_import.machine import BadFile
 
 REDRAW_S: Final = 0.25
@@ -37,12 +39,15 @@ class Upload:
         self._parts, self._quiet = parts, quiet
         self._size_bytes, self._sent_bytes = sum(map(len, parts)), 0
 
-    def send(self, host: str, address: str, server_id: str, fingerprint: str) -> str:
-        """Returns why the host has refused the file, or nothing."""
-        agent, call = Agent(host, address, self._access), ImportDisks(server_id, fingerprint, self._size_bytes)
+    def send(self, host: str, address: str, server_id: str, fingerprint: str, project: str = "") -> str:
+        """Send what the host lacks of the file. Returns why the host has refused it, or nothing."""
+        agent = Agent(host, address, self._access)
         progress = Progress()
 
         async def run() -> str:
+            after = await self._arrived(agent, PauseImport(server_id, fingerprint, self._size_bytes))
+            call = ImportDisks(server_id, fingerprint, self._size_bytes, project, can_resume=True, after=after)
+            self._sent_bytes = after.size_bytes if after else 0
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._show, progress, host)
                 damage = await agent.call_with(call, self._send)
@@ -59,9 +64,32 @@ class Upload:
         finally:
             progress.clear()
 
+    async def _arrived(self, agent: Agent, call: PauseImport) -> Arrived | None:
+        """Ask what an earlier attempt has sent. None unless that is the beginning of this very file."""
+        try:
+            arrived = await agent.call(call)
+        except HypervisorError as error:
+            if is_unknown_call(error, call):
+                return None
+            raise
+        if not arrived.size_bytes:
+            return None
+        self._say(f"comparing the {arrived.size_bytes >> 20:,} MiB that {agent.name} has, to send only the rest")
+        digest = xxhash.xxh3_128()
+        for chunk in chunks(split(self._parts, arrived.size_bytes)[0]):
+            digest.update(chunk)
+        if digest.hexdigest() != arrived.digest:
+            self._say("the file has changed, so all of it is sent again")
+            return None
+        return arrived
+
+    def _say(self, text: str) -> None:
+        if not self._quiet:
+            click.echo(text, err=True)
+
     async def _send(self, stream: trio.abc.Stream) -> None:
         with suppress(ConnectionError, trio.BrokenResourceError):
-            for part in self._parts:
+            for part in split(self._parts, self._sent_bytes)[1]:
                 if isinstance(part, Span) and isinstance(stream, trio.SocketStream):
                     await self._send_file(stream, part)
                     continue
@@ -87,13 +115,14 @@ class Upload:
 
     async def _show(self, progress: Progress, host: str) -> None:
         """A log gets a line for each tenth."""
+        first_bytes, began_s = self._sent_bytes, time.monotonic()
         while not self._quiet:
             share, left_bytes = self._sent_bytes / self._size_bytes, self._size_bytes - self._sent_bytes
             line = f"importing to {host}: {int(share * 10) * 10}%"
             if not left_bytes:
                 line = f"importing to {host}: syncing the disks"
-            elif sys.stderr.isatty() and share:
-                rate = self._sent_bytes / (time.monotonic() - progress.began)
+            elif sys.stderr.isatty() and self._sent_bytes > first_bytes:
+                rate = (self._sent_bytes - first_bytes) / (time.monotonic() - began_s)
                 minutes, seconds = divmod(round(left_bytes / rate), 60)
                 line = (
                     f"importing to {host}: {int(share * 100)}% ({rate / 2**20:.0f} MiB/s, {minutes}:{seconds:02} left)"

@@ -43,7 +43,7 @@ def _networks(_context: click.Context, _option: click.Parameter, written: tuple[
 @click.option("--zone", metavar="ZONE", help="Availability zone, z2.  [any]")
 @storage_option
 @click.option("--start", is_flag=True, help="Start it afterwards.")
-@click.option("--dry-run", is_flag=True, help="Only show the plan, and what can't be carried over.")
+@click.option("--dry-run", is_flag=True, help="Only show the plan, and what can't be carried over or checked.")
 @owner_command
 def import_(session: Session, file: Path, start: bool, dry_run: bool, **options: Any) -> None:
     """Import a VM from VMware, VirtualBox or Proxmox.
@@ -52,7 +52,7 @@ def import_(session: Session, file: Path, start: bool, dry_run: bool, **options:
     """
     from scheduler.images.reader import Reader
     from scheduler.server_import.local_files import chunks, parts_of
-    from scheduler.server_import.machine import BadFile
+    from scheduler.server_import.machine import BadFile, sorted_notes
     from scheduler.server_import.reading import HEAD_BYTES, describe
 
     try:
@@ -67,8 +67,9 @@ def import_(session: Session, file: Path, start: bool, dry_run: bool, **options:
         _show_plan(session.send(PlanImport(wanted=wanted, machine=machine))["answer"], session.as_json)
         return
     begun = session.send(BeginImport(wanted=wanted, machine=machine))["answer"]
-    for note in begun["notes"]:
-        click.echo(f"not carried over: {note}", err=True)
+    for heading, notes in sorted_notes(begun["notes"]).items():
+        for note in notes:
+            click.echo(f"{heading.lower()}: {note}", err=True)
     server, advice = {"name": begun["server_id"], "project": wanted["project"]}, _advice(wanted["name"])
     try:
         from ringstead.commands.cloud.compute.import_upload import Upload  # slow, so it runs while the server is built
@@ -77,7 +78,7 @@ def import_(session: Session, file: Path, start: bool, dry_run: bool, **options:
         if begun["task_id"]:
             session.follow(begun["task_id"], quiet=True)
         host, address = session.send(FindImportHost(**server))["answer"]
-        damage = upload.send(host, address, begun["server_id"], machine.fingerprint)
+        damage = upload.send(host, address, begun["server_id"], machine.fingerprint, wanted["project"])
         answer = session.send(EndImport(**server, start=start))
     except RingsteadError as error:
         raise RingsteadError(f"{error}; {advice}") from None
@@ -97,11 +98,13 @@ def _advice(name: str) -> str:
 
 
 def _show_plan(plan: dict[str, Any], as_json: bool) -> None:
+    from scheduler.server_import.machine import sorted_notes
+
     if as_json:
         click.echo(json.dumps(plan))
     else:
         show_pairs(plan["lines"])
-        if plan["notes"]:
-            click.echo("\n  ".join(["\nNot carried over:", *plan["notes"]]))
+        for heading, notes in sorted_notes(plan["notes"]).items():
+            click.echo("\n  ".join([f"\n{heading}:", *notes]))
     if plan["problem"]:
         raise RingsteadError(plan["problem"])

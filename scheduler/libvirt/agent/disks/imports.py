@@ -4,9 +4,8 @@ Problem: a Proxmox backup mixes the clusters of all disks, so they must be open 
 can break off, and its sender can come again, even twice at once.
 
 Idea: each disk gets a `qemu-nbd`, and `scheduler.server_import.worker` joins them to the caller, who sends the file as is.
-Without TLS the worker reads the caller's socket itself. A later call ends an earlier one, zeroes the disks and begins again.
-
-Rejected: resuming in the middle. Checksums and compression need the whole file read again, and two files could be mixed.
+A later call either resumes an earlier one (`scheduler.libvirt.agent.import_feeds`), or ends it, zeroes the disks and begins
+again.
 
 Invariants, under the server's lock:
 - Only a VM that is BLANK or PARTIAL is written to. It has never run.
@@ -33,13 +32,14 @@ from scheduler.drivers.nbd import ALLOCATION, READS_AS_ZEROS, NbdClient
 from scheduler.libvirt import nvram
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.import_feeds import Feed
 from scheduler.libvirt.agent.storage import qemu
 from scheduler.libvirt.agent.storage.base import QemuImage, Storage, opened
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.agent.storage.ring import RingStorage
-from scheduler.libvirt.calls.imports import ImportDisks
+from scheduler.libvirt.calls.imports import Arrived, ImportDisks, PauseImport
 from scheduler.libvirt.model import Disk, Vm
-from scheduler.libvirt.wire import BROKEN, PIECE_BYTES, first_error
+from scheduler.libvirt.wire import PIECE_BYTES, first_error
 from scheduler.server_import import worker
 from scheduler.server_import.machine import TPM_STATE, UEFI_VARIABLES
 
@@ -52,7 +52,10 @@ _MALLOC: Final = {"MALLOC_MMAP_THRESHOLD_": str(16 << 20), "MALLOC_TRIM_THRESHOL
 
 async def import_disks(host: Host, call: ImportDisks, channel: Channel) -> str:
     source = channel.unframed()
-    if host.vms.get(call.server_id).import_state is ImportState.PARTIAL:
+    state = host.vms.get(call.server_id).import_state
+    if call.after is not None:
+        return "" if state.is_done else await host.imports.resume(call, source)
+    if state is ImportState.PARTIAL:
         host.interrupt(call.server_id)
     async with host.locked_vm(call.server_id) as vm:
         if vm.import_state is ImportState.NONE:
@@ -61,16 +64,23 @@ async def import_disks(host: Host, call: ImportDisks, channel: Channel) -> str:
             return ""
         if vm.import_state is ImportState.DAMAGED:
             return "an earlier attempt found the file damaged; copy or export it again"
-        with host.giving_way(vm.server_id):
-            with trio.CancelScope(shield=True):
-                await host.vms.save(replace(vm, import_state=ImportState.PARTIAL))
-            result = await _fill(host, vm, call, source)
-        state = ImportState.DAMAGED if result.damage else await _keep_firmware_state(host, vm, result)
-        await host.vms.save(replace(vm, import_state=state))
+        with host.imports.feeding(call, source) as feed:
+            with host.giving_way(vm.server_id):
+                with trio.CancelScope(shield=True):
+                    await host.vms.save(replace(vm, import_state=ImportState.PARTIAL))
+                async with host.imports.turns.turn(call.project):
+                    result = await _fill(host, vm, call, feed)
+            state = ImportState.DAMAGED if result.damage else await _keep_firmware_state(host, vm, result)
+            await host.vms.save(replace(vm, import_state=state))
+            feed.damage = result.damage
         return result.damage
 
 
-async def _fill(host: Host, vm: Vm, call: ImportDisks, source: trio.abc.Stream) -> worker.Result:
+async def pause_import(host: Host, call: PauseImport, channel: Channel) -> Arrived:
+    return await host.imports.pause(call)
+
+
+async def _fill(host: Host, vm: Vm, call: ImportDisks, feed: Feed) -> worker.Result:
     async with AsyncExitStack() as stack:
         targets: dict[int, NbdClient] = {}
         for slot in (each for each in vm.slots if not is_companion(each.disk_id)):
@@ -80,7 +90,7 @@ async def _fill(host: Host, vm: Vm, call: ImportDisks, source: trio.abc.Stream) 
             if vm.import_state is ImportState.PARTIAL:
                 await _zero(host, disk)
             descriptor, targets[descriptor] = await stack.enter_async_context(_writable(host, disk))
-        async with _socket_of(source) as plain:
+        async with _socket_of(feed) as plain:
             cpu_s_max = 60 + sum(each.size_bytes for each in targets.values()) // _BYTES_PER_CPU_S_MIN
             job = worker.Job(plain, call.size_bytes, call.fingerprint, list(targets), nvram.IMPORT_BYTES_MAX, cpu_s_max)
             result = await _run(job)
@@ -119,22 +129,13 @@ async def _zero(host: Host, disk: Disk) -> None:
 
 
 @asynccontextmanager
-async def _socket_of(source: trio.abc.Stream) -> AsyncIterator[int]:
-    """The descriptor of a socket from which the stream's bytes can be read."""
-    if isinstance(source, trio.SocketStream):
-        yield source.socket.fileno()
-        return
-
-    async def decrypt(target: trio.SocketStream) -> None:
-        with suppress(*BROKEN):
-            async with target:
-                while data := await source.receive_some(PIECE_BYTES):
-                    await target.send_all(data)
-
+async def _socket_of(feed: Feed) -> AsyncIterator[int]:
+    """The descriptor of a socket from which the file's bytes can be read."""
     ours, theirs = trio.socket.socketpair()
     with ours, theirs, first_error():
+        ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * PIECE_BYTES)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(decrypt, trio.SocketStream(ours))
+            nursery.start_soon(feed.run, ours)
             yield theirs.fileno()
             nursery.cancel_scope.cancel()
 
@@ -170,4 +171,4 @@ async def _keep_firmware_state(host: Host, vm: Vm, result: worker.Result) -> Imp
     return ImportState.DONE if len(kept) == len(result.firmware_state) else ImportState.DISKS_ONLY
 
 
-HANDLERS: Final[Handlers] = {ImportDisks: import_disks}
+HANDLERS: Final[Handlers] = {ImportDisks: import_disks, PauseImport: pause_import}

@@ -24,7 +24,9 @@ class Imports:
         agent = self._hosts.agent((await self._hosts.vm(server_id)).host)
         return agent.name, agent.address
 
-    async def fill(self, server_id: str, fingerprint: str, size_bytes: int, pieces: AsyncIterable[bytes]) -> str:
+    async def fill(
+        self, server_id: str, fingerprint: str, size_bytes: int, pieces: AsyncIterable[bytes], project: str = ""
+    ) -> str:
         async def send(stream: trio.abc.Stream) -> None:
             sent_bytes = 0
             async for piece in pieces:
@@ -37,4 +39,4 @@ class Imports:
                 raise TryAgain(f"only {sent_bytes:,} of {size_bytes:,} bytes arrived; import the file again")
 
         agent = self._hosts.agent((await self._hosts.vm(server_id)).host)
-        return await agent.call_with(ImportDisks(server_id, fingerprint, size_bytes), send)
+        return await agent.call_with(ImportDisks(server_id, fingerprint, size_bytes, project), send)

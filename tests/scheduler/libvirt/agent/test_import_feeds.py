@@ -1,0 +1,101 @@
+"""How a file reaches its import across breaks, and how many imports run."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+import trio
+import trio.testing
+import xxhash
+
+from scheduler.drivers.hypervisor import TryAgain
+from scheduler.libvirt.agent.import_feeds import RESUME_S, RUNNING_MAX, SILENCE_S, Feeds
+from scheduler.libvirt.calls.imports import Arrived, ImportDisks, PauseImport
+
+FILE = b"0123456789"
+CALL = ImportDisks("web", "fingerprint", len(FILE), "demo", can_resume=True)
+PAUSE = PauseImport("web", "fingerprint", len(FILE))
+
+
+class Process:
+    """Stands for the socket of an import's process, and takes three bytes at a time."""
+
+    def __init__(self):
+        self.data = b""
+        self.is_closed = False
+
+    async def send(self, data):
+        await trio.lowlevel.checkpoint()
+        self.data += bytes(data[:3])
+        return len(data[:3])
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.is_closed = True
+
+
+def sender(data, *, breaks=False):
+    """A connection that has brought these bytes, and then breaks or stays silent."""
+    stream = trio.testing.MemoryReceiveStream()
+    stream.put_data(data)
+    if breaks:
+        stream.put_eof()
+    return stream
+
+
+async def start(nursery, feeds, call, source):
+    """Run an import as the agent does, until it waits."""
+    process = Process()
+
+    async def run():
+        with feeds.feeding(call, source) as feed:
+            async with feeds.turns.turn(call.project):
+                await feed.run(process)
+            feed.damage = "" if process.data == FILE else None
+
+    nursery.start_soon(run)
+    await trio.testing.wait_all_tasks_blocked()
+    return process
+
+
+@pytest.mark.parametrize("breaks", [False, True])
+async def test_the_next_sender_goes_on_where_the_last_one_ended(autojump_clock, nursery, breaks):
+    """Also if that one's connection stays open. Another file, or another beginning, is not mixed in."""
+    feeds = Feeds()
+    process = await start(nursery, feeds, CALL, sender(FILE[:4], breaks=breaks))
+    assert await feeds.pause(replace(PAUSE, fingerprint="other")) == Arrived()
+    arrived = await feeds.pause(PAUSE)
+    assert arrived == Arrived(4, xxhash.xxh3_128_hexdigest(FILE[:4]))
+    with pytest.raises(TryAgain):
+        await feeds.resume(replace(CALL, after=replace(arrived, digest="other")), sender(b"abcdef"))
+    assert await feeds.resume(replace(CALL, after=arrived), sender(FILE[4:] + b"more")) == ""
+    assert (process.data, process.is_closed) == (FILE, True)
+
+
+@pytest.mark.parametrize(("can_resume", "wait_s"), [(False, SILENCE_S), (True, SILENCE_S + RESUME_S)])
+async def test_a_silent_sender_is_not_awaited_for_ever(autojump_clock, nursery, can_resume, wait_s):
+    """Afterwards the file begins anew."""
+    feeds = Feeds()
+    process = await start(nursery, feeds, replace(CALL, can_resume=can_resume), sender(FILE[:4]))
+    await trio.sleep(wait_s - 1)
+    assert not process.is_closed
+    await trio.sleep(2)
+    assert (process.is_closed, await feeds.pause(PAUSE)) == (True, Arrived())
+
+
+async def test_imports_take_turns_and_a_broken_one_gives_its_place_up(autojump_clock, nursery):
+    """A project runs one at a time, and a host no more than its limit."""
+    feeds, first = Feeds(), sender(FILE[:4])
+    await start(nursery, feeds, CALL, first)
+    same_project = await start(nursery, feeds, replace(CALL, server_id="twin"), sender(FILE))
+    others = [
+        await start(nursery, feeds, replace(CALL, server_id=name, project=name), sender(FILE[:4]))
+        for name in map(str, range(RUNNING_MAX))
+    ]
+    assert [bool(each.data) for each in (same_project, others[0], others[-1])] == [False, True, False]
+    first.put_eof()
+    await trio.testing.wait_all_tasks_blocked()
+    assert others[-1].data == FILE[:4]
