@@ -32,7 +32,7 @@ from scheduler.placement.moves import Move
 from scheduler.placement.place import DEFAULTS, place, place_volume
 from scheduler.placement.placement import Candidate, DiskPlacement
 from scheduler.placement.request import Disk, ServerRequest, VolumeRequest
-from scheduler.placement.reserve import domains_around
+from scheduler.placement.reserve import domains_around, overheads_of
 from scheduler.placement.settings import PlacementSettings
 
 ROUNDS_MAX = 8
@@ -176,8 +176,11 @@ class Booking:
         assert host_id is not None
         with self._lock:
             batch = batch_for(self.inventory, request, Candidate(host_id, 0.0, disks), key, role)
-            domains = role is Role.HELD and domains_around(self.inventory.hosts, host_id, self.settings.keep_room_for)
-        return replace(batch, domains=domains) if domains else batch
+            hosts = self.inventory.hosts
+            domains = role is Role.HELD and domains_around(hosts, host_id, self.settings.keep_room_for)
+            if not domains or any(not host.live and host.host_id in request.failed_host_ids for host in hosts):
+                return batch  # a build that has lost its host is what the room was kept for
+            return replace(batch, domains=domains, overheads=overheads_of(hosts))
 
     def _made(self, request: ServerRequest | VolumeRequest, key: str, role: Role, guard: Guard | None) -> Change | None:
         """What this request claimed under that key before, None if the key claimed nothing. KeyReused, KeySpent.

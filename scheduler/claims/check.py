@@ -31,7 +31,7 @@ from scheduler.placement.claim import (
     SrUsage,
 )
 from scheduler.placement.request import Membership, Policy
-from scheduler.placement.reserve import Domains, without_room
+from scheduler.placement.reserve import NO_OVERHEADS, Domains, Overheads, without_room
 from scheduler.records.quota_table import CLAIMED
 
 _MIB = 1 << 20
@@ -99,12 +99,17 @@ def check_growth(old: Claim, new: Claim, view: View) -> Outcome:
 
 
 def check_reserve(
-    domains: Domains, after: Iterable[HostUsage], held: Counter[HostShare], gone: Sequence[Claim], come: Sequence[Claim]
+    domains: Domains,
+    after: Iterable[HostUsage],
+    held: Counter[HostShare],
+    gone: Sequence[Claim],
+    come: Sequence[Claim],
+    overheads: Overheads = NO_OVERHEADS,
 ) -> None:
     """Conflict if servers that come or grow leave too little room for the loss of a domain. `held` is from before."""
     old, new = ([each.host for each in claims if each.host and each.role is Role.HELD] for claims in (gone, come))
     grows = any(all(now.memory_mib > was.memory_mib or now.vcpus > was.vcpus for was in old) for now in new)
-    if grows and without_room(domains, after, held - Counter(old) + Counter(new)):
+    if grows and without_room(domains, after, held - Counter(old) + Counter(new), overheads):
         raise Conflict(reasons.advice([reasons.RESERVE]), kind=reasons.RESERVE, resource="")
 
 

@@ -74,7 +74,6 @@ from scheduler.placement.claim import (
     SrLimit,
     SrUsage,
 )
-from scheduler.placement.reserve import Domains
 from scheduler.sql import statements
 from scheduler.sql.changes import ChangeReader
 from scheduler.sql.database import with_snapshots
@@ -189,13 +188,13 @@ class SqlClaims:
 
     def resize(self, owner: str, size: Size, *, guard: Guard | None = None) -> Change:
         """Give a server's claim another size. See `Claims.resize`."""
-        return self._alter(owner, lambda claim: resized(claim, size), guard, size.domains)
+        return self._alter(owner, lambda claim: resized(claim, size), guard, size)
 
     def set_copies(self, owner: str, copies: Mapping[str, tuple[str, ...]]) -> Change:
         return self._alter(owner, lambda claim: with_copies(claim, copies), None)
 
     def _alter(
-        self, owner: str, alter: Callable[[Claim], Claim], guard: Guard | None, domains: Domains | None = None
+        self, owner: str, alter: Callable[[Claim], Claim], guard: Guard | None, size: Size | None = None
     ) -> Change:
 
         def work(connection: Connection) -> Change:
@@ -206,8 +205,8 @@ class SqlClaims:
             new = alter(claims[0])
             snapshot.read_usage(connection, (), _srs_of([new]) - snapshot.srs.keys())
             outcome = check_growth(claims[0], new, snapshot)
-            if domains:
-                _keep_room(connection, snapshot, outcome, domains, claims, (new,))
+            if size and size.domains:
+                _keep_room(connection, snapshot, outcome, size, claims, (new,))
             key = snapshot.keys[owner, Role.HELD]
             return self._write(connection, snapshot, outcome, claims, (new,), (key,))
 
@@ -407,7 +406,7 @@ class SqlClaims:
         snapshot.read_owners(connection, [*owners, *batch.same_host_as, *batch.different_host_from])
         outcome = check_batch(batch, snapshot)
         if batch.domains:
-            _keep_room(connection, snapshot, outcome, batch.domains, (), batch.claims)
+            _keep_room(connection, snapshot, outcome, batch, (), batch.claims)
         row = {"key": batch.key, "asked": asked_digest(batch), "owners": json.dumps(owners), "used_at_s": self._now_s()}
         statements.write(connection, _INSERT_KEY, row)
         return self._write(connection, snapshot, outcome, (), batch.claims, [batch.key] * len(batch.claims))
@@ -487,11 +486,11 @@ def _keep_room(
     connection: Connection,
     snapshot: ClaimsSnapshot,
     outcome: Outcome,
-    domains: Domains,
+    wanted: Batch | Size,
     gone: Sequence[Claim],
     come: Sequence[Claim],
 ) -> None:
     snapshot.read_groups(connection, [_RESERVE_ROW])
-    snapshot.read_usage(connection, domains.keys() - snapshot.hosts.keys(), ())
+    snapshot.read_usage(connection, wanted.domains.keys() - snapshot.hosts.keys(), ())
     held = Counter({HostShare(*share): count for *share, count in connection.execute(_COUNT_HELD)})
-    check_reserve(domains, (snapshot.hosts | outcome.hosts).values(), held, gone, come)
+    check_reserve(wanted.domains, (snapshot.hosts | outcome.hosts).values(), held, gone, come, wanted.overheads)

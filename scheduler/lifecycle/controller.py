@@ -124,6 +124,7 @@ class Controller:
         self.self_service = self._settings.self_service
         self.network_settings = self._settings.networks
         self.executor = Executor(tools, name, self._settings.executor)
+        self.servers = servers = ServerCache()
         self.refresher = Refresher(
             tools.database,
             tools.claims,
@@ -132,8 +133,8 @@ class Controller:
             enter,
             vcpu_ratio=self._settings.vcpu_ratio,
             thin_ratio=self._settings.thin_ratio,
+            servers=servers,
         )
-        self.servers = servers = ServerCache()
         self.watcher = Watcher(tools, servers)
         self.image_transfers = ImageTransfers(tools)
         self.fencer = None if secrets is None else Fencer(tools, secrets)

@@ -102,6 +102,15 @@ class Claim:
 
 
 @dataclass(frozen=True, slots=True)
+class Overhead:
+    """What servers take of a host's memory beyond their claims. The fields are those of `Host`."""
+
+    extra_overhead_mib: int = 0
+    reserved_servers: int = 0
+    runs_qemu: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class Batch:
     """Claims that are committed together or not at all.
 
@@ -112,6 +121,7 @@ class Batch:
     generations           generation by host id or SR id that the choice was made under, as far as known. Where one is no
                           longer in force the commit looks again; by itself that is no reason to refuse
     domains               failure domains by host id, if a new server must leave room for the loss of any one of them
+    overheads             by host id, what servers take there beyond their claims. It counts for that room
     """
 
     key: str
@@ -120,6 +130,7 @@ class Batch:
     different_host_from: tuple[str, ...] = ()
     generations: Mapping[str, int] = field(default_factory=dict, compare=False, hash=False)
     domains: Mapping[str, str] = field(default_factory=dict, compare=False, hash=False)
+    overheads: Mapping[str, Overhead] = field(default_factory=dict, compare=False, hash=False)
 
     def __post_init__(self) -> None:
         if not self.key or len(self.key) > 255:
@@ -240,3 +251,5 @@ class Size:
     """As in `Batch`, for growth."""
     added: tuple[DiskShare, ...] = field(default=(), kw_only=True)
     """Disks that it gets, unless it holds them already."""
+    overheads: Mapping[str, Overhead] = field(default_factory=dict, kw_only=True)
+    """As in `Batch`."""

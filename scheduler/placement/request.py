@@ -184,6 +184,8 @@ class ServerRequest:
     """What it takes on a QEMU host beyond its claim and `Host.extra_overhead_mib`."""
     replaces: str = field(default="", kw_only=True)
     """A server that is about to be deleted. A soft policy does not count it."""
+    failed_host_ids: frozenset[str] = field(default=frozenset(), kw_only=True)
+    """The hosts where its build was begun. If one of them is down, it may take the room that is kept for failover."""
 
     def __post_init__(self) -> None:
         if not self.server_id:

@@ -11,13 +11,19 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
-from typing import TypeAlias
+from types import MappingProxyType
+from typing import Final, TypeAlias
 
-from scheduler.placement.claim import HostShare, HostUsage
+from scheduler.drivers.overhead import qemu_growth_mib
+from scheduler.placement.claim import HostShare, HostUsage, Overhead
 from scheduler.placement.resources import Host, zone_name
 
 Domains: TypeAlias = Mapping[str, str]
 """The name of each host's failure domain, such as `zone r1z2`, by the host's id."""
+Overheads: TypeAlias = Mapping[str, Overhead]
+"""By host id."""
+NO_OVERHEADS: Final[Overheads] = MappingProxyType({})
+_NONE: Final = Overhead()
 
 
 def domains_of(hosts: Iterable[Host], kind: str) -> Domains:
@@ -35,20 +41,52 @@ def domains_around(hosts: Iterable[Host], host_id: str, kind: str) -> Domains:
     return domains_of((host for host in hosts if host.pool_id in pools), kind)
 
 
-def without_room(domains: Domains, usage: Iterable[HostUsage], servers: Mapping[HostShare, int]) -> dict[str, int]:
+def overheads_of(hosts: Iterable[Host]) -> Overheads:
+    """Collect the overheads of the hosts that have any."""
+    return {
+        host.host_id: Overhead(host.extra_overhead_mib, host.reserved_servers, host.runs_qemu)
+        for host in hosts
+        if host.extra_overhead_mib
+    }
+
+
+def without_room(
+    domains: Domains, usage: Iterable[HostUsage], servers: Mapping[HostShare, int], overheads: Overheads = NO_OVERHEADS
+) -> dict[str, int]:
     """How many servers would not fit elsewhere, for each domain that has such. `servers` counts them by host and size."""
-    free = [
-        (each.limit.memory_mib - each.memory_mib, each.limit.vcpus - each.vcpus, domains[each.limit.host_id])
-        for each in usage
-        if each.limit.is_open and each.limit.host_id in domains
-    ]
+    counts = Counter[str]()
+    for share, count in servers.items():
+        if share.memory_mib:
+            counts[share.host_id] += count
+    free = []
+    for each in usage:
+        host_id = each.limit.host_id
+        if each.limit.is_open and host_id in domains:
+            unreserved_mib = _unreserved_mib(overheads.get(host_id, _NONE), counts[host_id])
+            free_mib = each.limit.memory_mib - each.memory_mib - unreserved_mib
+            free.append((free_mib, each.limit.vcpus - each.vcpus, domains[host_id]))
     free.sort(reverse=True)
     sizes: dict[str, Counter[tuple[int, int]]] = defaultdict(Counter)
     for share, count in servers.items():
         if share.host_id in domains and share.memory_mib and share.vcpus and count:
-            sizes[domains[share.host_id]][share.memory_mib, share.vcpus] += count
+            needed_mib = _needed_mib(share, overheads.get(share.host_id, _NONE))
+            sizes[domains[share.host_id]][needed_mib, share.vcpus] += count
     left = {lost: _left_over(own, ((m, v) for m, v, domain in free if domain != lost)) for lost, own in sizes.items()}
     return {lost: count for lost, count in left.items() if count}
+
+
+def _unreserved_mib(overhead: Overhead, server_count: int) -> int:
+    """Compute the overhead of the servers that came after the host's limit was set, such as those being built."""
+    return max(0, server_count - overhead.reserved_servers) * overhead.extra_overhead_mib
+
+
+def _needed_mib(share: HostShare, overhead: Overhead) -> int:
+    """Compute the memory that a server needs on another host like its own. A claim does not tell of a TPM."""
+    needed_mib = share.memory_mib + overhead.extra_overhead_mib
+    if not overhead.runs_qemu:
+        return needed_mib
+    claimed_growth_mib = share.vcpus + share.memory_mib // 101  # see `memory_claim_mib`
+    return needed_mib + max(0, qemu_growth_mib(share.memory_mib, share.vcpus) - claimed_growth_mib)
 
 
 def _left_over(sizes: Mapping[tuple[int, int], int], free: Iterable[tuple[int, int]]) -> int:

@@ -20,7 +20,7 @@ from scheduler.placement.claim import Claim, DiskShare, HostLimit, HostShare, Ho
 from scheduler.placement.inventory import Inventory
 from scheduler.placement.place import place, place_volume
 from scheduler.placement.request import ServerRequest, VolumeRequest
-from scheduler.placement.reserve import domains_around, without_room
+from scheduler.placement.reserve import domains_around, overheads_of, without_room
 from scheduler.placement.settings import PlacementSettings
 
 
@@ -60,7 +60,8 @@ class Trial:
         usage = [HostUsage(HostLimit(host.host_id, mib, vcpus, host.is_open), 0, 0, 0) for host, mib, vcpus in free]
         pools = {host.pool_id: host.host_id for host in inventory.hosts if host.host_id in self._used_hosts}
         domains = (domains_around(inventory.hosts, host_id, self._settings.keep_room_for) for host_id in pools.values())
-        return not any(without_room(each, usage, self._shares) for each in domains)
+        overheads = overheads_of(inventory.hosts)
+        return not any(without_room(each, usage, self._shares, overheads) for each in domains)
 
     def _placed(self, owner: str, request: ServerRequest) -> Claim:
         chosen = place(self._inventory, request, self._settings).chosen

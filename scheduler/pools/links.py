@@ -15,6 +15,7 @@ gone from its pool keeps its record, closed, as long as a claim is on it.
 from __future__ import annotations
 
 import re
+import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
@@ -93,6 +94,8 @@ class PoolLink:
     """The groups among those whose only obstacle is that no store can take the copy."""
     stalls: Mapping[str, Stall] = field(default_factory=dict)
     """By server id: why an active server is paused, or waits to start again."""
+    heard_s: dict[str, float] = field(default_factory=dict, repr=False, compare=False)
+    """By host id: when this controller last saw it live, in seconds since 1970. It is only shown."""
     is_upgraded: Callable[[], bool] = field(default=lambda: True, repr=False, compare=False)
     """Whether nodes can no longer go back to release 0.3."""
     judged_ring: JudgedRing | None = field(default=None, init=False, repr=False, compare=False)
@@ -158,6 +161,7 @@ class Pools:
             link.problem = str(error)
             raise
         link.problem = ""
+        link.heard_s |= dict.fromkeys((host.uuid for host in inventory.hosts if host.live), time.time())
         if link.inventory is None or order > link.read_order:
             link.inventory, link.read_order = inventory, order
         return link.inventory
@@ -386,11 +390,13 @@ def hosts_of(
     vcpu_ratio: float = VCPU_RATIO,
     claimed_mib: Mapping[str, int] | None = None,
     server_counts: Mapping[str, int] = MappingProxyType({}),
+    halted_overhead_mib: Mapping[str, int] = MappingProxyType({}),
 ) -> list[Host]:
     """The pool's hosts for placement; one without a record is left out until it has one.
 
     With `claimed_mib`, the memory that is claimed by host, no host has more room than its pool reports as free, whatever
     takes the difference. `server_counts` says by host for how many servers the pool's extra overhead is reserved.
+    `halted_overhead_mib` says by host what QEMU would take beyond that for the servers that don't run.
     """
     if link.inventory is None:
         return []
@@ -404,6 +410,9 @@ def hosts_of(
             continue
         servers = server_counts.get(facts.uuid, 0) if extra_mib else 0
         reserved_mib = -(-facts.memory_overhead_bytes // MIB) + taken["memory", facts.uuid] + servers * extra_mib
+        runs_qemu = facts.hypervisor in ("kvm", "emulation")
+        if runs_qemu:
+            reserved_mib += halted_overhead_mib.get(facts.uuid, 0)
         if claimed_mib is not None:
             taken_mib = facts.memory_total_bytes // MIB - facts.memory_free_bytes // MIB
             reserved_mib = max(reserved_mib, taken_mib - claimed_mib.get(facts.uuid, 0))
@@ -424,7 +433,7 @@ def hosts_of(
                 maintenance=record.maintenance,
                 live=facts.live and not link.problem,
                 extra_overhead_mib=extra_mib,
-                runs_qemu=facts.hypervisor in ("kvm", "emulation"),
+                runs_qemu=runs_qemu,
                 reserved_servers=servers,
                 disks_max=traits.disks_max,
                 storage_moves_max=traits.storage_moves_max,

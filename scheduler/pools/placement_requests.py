@@ -44,6 +44,13 @@ def memory_claim_mib(memory_mib: int, vcpus: int) -> int:
     return memory_mib + SERVER_OVERHEAD_MIB + vcpus + -(-memory_mib // 100)
 
 
+def qemu_overhead_mib(server: ServerRecord) -> int:
+    """Compute what a server takes on a QEMU host beyond its claim and `Host.extra_overhead_mib`."""
+    growth_mib = qemu_growth_mib(server.memory_mib, server.vcpus, has_tpm=server.options.hardware.has_tpm)
+    claimed_growth_mib = memory_claim_mib(server.memory_mib, server.vcpus) - server.memory_mib - SERVER_OVERHEAD_MIB
+    return max(0, growth_mib - claimed_growth_mib)
+
+
 def guest_memory_mib(claimed_mib: int, vcpus: int) -> int:
     """The inverse of `memory_claim_mib`; 0 for a claim without memory."""
     return max(0, claimed_mib - SERVER_OVERHEAD_MIB - vcpus) * 100 // 101
@@ -202,7 +209,6 @@ def _request(
 ) -> ServerRequest:
     options = server.options
     claim_mib = memory_claim_mib(server.memory_mib, server.vcpus)
-    growth_mib = qemu_growth_mib(server.memory_mib, server.vcpus, has_tpm=options.hardware.has_tpm)
     return ServerRequest(
         server.id,
         server.project,
@@ -219,5 +225,5 @@ def _request(
         host_ids=hosts,
         excluded_host_ids=excluded,
         name=server.name,
-        qemu_overhead_mib=max(0, growth_mib - (claim_mib - server.memory_mib - SERVER_OVERHEAD_MIB)),
+        qemu_overhead_mib=qemu_overhead_mib(server),
     )

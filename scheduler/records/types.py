@@ -452,6 +452,8 @@ class SnapshotRecord:
     creator: str = ""
     marked_status: str = ""
     """See `scheduler.service.resets`."""
+    updated_s: float = field(default=0.0, compare=False)
+    """When a request last changed it; 0 if none has."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -497,6 +499,10 @@ class VolumeRecord:
     """See `scheduler.service.resets`."""
     blank: bool = False
     """It was created empty, and was never attached or restored into. Unless it is `bootable`, no server boots from it."""
+    updated_s: float = field(default=0.0, compare=False)
+    """When a request or task last changed it; 0 if none has."""
+    attached_s: float = field(default=0.0, compare=False)
+    """When it was last attached; 0 if it came with its server, or an earlier release attached it."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -35,7 +35,7 @@ from scheduler.placement.claim import Change as ClaimsChange
 from scheduler.placement.claim import Claim, Role
 from scheduler.placement.placement import Explanation, VolumePlacement
 from scheduler.placement.request import ServerRequest, VolumeRequest
-from scheduler.placement.resources import Sr
+from scheduler.placement.resources import Host, Sr
 from scheduler.pools.links import Pools
 from scheduler.records.json_fields import JsonFields
 from scheduler.records.secrets import PoolSecrets
@@ -116,6 +116,10 @@ class Chooser(Protocol):
 
     def plan_rebalance(self, host_ids: Sequence[str], servers: Mapping[str, ServerRequest]) -> MovePlan:
         """How to level the load of these hosts by moving some of these servers among them."""
+        ...
+
+    def hosts(self) -> tuple[Host, ...]:
+        """The hosts that it chooses among."""
         ...
 
     def srs(self) -> tuple[Sr, ...]:

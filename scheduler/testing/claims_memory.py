@@ -36,7 +36,6 @@ from scheduler.placement.claim import (
     SrLimit,
     SrUsage,
 )
-from scheduler.placement.reserve import Domains
 
 _NO_QUOTA = Quota()
 _NO_USAGE = ProjectUsage()
@@ -90,7 +89,7 @@ class MemoryClaims:
             if known is not None:
                 return self._repeat(batch, known[0])
             outcome = check_batch(batch, self)
-            self._keep_room(outcome, batch.domains, (), batch.claims)
+            self._keep_room(outcome, batch, (), batch.claims)
             for claim in batch.claims:
                 before = self._claims.get(claim.owner, ())
                 self._claims[claim.owner] = (*before, claim)
@@ -152,13 +151,13 @@ class MemoryClaims:
 
     def resize(self, owner: str, size: Size, *, guard: Guard | None = None) -> Change:
         """Give a server's claim another size. See `Claims.resize`."""
-        return self._alter(owner, lambda claim: resized(claim, size), guard, size.domains)
+        return self._alter(owner, lambda claim: resized(claim, size), guard, size)
 
     def set_copies(self, owner: str, copies: Mapping[str, tuple[str, ...]]) -> Change:
         return self._alter(owner, lambda claim: with_copies(claim, copies), None)
 
     def _alter(
-        self, owner: str, alter: Callable[[Claim], Claim], guard: Guard | None, domains: Domains | None = None
+        self, owner: str, alter: Callable[[Claim], Claim], guard: Guard | None, size: Size | None = None
     ) -> Change:
         if guard is not None:
             guard(None)
@@ -168,7 +167,7 @@ class MemoryClaims:
                 raise ClaimStateError(f"{owner} " + ("is moving; wait for the move" if claims else "holds nothing"))
             new = alter(claims[0])
             outcome = check_growth(claims[0], new, self)
-            self._keep_room(outcome, domains, claims, (new,))
+            self._keep_room(outcome, size, claims, (new,))
             self._claims[owner] = (new,)
             return self._write(outcome, claims=(new,), gone=claims)
 
@@ -245,11 +244,11 @@ class MemoryClaims:
     # ------------------------------------------------------------------------------------------------------ inner works
 
     def _keep_room(
-        self, outcome: Outcome, domains: Domains | None, gone: Sequence[Claim], come: Sequence[Claim]
+        self, outcome: Outcome, wanted: Batch | Size | None, gone: Sequence[Claim], come: Sequence[Claim]
     ) -> None:
-        if domains:
+        if wanted and wanted.domains:
             held = Counter(own[0].host for own in self._claims.values() if own[0].host)
-            check_reserve(domains, (self._hosts | outcome.hosts).values(), held, gone, come)
+            check_reserve(wanted.domains, (self._hosts | outcome.hosts).values(), held, gone, come, wanted.overheads)
 
     def _repeat(self, batch: Batch, first: Batch) -> Change:
         if batch.asked != first.asked:

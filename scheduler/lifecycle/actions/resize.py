@@ -16,7 +16,7 @@ from typing import Final
 
 from scheduler.disk_ids import FlavorDisk
 from scheduler.drivers.changes import change_verbs
-from scheduler.drivers.hypervisor import Gone, NextHost, NextSr, PowerAction, Refused, WrongState
+from scheduler.drivers.hypervisor import Gone, HypervisorError, NextHost, NextSr, PowerAction, Refused, WrongState
 from scheduler.errors import Conflict
 from scheduler.lifecycle.actions.changes import start_if_it_ran
 from scheduler.lifecycle.actions.drive import refresh_after_move
@@ -24,10 +24,12 @@ from scheduler.lifecycle.actions.move import abort_move, claim_target, move_serv
 from scheduler.lifecycle.actions.server_power import switch
 from scheduler.lifecycle.actions.servers import apply_size, has_traits, read_server
 from scheduler.lifecycle.actions.unshelve import claim_again
+from scheduler.lifecycle.actions.volumes import require_disk_size
 from scheduler.lifecycle.backups.description import vm_of
 from scheduler.lifecycle.servers import flavor_disks
 from scheduler.placement import reasons
 from scheduler.placement.claim import DiskShare, Size
+from scheduler.placement.reserve import overheads_of
 from scheduler.pools.links import MIB
 from scheduler.pools.placement_requests import memory_claim_mib, move_request_of
 from scheduler.records import store
@@ -79,13 +81,20 @@ async def claim_size(job: Job) -> Outcome:
         return await claim_again(job)
     server, wanted = await _before_and_after(job)
     change_verbs(job.tools.pools.hypervisor(server.pool_id))
+    added = await _new_disks(job, server, wanted)
+    held, _ = await job.holds(server.id)
+    grown = {key: size for key, size in _size(wanted).disk_bytes.items() if size > _size(server).disk_bytes[key]}
+    for share in (*(held.disks if held else ()), *added):
+        require_disk_size(job, share.sr_id, grown.get(share.disk_id, 0))
     host = job.tools.pools.host(server.host_id)
     is_other = (wanted.flavor, wanted.flavor_id, wanted.vcpus) != (server.flavor, server.flavor_id, server.vcpus)
     if is_other and (wanted.vcpus > host.vcpu_count or not await has_traits(job, host, wanted)):
         return await _elsewhere(job, wanted, f"host {host.name} lacks processors or traits for flavor {wanted.flavor}")
-    size = replace(_size(server, wanted), added=await _new_disks(job, server, wanted))
+    size = replace(_size(server, wanted), added=added)
+    if domains := job.tools.chooser.reserve_around(host.uuid):
+        size = replace(size, domains=domains, overheads=overheads_of(job.tools.chooser.hosts()))
     try:
-        await _claim(job, replace(size, domains=job.tools.chooser.reserve_around(host.uuid)))
+        await _claim(job, size)
     except Conflict as error:
         if error.kind == reasons.CONTENDED:
             raise
@@ -163,6 +172,33 @@ async def trim_claim(job: Job) -> Outcome:
     return Outcome()
 
 
+async def release_size(job: Job) -> Outcome:
+    """Give up the new size's claim. An ephemeral disk that the rollback has spared stays claimed, as the server's own."""
+    server, wanted = await _before_and_after(job)
+    spared_bytes = await _spared_disk_bytes(job, server, wanted)
+    if not spared_bytes:
+        return await trim_claim(job)
+    options = replace(server.options, ephemeral_bytes=spared_bytes)
+    await _claim(job, _size(replace(server, options=options)))
+    return Outcome(changes=[lambda c: store.change(c, ServerRecord, server.id, options=options)])
+
+
+async def _spared_disk_bytes(job: Job, server: ServerRecord, wanted: ServerRecord) -> int:
+    """Find the size of the ephemeral disk that only the new flavor has, up to what is claimed; 0 if there is none."""
+    if FlavorDisk.EPHEMERAL not in wanted.flavor_disks.keys() - server.flavor_disks.keys():
+        return 0
+    disk_id, claimed_bytes = FlavorDisk.EPHEMERAL.of(server.disk_id), wanted.options.ephemeral_bytes
+    try:
+        pool = await job.tools.pools.poll(server.pool_id, fresh=True)
+    except HypervisorError:  # the rollback must end; only a task that was held spares a disk of its own
+        return claimed_bytes if job.task.data.was_held else 0
+    for disk in pool.disks:
+        if disk.disk_id == disk_id and not disk.unfinished:
+            return min(disk.size_bytes, claimed_bytes)
+    attached = {each.disk_id for vm in pool.vms if vm.server_id == server.id for each in vm.disks}
+    return claimed_bytes if disk_id in attached else 0  # its storage is away
+
+
 def _describe(task: TaskRecord) -> str:
     return "unshelve server" if ResizeData.of(task.data).unshelves else ""
 
@@ -187,7 +223,7 @@ KINDS: Final = (
         trim=until_done(trim_claim, "freeing capacity", "start", changes_pool=False),
         start=step(start_if_it_ran, "restoring the power state", DONE),
         undo=until_done(restore_size, "rolling back", "release"),
-        release=until_done(trim_claim, "freeing capacity", "restart", changes_pool=False),
+        release=until_done(release_size, "freeing capacity", "restart", changes_pool=False),
         restart=step(start_if_it_ran, "restoring the power state", FAILED),
     ),
 )

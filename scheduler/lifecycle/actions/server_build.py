@@ -94,7 +94,8 @@ async def claim_server(job: Job) -> Outcome:
         if (build := job.data(BuildData)).contents:
             copied = await job.tools.database.look_up(lambda c: in_place.storage_of_volumes(c, build, server.zone))
         request = request_of(server, volumes, group, excluded=excluded, hosts=offering, copied=copied)
-        await _book_new(job, server, replace(request, replaces=job.data(BuildData).replaces))
+        request = replace(request, replaces=build.replaces, failed_host_ids=frozenset(excluded))
+        await _book_new(job, server, request)
         held, _ = await job.holds(server.id)
     if held is None or held.host is None:
         return Outcome(Event.AGAIN, "the claim was released by somebody else")

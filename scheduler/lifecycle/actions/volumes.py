@@ -209,6 +209,7 @@ async def attach_volume(job: Job) -> Outcome:
             "state": VolumeState.IN_USE,
             "server_id": server.id,
             "device": attached.device or attached.next_device,
+            "attached_s": job.tools.now_s(),
         }
         values["delete_with_server"] = job.data(AttachData).delete_with_server
         store.change(connection, VolumeRecord, volume.id, reserved=False, reserved_for="", **values)
@@ -236,10 +237,18 @@ async def detach_volume(job: Job) -> Outcome:
     return Outcome(changes=[note])
 
 
+def require_disk_size(job: Job, sr_id: str, size_bytes: int) -> None:
+    """Raise Refused if the SR takes no disk of that size. iSCSI allows less than the rest of its pool."""
+    for sr in job.tools.chooser.srs():
+        if sr.sr_id == sr_id and sr.disk_bytes_max is not None and size_bytes > sr.disk_bytes_max:
+            raise Refused(f"a disk on its storage has at most {sr.disk_bytes_max >> 30} GiB; move it to other storage")
+
+
 async def extend_volume(job: Job) -> Outcome:
     """Claim the additional bytes, then grow the disk."""
     volume = await read_volume(job)
     size = job.data(ExtendData).size_bytes
+    require_disk_size(job, volume.sr_id, size)
     try:
         await job.tools.database.block(lambda: job.tools.claims.grow(volume.id, volume.id, size, guard=job.fenced))
     except Conflict as error:  # it lies where it lies: no other SR could do

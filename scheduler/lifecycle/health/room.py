@@ -23,7 +23,7 @@ from scheduler.lifecycle.failover.forecast import forecast
 from scheduler.lifecycle.health.facts import CloudFacts
 from scheduler.lifecycle.health.report import CloudHealth, Concern
 from scheduler.placement.claim import HostShare
-from scheduler.placement.reserve import Domains, domains_of, without_room
+from scheduler.placement.reserve import Domains, domains_of, overheads_of, without_room
 from scheduler.placement.resources import Host
 from scheduler.pools.placement_requests import memory_claim_mib
 from scheduler.records.types import Restart, ServerRecord, ServerState
@@ -57,7 +57,7 @@ class RoomCheck:
                 self._basis, self._planned = basis, {}
             for pool_id, kind in {(server.pool_id, kind) for server in servers for kind in ("host", "zone")}:
                 domains = domains_of((host for host in hosts if host.pool_id == pool_id), kind)
-                short = Counter(without_room(domains, usage, shares))
+                short = Counter(without_room(domains, usage, shares, overheads_of(hosts)))
                 if len(facts.records.servers) <= PLANNED_SERVERS_MAX and domains.keys() <= live:
                     # A plan may ask hosts about networks. One that has just died must not hide the other findings.
                     with suppress(HypervisorError, SchedulerError), trio.move_on_after(PLAN_S_MAX):

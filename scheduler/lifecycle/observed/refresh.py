@@ -12,6 +12,7 @@ removed.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final, Protocol, TypeVar
@@ -37,11 +38,12 @@ from scheduler.pools.links import (
     srs_of,
     topology_devices,
 )
-from scheduler.pools.placement_requests import memory_claim_mib
+from scheduler.pools.placement_requests import memory_claim_mib, qemu_overhead_mib
 from scheduler.pools.storage_choice import add_ring_type, is_ring_default, read_default
 from scheduler.pools.zones import record_zones
 from scheduler.records import store
 from scheduler.records.aggregates import AggregateRecord, aggregate_tags
+from scheduler.records.server_cache import CachedServer, ServerCache
 from scheduler.records.tables import POOLS, SERVERS
 from scheduler.records.types import HostRecord, PoolRecord, ServerRecord, ServerState, SrRecord
 from scheduler.records.volume_limits import TypeLimitsRecord
@@ -58,6 +60,7 @@ REPOLL_TIMEOUT_S: Final = 4.0
 background; once that works the pool answers quickly."""
 DEVICE_ID_FIRST: Final = 1 << 16
 """Numbers of hosts and SRs begin here, out of the way of disks, whose numbers rings keep tables by."""
+_HALTED: Final = (ServerState.BUILDING, ServerState.STOPPED, ServerState.SUSPENDED)
 
 
 class Follows(Protocol):
@@ -79,6 +82,7 @@ class Refresher:
     vcpu_ratio: float = VCPU_RATIO
     """The ratio of hosts without one of their own."""
     thin_ratio: float = THIN_RATIO
+    servers: ServerCache = field(default_factory=ServerCache)
     _entered: list[Device] = field(default_factory=list)
     _claimed_mib: Mapping[str, int] = field(default_factory=dict)
 
@@ -101,12 +105,23 @@ class Refresher:
                 _free_names(connection, link, hosts, srs)
             return hosts, srs
 
-        host_records, sr_records, types, limited, aggregates, counts, awake, default = await self.database.transact(
+        (
+            host_records,
+            sr_records,
+            types,
+            limited,
+            aggregates,
+            counts,
+            halted,
+            awake,
+            default,
+        ) = await self.database.transact(
             lambda c: (
                 *record(c),
                 *_volume_types(c),
                 store.all_of(c, AggregateRecord),
                 _server_counts(c),
+                _halted_overhead_mib(self.servers.read(c)),
                 store.all_of(c, ServerRecord, offloaded=True, state=ServerState.ACTIVE),
                 read_default(c),
             )
@@ -122,7 +137,7 @@ class Refresher:
         for link in links:
             try:
                 its_hosts, its_srs = (
-                    hosts_of(link, host_records, self.vcpu_ratio, claimed_mib, counts),
+                    hosts_of(link, host_records, self.vcpu_ratio, claimed_mib, counts, halted),
                     srs_of(link, sr_records, self.thin_ratio),
                 )
             except (InventoryError, ValueError) as error:  # of that pool alone
@@ -207,6 +222,16 @@ def _server_counts(connection: Connection) -> dict[str, int]:
     counts = select(SERVERS.c.host_id, func.count().label("servers")).where(~SERVERS.c.offloaded)
     rows = connection.execute(counts.group_by(SERVERS.c.host_id))
     return {row.host_id: row.servers for row in rows}
+
+
+def _halted_overhead_mib(servers: Iterable[CachedServer]) -> Counter[str]:
+    """Sum up by host the overhead that servers will take once they start. That of running ones is in the inventory."""
+    found = Counter[str]()
+    for each in servers:
+        server = each.record
+        if server.state in _HALTED and not server.offloaded:
+            found[server.host_id] += qemu_overhead_mib(server)
+    return found
 
 
 def _renumber(

@@ -11,7 +11,8 @@ import trio
 from scheduler.errors import ServiceError
 from scheduler.lifecycle.actions.level import plan_moves
 from scheduler.lifecycle.servers.new_server import BlockDevice
-from scheduler.pools.placement_requests import memory_claim_mib
+from scheduler.pools.placement_requests import SERVER_OVERHEAD_MIB, memory_claim_mib
+from scheduler.records.types import ServerState
 from scheduler.requests import hosts, images, server_changes, servers, volumes
 from tests.scheduler.lifecycle.world import GIB, MIB
 from tests.scheduler.spanning import QEMU, SpanningCloud, spanning_cloud, spanning_world
@@ -76,6 +77,44 @@ async def test_a_pool_limits_the_size_and_number_of_disks(autojump_clock: trio.a
         await cloud.ask(volumes.ExtendVolume("data", "demo", 3 * GIB))
     with pytest.raises(ServiceError, match="at most 2 GiB"):
         await cloud.ask(server_changes.ResizeServer("web", "demo", disk_bytes=3 * GIB))
+
+
+async def test_iscsi_refuses_a_larger_disk_before_the_guest_stops(
+    autojump_clock: trio.abc.Clock, cloud: SpanningCloud, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its pool allows more on other storage. Nothing stays claimed."""
+    monkeypatch.setattr("scheduler.lifecycle.actions.resize.change_verbs", lambda _: None)  # this pool can't resize
+    cloud.pool.traits = replace(QEMU, disk_bytes_max=8192 * GIB)
+    cloud.pool.srs["h3-local"] = replace(cloud.pool.srs["h3-local"], type="iscsi", size_bytes=8192 * GIB)
+    await cloud.poll()
+    await cloud.create("web", zone="z3")
+    await cloud.new_volume("data", zone="z3")
+    claims = list(cloud.controller.tools.claims.all())
+    resize = server_changes.ResizeServer("web", "demo", disk_bytes=2041 * GIB)
+    for request in (resize, volumes.ExtendVolume("data", "demo", 2041 * GIB)):
+        with pytest.raises(ServiceError, match="on its storage has at most 2040 GiB"):
+            await cloud.ask(request)
+    assert list(cloud.controller.tools.claims.all()) == claims
+    assert (await cloud.server("web")).record.state is ServerState.ACTIVE
+    await cloud.do(volumes.ExtendVolume("data", "demo", 2040 * GIB))
+
+
+async def test_a_stopped_server_keeps_room_for_its_overhead(
+    autojump_clock: trio.abc.Clock, cloud: SpanningCloud
+) -> None:
+    """Its three further vCPUs will cost 24 MiB, of which its claim has 6. An offloaded server keeps nothing."""
+
+    async def limit_mib() -> int:
+        await cloud.poll()
+        return (await cloud.ask(hosts.ListHosts("z3")))[0].memory_limit_mib
+
+    empty_mib = await limit_mib()
+    await cloud.ask(images.CreateFlavor("wide", 128, 4, GIB))
+    await cloud.create("web", flavor="wide", zone="z3")
+    await cloud.do(server_changes.ShelveServer("web", "demo"))
+    assert empty_mib - await limit_mib() == QEMU.overhead_mib - SERVER_OVERHEAD_MIB + 18
+    await cloud.do(servers.OffloadServer("web", "demo"))
+    assert await limit_mib() == empty_mib
 
 
 async def test_a_pool_limits_storage_moves(autojump_clock: trio.abc.Clock, cloud: SpanningCloud) -> None:

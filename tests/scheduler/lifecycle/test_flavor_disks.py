@@ -13,6 +13,7 @@ import pytest
 from scheduler.drivers.hypervisor import NextSr, Refused
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.clones.request import NewClone
+from scheduler.lifecycle.servers.change_operations import resize_server
 from scheduler.lifecycle.servers.new_server import BlockDevice, NewServer
 from scheduler.pools.links import Pools
 from scheduler.records import store
@@ -180,7 +181,7 @@ async def storage_is_full(self: Changes, server_id: str, spec, progress, make_di
 
 @pytest.mark.parametrize("is_away", [False, True])
 async def test_a_failed_resize_keeps_an_ephemeral_disk_that_the_records_lack(site: Site, is_away: bool) -> None:
-    """The database is from before the resize that added it. No disk has grown, and the next resize takes it back in."""
+    """The database is from before the resize that added it. No disk has grown, and it is the server's own again."""
     poll = Pools.poll
 
     async def poll_without_it(*arguments, **options):
@@ -198,8 +199,32 @@ async def test_a_failed_resize_keeps_an_ephemeral_disk_that_the_records_lack(sit
         assert (await site.attempt(server_changes.ResizeServer(*WEB, "grown"))).state is TaskState.FAILED
     assert (is_marked(site), files(site, "web")["ephemeral0"].stat().st_size) == (True, GIB)
     assert int(site.vdi("web")["virtual_size"]) == old.disk_bytes
+    assert ephemeral_bytes(site) == (GIB, GIB)
     await site.do(server_changes.ResizeServer(*WEB, "grown"))
     assert (sizes(site), is_marked(site)) == ({"ephemeral0": 2 * GIB, "swap0": 2 * MIB}, True)
+
+
+def ephemeral_bytes(site: Site) -> tuple[int, int]:
+    """What the only server's record and its claim say of the ephemeral disk."""
+    (server,) = site.records(ServerRecord)
+    (claim,) = site.tools.claims.of(server.id)
+    claimed_bytes = sum(share.size_bytes for share in claim.disks if share.disk_id.endswith("ephemeral0"))
+    return server.options.ephemeral_bytes, claimed_bytes
+
+
+async def test_a_held_resize_that_rolls_back_keeps_its_ephemeral_disk_claimed(site: Site) -> None:
+    """The guest may have used that disk, so it stays, and counts."""
+    await site.server("web")
+
+    def submit_as_held(transaction) -> int:
+        _, task = resize_server(transaction, *WEB, "roomy", 0)
+        store.change(transaction.connection, TaskRecord, task.id, data=replace(task.data, was_held=True))
+        return task.id
+
+    with patch.object(Changes, "make_disk", storage_is_full):
+        task = await site.controller.await_task(await site.controller.request(submit_as_held), 60)
+    assert task.state is TaskState.FAILED
+    assert (sizes(site), ephemeral_bytes(site)) == ({"ephemeral0": GIB}, (GIB, GIB))
 
 
 async def drive_does_not_fit(self: Changes, server_id: str, spec) -> None:

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from scheduler.drivers.fabric import FabricStatus
-from scheduler.drivers.hypervisor import PowerAction
+from scheduler.drivers.hypervisor import NextHost, PowerAction
 from scheduler.drivers.stalls import Stall, StallReason
 from scheduler.errors import ServiceError
 from scheduler.lifecycle.health.cloud import cloud_health
@@ -15,6 +15,7 @@ from scheduler.lifecycle.health.facts import FAILOVER_SHOWN_S, SUBJECTS_MAX, rea
 from scheduler.lifecycle.health.loss import routers_without
 from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.placement.settings import PlacementSettings
+from scheduler.pools.placement_requests import guest_memory_mib
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord, SourceKind
 from scheduler.records.networks import RouterRecord
@@ -22,11 +23,12 @@ from scheduler.records.types import TaskRecord, TaskState
 from scheduler.requests.hosts import DisableHost, EvacuateHost, ListHosts, ShowZone
 from scheduler.requests.images import CreateFlavor
 from scheduler.requests.server_changes import ResizeServer
-from scheduler.requests.servers import CreateServer, SetServer, SwitchServer
+from scheduler.requests.servers import CreateServer, DeleteServer, SetServer, SwitchServer
 from scheduler.requests.stats import ShowCloudHealth, ShowCloudLoss
 from scheduler.service.service import Caller
 from scheduler.tasks import tasks
 from scheduler.tasks.task_data.servers import FAILOVER, FailoverData
+from scheduler.testing.hypervisor_memory import MemoryHypervisor
 from tests.scheduler.ring_copies import ring_cloud, silence
 from tests.scheduler.served import served_cloud
 from tests.scheduler.spanning import GIB, SpanningCloud, ring_world, spanning_cloud
@@ -188,6 +190,44 @@ async def test_the_reserve_keeps_what_status_promises(autojump_clock, monkeypatc
         with pytest.raises(ServiceError, match="kept free for failover"):
             await cloud.ask(third)
         await cloud.do(EvacuateHost((await cloud.server("a")).host))
+
+
+@pytest.mark.parametrize("looks", [False, True])
+async def test_the_reserve_counts_overheads(autojump_clock, monkeypatch, looks):
+    """Two of these claims fit on a host, but not with QEMU's overhead. The first server counts before a host reports it."""
+    settings = PlacementSettings(choice_count=1, keep_room_for="host")
+    monkeypatch.setattr("tests.scheduler.lifecycle.world.PlacementSettings", lambda **_: settings)
+    async with spanning_cloud(ring_world()) as cloud:
+        limit_mib = (await cloud.ask(ListHosts()))[0].memory_limit_mib
+        await cloud.ask(CreateFlavor("half", guest_memory_mib((limit_mib - 180) // 2, 1), 1, 8 * GIB))
+        for name in "ab":
+            await cloud.create(name, storage="ring", zone="", flavor="half")
+            if looks:
+                await cloud.poll()
+        with pytest.raises(ServiceError, match="kept free for failover"):
+            await cloud.ask(CreateServer(NewServer("c", "demo", flavor="half", image="debian", storage="ring")))
+
+
+async def test_a_build_that_loses_its_host_takes_the_reserve(autojump_clock, monkeypatch):
+    """The room was kept for it. A new server does not get the same room."""
+    settings = PlacementSettings(choice_count=1, keep_room_for="host")
+    monkeypatch.setattr("tests.scheduler.lifecycle.world.PlacementSettings", lambda **_: settings)
+    create_server = MemoryHypervisor.create_server
+    async with spanning_cloud() as cloud:
+        await cloud.ask(CreateFlavor("large", 2048, 1, 8 * GIB))
+        await cloud.create("a", zone="", flavor="large")
+
+        async def lose_host(self, spec, host, *more):
+            monkeypatch.setattr(MemoryHypervisor, "create_server", create_server)
+            cloud.pool.kill_host(host)
+            await cloud.poll()
+            raise NextHost("the host is gone")
+
+        monkeypatch.setattr(MemoryHypervisor, "create_server", lose_host)
+        await cloud.create("b", zone="", flavor="large")
+        await cloud.do(DeleteServer("b", "demo"))
+        with pytest.raises(ServiceError, match="kept free for failover"):
+            await cloud.ask(CreateServer(NewServer("c", "demo", flavor="large", image="debian")))
 
 
 @pytest.mark.slow
