@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from difflib import get_close_matches
 
 import click
 
 from ringstead.commands.cloud.client import OldController
-from ringstead.commands.cloud.options import given, owner_option
+from ringstead.commands.cloud.options import DEFAULT_PROJECT, given, owner_option
 from ringstead.commands.cloud.printing import table
 from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.sizes import LIMIT
-from ringstead.errors import UsageError
+from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import short_size_text
 from scheduler.records.declaration import Quota
 from scheduler.records.quota_table import CLAIMED, QUOTAS
@@ -55,6 +56,8 @@ def quota(session: Session, project: str, **options: int | None) -> None:
         network = session.send(SetNetworkQuota(project, limits))
     answer["usage"] |= network["used"]
     answer["quota"] |= {kind: network["limits"].get(kind) for kind in network["used"]}
+    if project != DEFAULT_PROJECT and not any(answer["usage"].values()):
+        _warn_if_unknown(session, project)
     if session.as_json:
         click.echo(json.dumps(answer))
         return
@@ -65,6 +68,25 @@ def quota(session: Session, project: str, **options: int | None) -> None:
     ]
     click.echo(f"project {answer['project']}")
     table(["", "HOLDS", "MAY HOLD"], rows, right=["HOLDS", "MAY HOLD"])
+
+
+def _warn_if_unknown(session: Session, project: str) -> None:
+    """Warn of a misspelt project. It is not refused, because a quota may be set before its project is added."""
+    from proxy.identity.projects import Projects
+    from ringstead.commands.identities import with_identity
+
+    try:
+        projects = with_identity(session.data, session.config, lambda identity: Projects(identity).all())
+    except RingsteadError as error:
+        click.echo(f"warning: cannot check that project {project} exists: {error}", err=True)
+        return
+    if any(each.name == project for each in projects):
+        return
+    # A renamed project keeps its first name as its ID.
+    ids = {name: each.name for each in projects for name in (each.name, each.current_name)}
+    similar = get_close_matches(project, ids, n=1)
+    advice = f"did you mean {ids[similar[0]]}?" if similar else "`ringstead project list` shows the names"
+    click.echo(f"warning: there is no project {project}, so these quotas limit nobody yet; {advice}", err=True)
 
 
 def _amount(row: Quota, value: int | None) -> str:

@@ -307,6 +307,10 @@ def test_a_server_that_fits_nowhere_fails_and_leaves_nothing(cloud: Cloud) -> No
     said = cloud.refused("server", "create", "giant", "--flavor", "giant", "--image", "debian")
     assert "no host can take server" in said
     assert "memory" in said
+    misspelt = cloud.raw("quota", "--project", "admni", "--servers", "5")
+    assert (misspelt.returncode, "there is no project admni" in misspelt.stderr) == (0, True)
+    assert "did you mean admin?" in misspelt.stderr
+    assert cloud.raw("quota", "--project", "admin").stderr == ""
     cloud.run("quota", "--project", "poor", "--servers", "0")
     spec = ("--flavor", "tiny", "--image", "debian", "--project", "poor")
     assert "quota" in cloud.refused("server", "create", "one-too-many", *spec)
