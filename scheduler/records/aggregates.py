@@ -19,6 +19,8 @@ class AggregateRecord:
     zone: str = ""
     host_ids: tuple[str, ...] = ()
     metadata: Mapping[str, str] = field(default_factory=dict)
+    updated_s: float = field(default=0.0, compare=False)
+    """0 until it is changed."""
 
 
 def aggregate_tags(host_id: str, aggregates: Iterable[AggregateRecord]) -> set[str]:

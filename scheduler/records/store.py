@@ -197,7 +197,12 @@ def of_project(connection: Connection, kind: type[R], project: str = "", record_
 
 def names_of(connection: Connection, kind: type[R], ids: Collection[str]) -> dict[str, str]:
     """The names by id, for those of these ids that exist."""
-    return dict(_lookup(TABLES[kind], "id", "name").rows(connection, ids))
+    return texts_of(connection, kind, "name", ids)
+
+
+def texts_of(connection: Connection, kind: type[R], column: str, ids: Collection[str]) -> dict[str, str]:
+    """Read one column by id, for those of these ids that exist."""
+    return dict(_lookup(TABLES[kind], "id", column).rows(connection, ids))
 
 
 def count_of(connection: Connection, kind: type[R], /, **where: Any) -> int:

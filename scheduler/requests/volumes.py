@@ -130,6 +130,8 @@ class MoveVolume(InProject["VolumeWork"], action="volume.move"):
     near: str = ""
     type: str | None = None
     storage: str = ""
+    migration_policy: str = field(default="on-demand", kw_only=True)
+    """With `never`, only its type changes. That is refused unless its storage has the new type."""
 
 
 class SnapshotVolume(InProject["VolumeWork"], action="volume.snapshot"):

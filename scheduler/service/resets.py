@@ -106,7 +106,7 @@ async def reset_volume(request: ResetVolume, context: Context) -> None:
     def reset(transaction: TransactionContext) -> None:
         volume, connection = _locked(transaction, seen, pool), transaction.connection
         if mark:
-            store.change(connection, VolumeRecord, volume.id, marked_status=mark)
+            store.change(connection, VolumeRecord, volume.id, marked_status=mark, updated_s=transaction.now_s)
             return
         transaction.not_busy("volume", volume.name, volume.id)
         state = VolumeState.IN_USE if volume.server_id else VolumeState.AVAILABLE
@@ -118,7 +118,7 @@ async def reset_volume(request: ResetVolume, context: Context) -> None:
                 f"volume {volume.name} is {volume.state.value}, and has no usable disk; see `ringstead volume show`"
             )
         cleared = {"marked_status": "", "fault": "", "reserved": False, "reserved_for": ""}
-        store.change(connection, VolumeRecord, volume.id, state=state, **cleared)
+        store.change(connection, VolumeRecord, volume.id, state=state, **cleared, updated_s=transaction.now_s)
 
     await context.request(reset)
 
@@ -137,7 +137,9 @@ async def reset_volume_snapshot(request: ResetVolumeSnapshot, context: Context) 
 
     def reset(transaction: TransactionContext) -> None:
         snapshot, _ = references.volume_snapshot(transaction.connection, request.name, request.project)
-        store.change(transaction.connection, SnapshotRecord, snapshot.id, marked_status=mark)
+        store.change(
+            transaction.connection, SnapshotRecord, snapshot.id, marked_status=mark, updated_s=transaction.now_s
+        )
 
     await context.request(reset)
 

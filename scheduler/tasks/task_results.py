@@ -21,7 +21,8 @@ def note(connection: Connection, task: TaskRecord) -> None:
             set_fault(connection, task.subject, task.error)
         return
     kind = kind_of(task.kind)
-    store.change(connection, ServerRecord, task.subject, updated_s=task.finished_s)
+    if not store.change(connection, ServerRecord, task.subject, updated_s=task.finished_s):
+        store.change(connection, VolumeRecord, task.subject, updated_s=task.finished_s)
     if task.state is TaskState.DONE:
         if kind.on_success:
             kind.on_success(connection, task)

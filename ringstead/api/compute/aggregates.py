@@ -30,7 +30,7 @@ def _view(call: Call, aggregate: AggregateDetails) -> Json:
         "hosts": [host.name for host in aggregate.hosts],
         "metadata": {**record.metadata, _ZONE: zone} if zone else record.metadata,
         "created_at": time_us(record.created_s),
-        "updated_at": None,
+        "updated_at": time_us(record.updated_s) if record.updated_s else None,
         "deleted_at": None,
         "deleted": False,
         **since(call, 41, uuid=record.id),

@@ -13,6 +13,7 @@ from ringstead.api.core.call import Call, Json, time_us
 from ringstead.api.core.cloud import (
     GIB,
     availability_zones,
+    heartbeat,
     zone_label,
 )
 from ringstead.api.core.errors import ApiError
@@ -58,7 +59,11 @@ async def _list_zone_details(call: Call) -> Json:
     hosts: dict[str, Json] = {}
     for host in await call.ask(ListHosts()):
         said = _condition(host)
-        service = {"available": said["state"] == "up", "active": said["status"] == "enabled", "updated_at": None}
+        service = {
+            "available": said["state"] == "up",
+            "active": said["status"] == "enabled",
+            "updated_at": heartbeat([host]),
+        }
         hosts.setdefault(zone_label(host.zone), {})[host.name] = {_BINARY: service}
     zones = await availability_zones(call)
     return {"availabilityZoneInfo": [zone | {"hosts": hosts.get(zone["zoneName"], {})} for zone in zones]}
@@ -144,9 +149,26 @@ async def _show_hypervisor(call: Call) -> Json:
 
 
 @routes.get("/os-hypervisors/{host}/uptime", Rule.ADMIN)
-async def _show_uptime(call: Call) -> None:
+async def _show_uptime(call: Call) -> Json:
     host = await _find(call, call.path("host"))
-    raise ApiError(501, f"pools do not give the output of `uptime`, so there is none for {host.name}")
+    if host.is_down:
+        raise ApiError(400, f"host {host.name} does not answer")
+    if not host.booted_s:
+        raise ApiError(501, f"the pool of host {host.name} does not say when it was booted")
+    view = {"id": _id(call, host), "hypervisor_hostname": host.name, **_condition(host)}
+    return {"hypervisor": view | {"uptime": uptime_text(host.booted_s, time.time())}}
+
+
+def uptime_text(booted_s: float, now_s: float) -> str:
+    """Write what the command `uptime` does, without users and load: ` 08:32:11 up 93 days, 18:25`."""
+    minutes = int(max(0.0, now_s - booted_s)) // 60
+    hours, minutes = divmod(minutes, 60)
+    days, hours = divmod(hours, 24)
+    parts = [f"{hours:2}:{minutes:02}" if hours else f"{minutes} min"]
+    if days:
+        parts.insert(0, "1 day" if days == 1 else f"{days} days")
+    clock = time.strftime("%H:%M:%S", time.gmtime(now_s))
+    return f" {clock} up {', '.join(parts)}"
 
 
 def _service(call: Call, host: HostDetails) -> Json:
@@ -155,7 +177,7 @@ def _service(call: Call, host: HostDetails) -> Json:
         "binary": _BINARY,
         "host": host.name,
         "zone": zone_label(host.zone),
-        "updated_at": None if host.is_down else time_us(time.time()),  # Nova's is the last heartbeat
+        "updated_at": heartbeat([host]),
         "disabled_reason": "maintenance" if host.state == "maintenance" else None,
         **_condition(host),
         **since(call, 11, forced_down=host.state == "fenced"),

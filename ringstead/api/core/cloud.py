@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+import time
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final, TypeVar
 
 import trio
 
-from ringstead.api.core.call import Call, Json
+from ringstead.api.core.call import Call, Json, time_us
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
@@ -16,10 +17,12 @@ from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.servers.labels import Labels
 from scheduler.public_names import zone_label as zone_label
 from scheduler.records.types import TaskState
+from scheduler.requests.answers.hosts import HostDetails
 from scheduler.requests.base import Request
 from scheduler.requests.hosts import ListZones
 from scheduler.requests.tasks import WaitForTask
 from scheduler.service.tasks import WAIT_S_MAX
+from scheduler.tasks.tools import QUOTA
 
 A = TypeVar("A")
 
@@ -91,11 +94,20 @@ async def ask_when_idle(call: Call, operation: Request[A]) -> A:
         await trio.sleep(BUSY_RETRY_S)
 
 
+def heartbeat(hosts: Iterable[HostDetails]) -> str | None:
+    """Tell when a service on these hosts last gave a sign of life, as its `updated_at` does. None if it never has."""
+    time_s = max((host.silent_since_s if host.is_down else time.time() for host in hosts), default=0.0)
+    return time_us(time_s) if time_s else None
+
+
 async def finish(call: Call, task_id: int, project: str) -> None:
     """Wait for short work that clients don't poll for, so that they learn of a failure. Longer work goes on."""
     task = await call.ask(WaitForTask(task_id, WAIT_S_MAX, project))
-    if task.state is TaskState.FAILED:
-        raise ApiError(409, task.error)
+    if task.state is not TaskState.FAILED:
+        return
+    if task.data.lacks == QUOTA:  # each API has its own status for that
+        raise ServiceError(ErrorKind.QUOTA, task.error)
+    raise ApiError(409, task.error)
 
 
 def add_metadata_routes(

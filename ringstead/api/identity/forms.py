@@ -179,8 +179,14 @@ def common_fields(fields: Fields) -> dict[str, Any]:
 
 
 async def entity_body(call: Call, noun: str, *names: str, **harmless: object) -> tuple[Fields, dict[str, Any]]:
-    """A body with these fields, as in `Fields.only`. Others are extra attributes, which come second, as changes."""
+    """A body with these fields, as in `Fields.only`. Others are extra attributes, which come second, as changes.
+
+    An update may repeat the ID that is in its path.
+    """
     fields = await call.body(noun)
+    if own_id := call.request.path_params.get(noun):
+        unchanged(fields, id=own_id)
+        names = (*names, "id")
     extra = {
         name: value
         for name, value in fields.values.items()

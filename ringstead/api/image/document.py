@@ -73,6 +73,8 @@ def document_of(image: ImageRecord) -> Json:
     ready = status in ("active", "deactivated", "uploading")
     return _writable(image) | {
         **_import_progress(image),
+        # Glance would verify it. Clients that manage all properties leave those with `os_` alone.
+        **({"os_signature_verified": "false"} if "img_signature" in image.properties else {}),
         "id": image.id,
         "name": displayed(image) or None,
         "owner": image.project or None,

@@ -99,6 +99,13 @@ async def show_image(call: Call) -> Json:
     return document_of(await image_of(call))
 
 
+@routes.get("/images/{image}/tasks", Rule.READER)
+async def list_image_tasks(call: Call) -> Json:
+    """List no tasks: an import shows only in its image's status."""
+    await image_of(call)
+    return {"tasks": []}
+
+
 @routes.patch("/images/{image}", Rule.MEMBER)
 async def update_image(call: Call) -> Json:
     """All steps of the patch take effect, or none."""

@@ -21,9 +21,11 @@ from ringstead.api.network.collection import (
     update_notes,
 )
 from ringstead.api.network.released import released_status
+from scheduler.drivers.traits import Traits
 from scheduler.networks.operations.port_security import WantedPair
 from scheduler.networks.ports import ADDRESSES_MAX, WantedAddress
 from scheduler.requests import ports
+from scheduler.requests.answers.networks import PortDetails
 from scheduler.requests.answers.neutron import (
     OWNER,
     PORT_FIXED,
@@ -44,12 +46,26 @@ _DEVICE: Final = ("device_id", "device_owner")
 
 async def _read(call: Call, wanted: Wanted) -> list[Json]:
     found = await call.ask(ports.ListPorts(wanted.project, id=wanted.id, keys=wanted.keys))
-    return [port_view(each) for each in found]
+    return [_view(call, each) for each in found]
+
+
+def _view(call: Call, port: PortDetails) -> Json:
+    """Render a port. As in Neutron, only administrators see its binding."""
+    view = port_view(port)
+    if not call.admin:
+        return view
+    if not port.host:
+        return view | {"binding:host_id": "", "binding:vif_type": "unbound", "binding:vif_details": {}}
+    return view | {
+        "binding:host_id": port.host,
+        "binding:vif_type": "ovs" if port.host_kind == Traits().kind else "bridge",  # XCP-ng has Open vSwitch
+        "binding:vif_details": {"connectivity": "l2", "port_filter": view["port_security_enabled"]},
+    }
 
 
 async def ports_of_router(call: Call, router_id: str, port_id: str) -> list[Json]:
     """The router's ports that the caller sees, or only the one with this ID."""
-    return [port_view(each) for each in await call.ask(ports.ListPorts(scope(call), router_id, port_id))]
+    return [_view(call, each) for each in await call.ask(ports.ListPorts(scope(call), router_id, port_id))]
 
 
 _KEYS: Final = {

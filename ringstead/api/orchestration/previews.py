@@ -6,7 +6,7 @@ from collections import defaultdict
 from dataclasses import replace
 from typing import Any, Final
 
-from ringstead.api.core.call import Call, Json
+from ringstead.api.core.call import Call, Json, time_z
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.orchestration.paths import STACK, find_stack
 from ringstead.api.orchestration.stacks import shown_stack, wanted_stack, wanted_update
@@ -16,6 +16,7 @@ from scheduler.requests.answers.stack_plans import PlannedResource, StackPlan
 from scheduler.requests.answers.stacks import StackDetails, StackSummary
 from scheduler.requests.stack_plans import PlanStack
 from scheduler.requests.stack_templates import ListResourceTypes
+from scheduler.requests.stacks import ListStackResources
 
 _NO_ID: Final = "None"
 """Heat's ID for a stack that does not exist yet."""
@@ -54,7 +55,11 @@ async def preview_update(call: Call) -> Json:
     options = {name: getattr(wanted, name) for name in ("patch", "clear_parameters", "converge")}
     plan = await call.ask(PlanStack(stack.id, stack.project, wanted.source, **options, with_properties=True))
     changes: Json = {name: [] for name in _CHANGES.values()}
+    depth = max((one.path.count("/") for one in plan.resources), default=0) if show_nested else 0
+    present = {one.path: one for one in await call.ask(ListStackResources(stack.id, stack.project, depth))}
     for one, shown in await _resources(call, stack, plan):
+        if old := present.get(one.path):
+            shown.update(creation_time=time_z(old.created_s), updated_time=time_z(old.updated_s or old.created_s))
         if show_nested or "/" not in one.path:
             changes[_CHANGES[one.action]].append(shown | _own(reason=one.reason, changes=one.changes))
     at_risk = {one.path: one.data_at_risk for one in plan.resources if one.data_at_risk}

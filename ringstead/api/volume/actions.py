@@ -15,7 +15,7 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.forms import require_version, since
 from ringstead.api.volume.storage import DEFAULT_TYPE
-from ringstead.api.volume.volumes import delete_volume, find_volume, type_name
+from ringstead.api.volume.volumes import delete_volume, find_volume, type_name, updated_at
 from scheduler.lifecycle.images.image_catalog import image_metadata
 from scheduler.lifecycle.servers.labels import Labels
 from scheduler.records.types import Sharing, Visibility, VolumeRecord
@@ -37,10 +37,9 @@ async def _extend(call: Call, volume: VolumeRecord, body: Fields) -> None:
 
 
 async def _retype(call: Call, volume: VolumeRecord, body: Fields) -> None:
-    if body.text("migration_policy", "never") != "on-demand":
-        raise body.wrong("migration_policy", "must be on-demand: a new type may move the volume")
+    policy = body.choice("migration_policy", ("never", "on-demand"), "never")
     kind = await type_name(call, body.text("new_type"))
-    await call.ask(MoveVolume(volume.id, volume.project, zone=volume.zone, type=kind))
+    await call.ask(MoveVolume(volume.id, volume.project, zone=volume.zone, type=kind, migration_policy=policy))
 
 
 async def _set_bootable(call: Call, volume: VolumeRecord, body: Fields) -> Response:
@@ -95,7 +94,7 @@ async def _upload(call: Call, volume: VolumeRecord, body: Fields) -> Json:
         "status": "uploading",
         "size": gibibytes(volume.size_bytes),
         "display_description": volume.description or None,
-        "updated_at": None,
+        "updated_at": updated_at(volume),
         "volume_type": volume.type or DEFAULT_TYPE,
         "image_id": image.id,
         "image_name": displayed(image),

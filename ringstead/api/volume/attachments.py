@@ -14,7 +14,7 @@ from ringstead.api.core.cloud import listed_project, references
 from ringstead.api.core.errors import ApiError, conflict_is_400
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.forms import FILTERS, listed
-from ringstead.api.volume.volumes import find_volume, status_of
+from ringstead.api.volume.volumes import attached_at, find_volume, status_of
 from scheduler.records.types import VolumeRecord
 from scheduler.requests.answers.storage import VolumeDetails
 from scheduler.requests.volumes import ListVolumes, ReserveVolume, UnreserveVolume
@@ -39,7 +39,7 @@ def _view(volume: VolumeDetails) -> Json | None:
         "instance": server_id,
         "volume_id": record.id,
         "attach_mode": "ro" if record.read_only else "rw",
-        "attached_at": "",
+        "attached_at": attached_at(record) if record.server_id else "",
         "detached_at": "",
         "connection_info": {},
     }

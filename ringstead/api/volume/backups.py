@@ -63,7 +63,7 @@ def _view(call: Call, backup: VolumeBackup) -> Json:
         "is_incremental": notes.incremental,
         "has_dependent_backups": False,
         "created_at": time_us(notes.asked_s),
-        "updated_at": time_us(notes.updated_s) if notes.updated_s else None,
+        "updated_at": time_us(max(notes.asked_s, record.created_s, notes.updated_s)),
         "data_timestamp": time_us(record.created_s),
         **since(call, 43, metadata=notes.metadata),
         **({"os-backup-project-attr:project_id": record.project} if call.admin and call.version >= (3, 18) else {}),

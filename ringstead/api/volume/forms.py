@@ -89,6 +89,8 @@ def listed(call: Call, name: str, views: list[Json], filters: tuple[str, ...], s
     aliases = ("display_name",) if "name" in filters else ()
     query.only(*filters, *inexact, *aliases, *PAGING, "all_tenants", "project_id", "with_count")
     require_version(call, query, (3, 45), "with_count")
+    if (marker := query.text("marker", "")) and all(view["id"] != marker for view in views):
+        raise ApiError(404, f"the marker {short(marker)!r} is not one of the {name}; start again without it")
     views = _matching(call, views, filters, inexact)
     views.sort(key=lambda view: (view.get("created_at", ""), view["id"]), reverse=True)
     found = paged(call, name, ordered(call, views, "desc", _SORT_ALIASES))

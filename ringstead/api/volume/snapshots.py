@@ -74,7 +74,7 @@ def _view(snapshot: _Snapshot) -> Json:
         "volume_id": record.volume_id,
         "metadata": record.metadata,
         "created_at": time_us(record.created_s),
-        "updated_at": None,
+        "updated_at": time_us(max(record.created_s, record.updated_s)),
     }
 
 

@@ -8,12 +8,14 @@ from ringstead.api.core.call import Call, Json
 from ringstead.api.core.cloud import (
     availability_zones,
     gibibytes,
+    heartbeat,
     zone_label,
 )
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered, listing, ordered
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.forms import FILTERS, since
+from scheduler.networks.layout import grouped
 from scheduler.public_names import DEFAULT_TYPE as DEFAULT_TYPE
 from scheduler.requests.answers.storage import VolumeDetails, VolumeTypeDetails
 from scheduler.requests.hosts import ListHosts
@@ -114,6 +116,9 @@ def _is_on(host: str, wanted: str) -> bool:
 
 
 async def _services(call: Call) -> list[Json]:
+    hosts = await call.ask(ListHosts())
+    members = grouped(hosts, lambda host: f"{host.pool}@{host.zone}")
+    heartbeats = {key: heartbeat(its_hosts) for key, its_hosts in members.items()}
     services = {
         (host.pool, host.zone): {
             "binary": "cinder-volume",
@@ -121,7 +126,7 @@ async def _services(call: Call) -> list[Json]:
             "zone": zone_label(host.zone),
             "status": "enabled",
             "state": "down" if host.state == "pool down" else "up",
-            "updated_at": None,
+            "updated_at": heartbeats[f"{host.pool}@{host.zone}"],
             "disabled_reason": None,
             "replication_status": "disabled",
             "active_backend_id": None,
@@ -129,7 +134,7 @@ async def _services(call: Call) -> list[Json]:
             **since(call, 7, cluster=None),
             **since(call, 49, backend_state="down" if host.state == "pool down" else "up"),
         }
-        for host in await call.ask(ListHosts())
+        for host in hosts
     }
     return list(services.values())
 
@@ -151,7 +156,7 @@ async def _list_hosts(call: Call) -> Json:
             "zone": service["zone"],
             "service-status": "available" if service["state"] == "up" else "unavailable",
             "service-state": service["status"],
-            "last-update": None,
+            "last-update": service["updated_at"],
         }
         for service in await _services(call)
     ]

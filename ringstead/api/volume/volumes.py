@@ -71,6 +71,16 @@ def device_path(volume: VolumeRecord) -> str | None:
     return f"/dev/{volume.device}" if volume.device else None
 
 
+def updated_at(volume: VolumeRecord) -> str:
+    """Tell when it last changed. To Cinder, its creation is a change too."""
+    return time_us(max(volume.created_s, volume.updated_s, volume.attached_s))
+
+
+def attached_at(volume: VolumeRecord) -> str:
+    """Tell when it was attached. If that was not recorded, the time of its creation stands in."""
+    return time_us(max(volume.created_s, volume.attached_s))
+
+
 def status_of(volume: VolumeDetails) -> str:
     """The status in Cinder's words."""
     record, task = volume.record, volume.task
@@ -89,7 +99,7 @@ def _view(call: Call, volume: VolumeDetails) -> Json:
         "server_id": record.server_id,
         "device": device_path(record) or "",  # Horizon sorts by it
         "host_name": None,
-        "attached_at": None,
+        "attached_at": attached_at(record),
     }
     return {
         "id": record.id,
@@ -105,7 +115,7 @@ def _view(call: Call, volume: VolumeDetails) -> Json:
         "snapshot_id": record.source_snapshot_id or None,
         "source_volid": record.source_volume_id or None,
         "created_at": time_us(record.created_s),
-        "updated_at": None,
+        "updated_at": updated_at(record),
         "user_id": record.creator,
         "encrypted": False,
         "multiattach": False,

@@ -203,9 +203,9 @@ def create_server(transaction: TransactionContext, wanted: NewServer) -> tuple[S
                 f"volume {volume.name} is read-only, and a server writes to the volume that it boots from"
             )
         set_device_alias(transaction.connection, server, volume.id, "")
-        store.change(
-            transaction.connection, VolumeRecord, volume.id, server_id=server.id, state=VolumeState.IN_USE, blank=False
-        )
+        attached = {"server_id": server.id, "state": VolumeState.IN_USE, "blank": False}
+        times = {"attached_s": transaction.now_s, "updated_s": transaction.now_s}
+        store.change(transaction.connection, VolumeRecord, volume.id, **attached, **times)
     for key, device in devices.items():
         set_device_alias(transaction.connection, server, key, device.device_alias)
         store.change(

@@ -51,6 +51,10 @@ class HostDetails:
     kind: str = Traits().kind
     """See `Traits.kind`."""
     disk_prefix: str = Traits().disk_prefix
+    booted_s: float = 0.0
+    """When it was booted, by its own clock; 0 if its pool does not say."""
+    silent_since_s: float = 0.0
+    """Its last known sign of life. 0 while it answers, and if none is known."""
 
     @property
     def is_down(self) -> bool:

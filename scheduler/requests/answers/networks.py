@@ -101,6 +101,10 @@ class PortDetails:
     protection: Protection = Protection.NONE
     is_vip: bool = False
     """Whether a load balancer listens on it."""
+    host: str = ""
+    """The name of the host that has its owner. Only operators are told."""
+    host_kind: str = ""
+    """That host's `Traits.kind`."""
 
 
 @dataclass(frozen=True, slots=True)

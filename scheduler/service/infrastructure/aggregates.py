@@ -56,7 +56,8 @@ async def set_aggregate(request: SetAggregate, context: Context) -> AggregateDet
             raise store.NameTaken(f"there is an aggregate {name!r} already")
         zone = record.zone if request.zone is None else check_zone(transaction, request.zone)
         ids, metadata = _host_ids(request, connection, record, zone), changed_metadata(record.metadata, request.labels)
-        store.change(connection, AggregateRecord, record.id, name=name, zone=zone, host_ids=ids, metadata=metadata)
+        changes = {"name": name, "zone": zone, "host_ids": ids, "metadata": metadata}
+        store.change(connection, AggregateRecord, record.id, **changes, updated_s=transaction.now_s)
         return _details(connection, store.named(connection, AggregateRecord, record.id))
 
     details = await context.controller.request(change)

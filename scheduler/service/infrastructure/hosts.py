@@ -91,6 +91,8 @@ async def all_hosts(context: Context) -> list[HostDetails]:
                 hypervisor=traits.hypervisor,
                 kind=traits.kind,
                 disk_prefix=traits.disk_prefix,
+                booted_s=facts.booted_s if facts else 0.0,
+                silent_since_s=0.0 if host.live else link.heard_s.get(host.host_id, record.booted_s),
             )
         )
     return sorted(found, key=lambda host: (host.zone, host.pool, host.name))

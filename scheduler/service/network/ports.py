@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -97,7 +97,26 @@ async def list_ports(request: ListPorts, context: Context) -> tuple[PortDetails,
         cards = guests.get(port.server_id, GuestFacts()).cards
         return port.server_id in running or any(nic.plugged and nic.mac == port.mac for nic in cards)
 
-    return tuple(replace(each, active=True) if is_active(each.record) else each for each in found)
+    found = tuple(replace(each, active=True) if is_active(each.record) else each for each in found)
+    return await _with_hosts(context, found, running) if context.is_operator else found
+
+
+async def _with_hosts(
+    context: Context, found: tuple[PortDetails, ...], running: Mapping[str, str]
+) -> tuple[PortDetails, ...]:
+    """Add each port's host. `running` has the hosts of routers and load balancers."""
+    owner_ids = {each.record.server_id for each in found} - {""}
+    if not owner_ids:
+        return found
+    host_ids = await context.read(lambda connection: store.texts_of(connection, ServerRecord, "host_id", owner_ids))
+    host_ids.update(running)
+    hosts = {host.uuid: (host.name, pool.traits.kind) for pool in context.inventories() for host in pool.hosts}
+
+    def with_host(port: PortDetails) -> PortDetails:
+        name, kind = hosts.get(host_ids.get(port.record.server_id, ""), ("", ""))
+        return replace(port, host=name, host_kind=kind) if name else port
+
+    return tuple(map(with_host, found))
 
 
 @handles(CreatePort)

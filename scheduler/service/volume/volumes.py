@@ -20,6 +20,7 @@ from scheduler.lifecycle.images.image_catalog import FIRMWARE_KEYS, image_metada
 from scheduler.lifecycle.observed.missing import shown_volume
 from scheduler.lifecycle.servers.labels import Labels, changed_metadata
 from scheduler.lifecycle.volumes import volume_operations
+from scheduler.placement.resources import Sr
 from scheduler.pools.zones import RecordedZones
 from scheduler.records import store
 from scheduler.records.tables import SERVERS, VOLUMES
@@ -210,7 +211,7 @@ async def set_volume(request: SetVolume, context: Context) -> VolumeDetails:
         if request.image_metadata is not None:
             changes["image_metadata"] = _changed_image_metadata(volume, request.image_metadata)
         changes["bootable"] = volume.bootable if request.bootable is None else request.bootable
-        store.change(transaction.connection, VolumeRecord, volume.id, **changes)
+        store.change(transaction.connection, VolumeRecord, volume.id, **changes, updated_s=transaction.now_s)
         return volume_details(transaction.connection, store.get(transaction.connection, VolumeRecord, volume.id))
 
     return await context.request(work)
@@ -230,9 +231,8 @@ async def set_volume_snapshot(request: SetVolumeSnapshot, context: Context) -> S
     def work(transaction: TransactionContext) -> SnapshotRecord:
         references.volume_snapshot(transaction.connection, request.name, request.project)
         snapshot = store.get(transaction.connection, SnapshotRecord, request.name, lock=True)
-        store.change(
-            transaction.connection, SnapshotRecord, snapshot.id, **request.notes.fields_for(transaction, snapshot)
-        )
+        changes = request.notes.fields_for(transaction, snapshot)
+        store.change(transaction.connection, SnapshotRecord, snapshot.id, **changes, updated_s=transaction.now_s)
         return store.get(transaction.connection, SnapshotRecord, snapshot.id)
 
     return await context.request(work)
@@ -306,19 +306,37 @@ async def extend_volume(request: ExtendVolume, context: Context) -> VolumeWork:
 async def move_volume(request: MoveVolume, context: Context) -> VolumeWork:
     if request.pool or request.sr:
         context.require("storage", request.sr or request.pool)
-    where = {
-        "zone": request.zone,
-        "pool": request.pool,
-        "sr": request.sr,
-        "near": request.near,
-        "storage": request.storage,
-    }
-    answer = await _begin(
-        context,
-        lambda d: volume_operations.move_volume(d, request.name, request.project, volume_type=request.type, **where),
-    )
+    stays = request.migration_policy == "never"
+    srs = context.controller.chooser.srs() if stays else ()
+
+    def move(transaction: TransactionContext) -> tuple[VolumeRecord, TaskRecord]:
+        return volume_operations.move_volume(
+            transaction,
+            request.name,
+            request.project,
+            zone=request.zone,
+            pool=request.pool,
+            sr=_own_sr_with_type(transaction, request, srs) if stays else request.sr,
+            near=request.near,
+            volume_type=request.type,
+            storage=request.storage,
+        )
+
+    answer = await _begin(context, move)
     await await_claim(context.controller, answer.task_id, f"volume {answer.volume.record.name} stays where it is")
     return answer
+
+
+def _own_sr_with_type(transaction: TransactionContext, request: MoveVolume, srs: Sequence[Sr]) -> str:
+    """Return the id of the volume's SR. Raises RequestError unless it has the wanted type."""
+    states = VolumeState.AVAILABLE, VolumeState.IN_USE
+    volume = volume_operations.idle_volume(transaction, request.name, request.project, *states)
+    offered = {name for sr in srs if sr.sr_id == volume.sr_id for name in sr.volume_types}
+    if request.type and request.type not in offered:
+        raise RequestError(
+            f"volume {volume.name} would have to move for type {request.type}; use the migration policy on-demand"
+        )
+    return volume.sr_id
 
 
 def _snapshot_work(transaction: TransactionContext, snapshot: SnapshotRecord) -> VolumeWork:
@@ -382,7 +400,9 @@ async def reserve_volume(request: ReserveVolume, context: Context) -> VolumeDeta
         connection = transaction.connection
         volume = volume_operations.idle_volume(transaction, request.name, request.project, VolumeState.AVAILABLE)
         server_id = request.server and references.owned(connection, ServerRecord, request.server, request.project).id
-        store.change(connection, VolumeRecord, volume.id, reserved=True, reserved_for=server_id)
+        store.change(
+            connection, VolumeRecord, volume.id, reserved=True, reserved_for=server_id, updated_s=transaction.now_s
+        )
         return volume_details(connection, store.get(connection, VolumeRecord, volume.id))
 
     return await context.request(reserve)
@@ -392,6 +412,13 @@ async def reserve_volume(request: ReserveVolume, context: Context) -> VolumeDeta
 async def unreserve_volume(request: UnreserveVolume, context: Context) -> None:
     def unreserve(transaction: TransactionContext) -> None:
         volume = references.owned(transaction.connection, VolumeRecord, request.name, request.project, lock=True)
-        store.change(transaction.connection, VolumeRecord, volume.id, reserved=False, reserved_for="")
+        store.change(
+            transaction.connection,
+            VolumeRecord,
+            volume.id,
+            reserved=False,
+            reserved_for="",
+            updated_s=transaction.now_s,
+        )
 
     await context.request(unreserve)

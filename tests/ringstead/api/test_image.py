@@ -217,3 +217,11 @@ async def test_a_running_upload_of_a_volume_counts_against_the_limit(api: Served
     Delay(monkeypatch, "freeze_volume")
     await api.cloud.ask(UploadVolume("data", "demo", "saved"))
     assert "does not fit" in (await upload(alice, await queue(alice, "file"), DISK)).text
+
+
+async def test_an_image_says_that_its_signature_is_not_verified(api: ServedApi) -> None:
+    """Glance would refuse this file. Other images have no such field."""
+    alice = await api.user()
+    signed, plain = await queue(alice, "signed", img_signature="AAAA"), await queue(alice, "plain")
+    assert (await alice.put(f"{signed}/file", content=DISK, headers={"content-type": FILE_TYPE})).status_code == 204
+    assert [(await alice.get(path)).json().get("os_signature_verified") for path in (signed, plain)] == ["false", None]

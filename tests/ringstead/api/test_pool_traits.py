@@ -3,23 +3,31 @@
 from __future__ import annotations
 
 import json
+import time
+from dataclasses import replace
 
 import pytest
 import trio
+from click.testing import CliRunner
 
+from ringstead.api.core.call import time_us
 from ringstead.commands.cloud.client import Controller
+from ringstead.commands.cloud.volume.volumes import volume
 from ringstead.processes.control import serve_control
 from ringstead.services.controller.control_api import control_operations
 from scheduler.disk_ids import is_companion
+from scheduler.drivers.hypervisor import NextSr
 from scheduler.drivers.replication import RING_SR
 from scheduler.drivers.traits import DiskLimits
 from scheduler.requests.storage import ListVolumeTypes
+from scheduler.testing.hypervisor_memory import MemoryHypervisor
 from tests.ringstead.api.compute.conftest import SERVERS, VOLUMES, Demo, new_server
 from tests.ringstead.api.console.visitor import new_visitor
 from tests.ringstead.api.support import served_api
 from tests.ringstead.api.test_ec2 import ec2_of
 from tests.ringstead.api.test_front_ends import ringstead
 from tests.scheduler.lifecycle.world import GIB, MIB
+from tests.scheduler.ring_copies import silence
 from tests.scheduler.spanning import spanning_cloud
 
 pytestmark = pytest.mark.slow
@@ -145,3 +153,36 @@ async def test_each_front_end_asks_for_the_ring(demo):
     await demo.settle()
     assert [disk.sr for disk in cloud.pool.disks.values() if not is_companion(disk.disk_id)] == [RING_SR] * 9
     assert {len(disk.stores) for disk in cloud.pool.disks.values()} == {3}
+
+
+async def test_a_volume_that_is_refused_late_leaves_no_record(demo, monkeypatch):
+    """Its command has waited and told why, so the same command works later. The API keeps it, as Cinder does."""
+
+    async def refuse(*_):
+        raise NextSr("too few hosts answer")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(MemoryHypervisor, "create_disk", refuse)
+        words = ["create", "data", "--size", "1G", "--project", "demo", "--wait"]
+        result = await trio.to_thread.run_sync(CliRunner().invoke, volume, words)
+        assert "failed" in str(result.exception)
+        await demo.call("POST", VOLUMES, {"volume": {"name": "kept", "size": 1}})
+        await demo.settle()
+    listed = (await demo.call("GET", f"{VOLUMES}/detail"))["volumes"]
+    assert [(each["name"], each["status"]) for each in listed] == [("kept", "error")]
+    await ringstead("volume create data --size 1G --project demo --wait")
+
+
+async def test_administrators_see_the_uptime_and_the_last_heartbeat(demo):
+    """A host that falls silent keeps the time of its last answer."""
+    cloud = demo.api.cloud
+    cloud.pool.hosts["h1"] = replace(cloud.pool.hosts["h1"], booted_s=time.time() - 2 * 86400 - 3660)
+    await cloud.poll()
+    version = {"OpenStack-API-Version": "compute 2.53"}
+    uptime = "/compute/v2.1/os-hypervisors/h1/uptime"
+    assert (await demo.root.get(uptime, headers=version)).json()["hypervisor"]["uptime"].endswith(" up 2 days,  1:01")
+    await silence(cloud, "h1")
+    assert (await demo.root.get(uptime, headers=version)).status_code == 400
+    answers = [(await demo.root.get("/compute/v2.1/os-services?host=h1")).json()["services"] for _ in range(2)]
+    assert answers[0] == answers[1]
+    assert (answers[0][0]["state"], answers[0][0]["updated_at"] > time_us(time.time() - 600)) == ("down", True)

@@ -9,6 +9,7 @@ import pytest
 from scheduler.errors import QuotaExceeded, ServiceError
 from scheduler.lifecycle.volumes.volume_operations import snapshot_volume
 from scheduler.records.types import TaskState
+from scheduler.requests.projects import SetQuota
 from scheduler.requests.servers import SnapshotServer
 from scheduler.requests.volumes import AttachVolume, CreateVolume
 from tests.ringstead.api.support import served_api
@@ -68,6 +69,7 @@ async def test_lists_are_filtered_counted_and_paged(cinder):
         ("color=red", "3.51"),
     ):
         await cinder("GET", f"/volumes?{query}", status=400, version=version)
+    await cinder("GET", "/volumes?marker=unknown", status=404)
 
 
 async def test_an_old_etag_changes_no_metadata(cinder):
@@ -237,3 +239,44 @@ async def test_the_host_of_a_volume_has_cinders_three_parts(cinder):
     for name in ("p1", "p1@z1"):
         assert [each["host"] for each in await root("GET", f"/os-services?host={name}")] == ["p1@z1"]
         assert (await root("GET", f"/os-hosts/{name}"))[0]["resource"]["volume_count"] == "1"
+
+
+async def test_a_new_type_needs_no_migration_policy_if_nothing_moves(cinder):
+    """One that the volume's storage lacks is refused at once, and the volume keeps its type."""
+    root = Cinder(cinder.api, await cinder.api.user(name="root", admin=True))
+    await root("POST", "/types", {"volume_type": {"name": "any"}})
+    await root("POST", "/types", {"volume_type": {"name": "fast", "extra_specs": {"volume_backend_name": "nvme"}}})
+    path = f"/volumes/{await cinder.volume('data')}"
+    for wanted, status, result in (
+        ({"new_type": "any"}, 202, "any"),
+        ({"new_type": "fast", "migration_policy": "never"}, 400, "any"),
+        ({"new_type": "__DEFAULT__", "migration_policy": "sometimes"}, 400, "any"),
+        ({"new_type": "__DEFAULT__", "migration_policy": "never"}, 202, "__DEFAULT__"),
+    ):
+        await cinder("POST", f"{path}/action", {"os-retype": wanted}, status)
+        assert (await cinder("GET", path))["volume_type"] == result
+
+
+async def test_growing_beyond_the_quota_is_413_however_late_it_is_found(cinder, monkeypatch):
+    """A busy controller claims the bytes after the request has stopped waiting for that."""
+
+    async def stop_waiting(*_):
+        pass
+
+    path = f"/volumes/{await cinder.volume('data')}/action"
+    await cinder.cloud.ask(SetQuota("demo", disk_bytes=1 << 30))
+    await cinder("POST", path, {"os-extend": {"new_size": 2}}, 413)
+    monkeypatch.setattr("scheduler.service.volume.volumes.await_claim", stop_waiting)
+    await cinder("POST", path, {"os-extend": {"new_size": 2}}, 413)
+
+
+async def test_time_stamps_follow_changes(cinder):
+    """A request and a task each move a volume's `updated_at`, and its attachment has its own time."""
+    volume_id = await cinder.volume("data")
+    made = await cinder("GET", f"/volumes/{volume_id}")
+    renamed = await cinder("PUT", f"/volumes/{volume_id}", {"volume": {"name": "logs"}})
+    await cinder.cloud.create("web", zone="z1")
+    await cinder.cloud.do(AttachVolume(volume_id, "demo", "web", bring=True))
+    used = await cinder("GET", f"/volumes/{volume_id}")
+    assert made["created_at"] <= made["updated_at"] < renamed["updated_at"] < used["attachments"][0]["attached_at"]
+    assert used["attachments"][0]["attached_at"] <= used["updated_at"]

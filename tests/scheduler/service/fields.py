@@ -55,7 +55,7 @@ PLAIN = """
     routes ChangeRoutes.added ChangeRoutes.removed
     allow_ports revoke_ports
     keep_volumes spread_key NewServer.replaces planned_group
-    device_alias display_name
+    device_alias display_name MoveVolume.migration_policy
     tag root_tag os_type scsi_model machine_type
     member_project member_status ImportImage.url
     NewImport.name disk_bus nic_model Machine.name Machine.source firmware firmware_state Machine.notes fingerprint

@@ -8,7 +8,7 @@ from ringstead.api.compute.proxies import LAST
 from ringstead.api.compute.versions import PREFIX, at_least
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.cloud import searched_project
-from ringstead.api.core.errors import ApiError
+from ringstead.api.core.errors import ApiError, conflict_is_400
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.network.waiting import in_turn
@@ -139,10 +139,11 @@ async def _addressed(call: Call, server: ServerRecord, body: Fields) -> Floating
 
 
 async def add_floating_ip(call: Call, server: ServerRecord, body: Fields) -> None:
+    """Attach a floating IP. As in Nova, an address of the server that has one already is refused with 400."""
     key = (await _addressed(call, server, body.only("address", "fixed_address"))).record.id
-    await in_turn(
-        call, routers.AttachFloatingIp(key, server.project, server.id, body.text("fixed_address", ""), displace=True)
-    )
+    wanted = routers.AttachFloatingIp(key, server.project, server.id, body.text("fixed_address", ""))
+    with conflict_is_400():
+        await in_turn(call, wanted)
 
 
 async def remove_floating_ip(call: Call, server: ServerRecord, body: Fields) -> None:

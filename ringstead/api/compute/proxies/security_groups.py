@@ -18,6 +18,7 @@ from scheduler.drivers.network_plan import ANY
 from scheduler.networks.operations.notes import Notes
 from scheduler.networks.ports import DEFAULT_GROUP
 from scheduler.networks.rules import NewRule
+from scheduler.pools.links import UUID
 from scheduler.records.networks import Direction
 from scheduler.requests import security_groups as groups
 from scheduler.requests.answers.networks import RuleDetails, SecurityGroupDetails
@@ -67,7 +68,14 @@ async def _find(call: Call, key: str) -> SecurityGroupDetails:
     wanted = groups.ListSecurityGroups(searched_project(call), with_servers=False, id=key)
     for group in await call.ask(wanted) if key else ():
         return group
-    raise ApiError(404, f"there is no security group {key!r}")
+    raise _not_found("security group", key)
+
+
+def _not_found(noun: str, key: str) -> ApiError:
+    """Make the error for an unknown ID. Nova refuses a malformed one with 400."""
+    if key and not UUID.fullmatch(key.lower()):
+        return ApiError(400, f"the ID of a {noun} is a UUID, and {key!r} is not")
+    return ApiError(404, f"there is no {noun} {key!r}")
 
 
 def _name(body: Fields) -> str:
@@ -88,7 +96,9 @@ async def _list_of_server(call: Call) -> Json:
 
 @routes.get("/os-security-groups", Rule.READER)
 async def _list(call: Call) -> Json:
-    found = await call.ask(groups.ListSecurityGroups(listed_project(call), call.project, with_servers=False))
+    """List the groups. Here alone, Nova ignores a member's `all_tenants`."""
+    project = listed_project(call) if call.admin else call.project
+    found = await call.ask(groups.ListSecurityGroups(project, call.project, with_servers=False))
     return {"security_groups": page(call, [_view(each) for each in found]).items}
 
 
@@ -160,4 +170,4 @@ async def _delete_rule(call: Call) -> None:
     for group in await call.ask(groups.ListSecurityGroups(searched_project(call), with_servers=False, rule=key)):
         await call.ask(groups.RemoveRule(group.record.id, group.record.project, key))
         return
-    raise ApiError(404, f"there is no security group rule {key!r}")
+    raise _not_found("security group rule", key)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import uuid
+from contextlib import suppress
 from typing import Any
 
 import click
@@ -18,7 +19,7 @@ from ringstead.commands.cloud.when import when_text
 from ringstead.commands.groups import Group
 from ringstead.commands.output import zone_text
 from ringstead.commands.sizes import SIZE
-from ringstead.errors import UsageError
+from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import short_size_text
 from scheduler.requests.volumes import (
     AdoptVolume,
@@ -63,7 +64,21 @@ def volume_create(session: Session, name: str, volume_type: str | None, **wanted
     if wanted["size_bytes"] is None and not wanted["image"] and not wanted["source"]:
         raise UsageError("a volume needs a --size, or an --image or --source whose size it takes")
     wanted["size_bytes"] = disk_size(wanted["size_bytes"])
-    session.run(CreateVolume(name, id=str(uuid.uuid4()), **given(type=volume_type, **wanted)), "volume")
+    volume_id = str(uuid.uuid4())
+    answer = session.send(CreateVolume(name, id=volume_id, **given(type=volume_type, **wanted)))
+    try:
+        session.finish(answer, "volume")
+    except RingsteadError:
+        with suppress(RingsteadError):
+            _withdraw(session, volume_id, wanted["project"])
+        raise
+
+
+def _withdraw(session: Session, volume_id: str, project: str) -> None:
+    """Delete a new volume that never got a disk. Its user is told why, and can then use the name again."""
+    found = session.send(ShowVolume(volume_id, project))["volume"]
+    if found["state"] == "error" and not (found["sr_id"] or found["disk_uuid"]):
+        session.follow(session.send(DeleteVolume(volume_id, project))["task"], quiet=True)
 
 
 @volume.command(name="list")

@@ -371,7 +371,7 @@ CLOUD = {
     "GET /v2.1/os-hypervisors/{host}": ok({"hypervisor": WHOLE_HYPERVISOR}),
     "GET /v2.1/os-hypervisors/{host}/search": ok({"hypervisors": [HYPERVISOR]}),
     "GET /v2.1/os-hypervisors/{host}/servers": ok({"hypervisors": [HYPERVISOR | ON_HOST]}),
-    "GET /v2.1/os-hypervisors/{host}/uptime": Answer(501, NOT_IMPLEMENTED),
+    "GET /v2.1/os-hypervisors/{host}/uptime": ok({"hypervisor": HYPERVISOR | {"uptime": str}}),
     "GET /v2.1/os-services": ok({"services": [SERVICE]}),
     "PUT /v2.1/os-services/{service}": ok(
         {"service": by_version({0: dict.fromkeys(("binary", "host", "status"), str), 53: SERVICE})}

@@ -73,6 +73,7 @@ ANSWERS = {
     ),
     "POST /v2/images": Answer(201, IMAGE, {"location": URL, "openstack-image-import-methods": str}),
     f"GET {ONE}": Answer(200, IMAGE),
+    f"GET {ONE}/tasks": Answer(200, {"tasks": [dict]}),
     f"PATCH {ONE}": Answer(200, IMAGE),
     f"PATCH {ONE} json": Answer(415, dict, {"accept-patch": re.compile(".*v2.1-json-patch.*")}),
     f"DELETE {ONE}": Answer(204),

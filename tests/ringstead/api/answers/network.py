@@ -90,6 +90,9 @@ PORT = {
     "extra_dhcp_opts": [dict],
     "binding:vnic_type": "normal",
     "binding:profile": dict,
+    "binding:host_id": for_admins(str),
+    "binding:vif_type": for_admins(("unbound", "ovs", "bridge")),
+    "binding:vif_details": for_admins(dict),
 }
 RULE = {
     **STANDARD,

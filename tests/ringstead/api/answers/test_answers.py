@@ -12,6 +12,7 @@ import pytest
 from ringstead.api.compute.actions import _ACTIONS
 from tests.ringstead.api.answers.compute_answers import EVACUATE, SERVER_ACTIONS, SERVER_PATH
 from tests.ringstead.api.answers.shapes import by_version, changes, differences, for_admins, optional, since, until
+from tests.ringstead.api.answers.time_stamps import StampCheck
 from tests.ringstead.api.answers.tour import Tour
 from tests.ringstead.api.test_host_failure import SERVICES, failure  # noqa: F401 (a fixture)
 
@@ -42,7 +43,7 @@ def test_the_table_has_every_route(name):
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "minor"), RUNS)
 async def test_answers_are_those_of_the_reference(name, minor, tmp_path):
-    """Every route has the status, headers and fields of its microversion, and no other fields."""
+    """Every route has the status, headers and fields of its microversion, no other fields, and its time stamps."""
     reference, ids, problems = REFERENCES[name], {}, []
     async with reference.serve(tmp_path) as api:
         alice, root = await api.user(), await api.user(name="root", admin=True)
@@ -85,3 +86,13 @@ def test_each_kind_of_difference_is_found():
     ]
     assert not list(differences({"id": 1, "tags": ["a"], "host": "h", "flavor": {"ram": 1}}, SHAPE, 47, admin=True))
     assert {10, 26, 47} <= changes(SHAPE)
+
+
+def test_a_missing_time_stamp_is_found():
+    """At any depth and in any API. Where a stamp begins as null, an update must set it."""
+    body = {"things": [{"name": None, "parts": [{"seen_at": ""}], "created": "2027-01-01T00:00:00Z"}]}
+    assert list(StampCheck("new").problems("GET", body)) == [
+        "body.things[].parts[].seen_at is '', and OpenStack gives a time"
+    ]
+    check, port = StampCheck("baremetal"), {"uuid": "a", "updated_at": None}
+    assert [len(list(check.problems(method, port))) for method in ("POST", "GET", "PATCH", "GET")] == [0, 0, 1, 1]

@@ -14,6 +14,7 @@ import httpx
 
 from ringstead.api.core.routes import Api
 from tests.ringstead.api.answers.shapes import NEVER, UUID, ByVersion, at, changes, differences
+from tests.ringstead.api.answers.time_stamps import StampCheck
 from tests.ringstead.api.support import ServedApi, served_api
 
 JSON = "application/json"
@@ -144,7 +145,12 @@ class Tour:
             found += differences(bool(response.content), wanted.body is not None, self.minor, admin, "having a body")
         elif wanted.media_type == JSON:
             found += differences(response.json(), wanted.body, self.minor, admin)
+            found += self._stamps.problems(response.request.method, response.json())
         return found
+
+    @cached_property
+    def _stamps(self) -> StampCheck:
+        return StampCheck(self.reference.api.name)
 
 
 class _AnyId(dict):

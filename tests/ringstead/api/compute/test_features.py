@@ -192,9 +192,25 @@ async def test_the_proxies_show_what_the_other_apis_have(demo: Demo) -> None:
         group["id"]
     ]
     await old("DELETE", f"os-security-groups/{group['id']}", status=400)
+    for collection in ("os-security-groups", "os-security-group-rules"):
+        await old("DELETE", f"{collection}/17", status=400)
+        await old("DELETE", f"{collection}/00000000-0000-4000-8000-000000000000", status=404)
+    assert await old("GET", "os-security-groups?all_tenants=1") == await old("GET", "os-security-groups")
     for version, status in (("2.43", "no floating IP"), ("2.44", "removed after")):
         action = {"addFloatingIp": {"address": "192.0.2.9"}}
         assert status in str(await demo.call("POST", f"{path}/action", action, status=404, version=version))
+
+
+async def test_only_administrators_see_the_host_of_a_port(demo: Demo) -> None:
+    """It is its server's, and lists can be filtered by it."""
+    path = await demo.server()
+    server = (await demo.root.get(path)).json()["server"]
+    ports = "/network/v2.0/ports"
+    (bound,) = (await demo.root.get(ports, params={"binding:host_id": server["OS-EXT-SRV-ATTR:host"]})).json()["ports"]
+    assert (bound["device_id"], bound["binding:vif_type"]) == (server["id"], "ovs")
+    assert "binding:host_id" not in (await demo.call("GET", f"{ports}/{bound['id']}"))["port"]
+    free = (await demo.root.post(ports, json={"port": {"network_id": bound["network_id"]}})).json()["port"]
+    assert (free["binding:host_id"], free["binding:vif_type"]) == ("", "unbound")
 
 
 async def test_a_floating_ip_goes_to_a_server_and_back(demo: Demo) -> None:
@@ -217,7 +233,13 @@ async def test_a_floating_ip_goes_to_a_server_and_back(demo: Demo) -> None:
         "POST", f"{path}/action", {"removeFloatingIp": {"address": floating["ip"]}}, status=409, version="2.1"
     )
     second = (await demo.call("POST", f"{COMPUTE}/os-floating-ips", version="2.1"))["floating_ip"]
-    for each in (floating, second):
-        await demo.call("POST", f"{path}/action", {"addFloatingIp": {"address": each["ip"]}}, version="2.1")
+    for each, status in ((floating, 202), (floating, 202), (second, 400)):
+        action = {"addFloatingIp": {"address": each["ip"]}}
+        answer = await demo.call("POST", f"{path}/action", action, status=status, version="2.1")
+    assert f"has floating address {floating['ip']} there; detach it first" in answer["badRequest"]["message"]
+    port = (await demo.call("GET", f"{network}/floatingips/{floating['id']}"))["floatingip"]["port_id"]
+    await demo.call("PUT", f"{network}/floatingips/{second['id']}", {"floatingip": {"port_id": port}}, status=409)
+    third = {"floating_network_id": public, "port_id": port}
+    await demo.call("POST", f"{network}/floatingips", {"floatingip": third}, status=409)
     listed = (await demo.call("GET", f"{COMPUTE}/os-floating-ips", version="2.1"))["floating_ips"]
-    assert [each["ip"] for each in listed if each["instance_id"]] == [second["ip"]]
+    assert [each["ip"] for each in listed if each["instance_id"]] == [floating["ip"]]

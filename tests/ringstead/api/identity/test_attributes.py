@@ -14,7 +14,7 @@ EXTRA = {"department": "physics", "project_id": "ops", "rooms": [1, {"floor": 2.
 
 
 async def test_extra_attributes_are_kept_and_merged(root: Caller) -> None:
-    """On every entity that has them in Keystone. Null removes one, and too many change nothing."""
+    """On every entity that has them in Keystone. Null removes one, and too many change nothing. The ID may be repeated."""
     service = (await root("POST services", type="dns"))["id"]
     for plural, fields in {
         **{plural: {"name": "new"} for plural in ("users", "groups", "projects", "domains", "roles")},
@@ -31,6 +31,8 @@ async def test_extra_attributes_are_kept_and_merged(root: Caller) -> None:
         assert await root.status(f"PATCH {path}", name="renamed", notes="x" * 4090) == 400
         assert await root.status(f"PATCH {path}", links={"self": "elsewhere"}) == 400
         assert await root(f"GET {path}") == changed
+        assert await root.status(f"PATCH {path}", id="other") == 400
+        assert await root(f"PATCH {path}", id=made["id"]) == changed
 
 
 async def test_what_looks_like_a_feature_is_no_attribute(root: Caller) -> None:
