@@ -51,6 +51,23 @@ def without_secret(url: str) -> str:
     return _origin(url) + "/signal" * (kind is ActionKind.SIGNAL) if url.startswith(("http", "trust+http")) else url
 
 
+def without_signal_secret(url: str) -> str:
+    """Mask a stack's signal URL, and leave any other action as it is."""
+    return without_secret(url) if kind_of(url) is ActionKind.SIGNAL else url
+
+
+def with_signal_secrets(given: Sequence[object], stored: Sequence[str]) -> list[object]:
+    """Undo `without_signal_secret` in the actions that a client sends back. Equal masks keep their order."""
+    unused = list(stored)
+    restored: list[object] = []
+    for url in given:
+        original = next((each for each in unused if without_signal_secret(each) == url), None)
+        if original is not None:
+            unused.remove(original)
+        restored.append(original or url)
+    return restored
+
+
 def _origin(url: str) -> str:
     return f"{found[1]}{found[2]}/..." if (found := _ORIGIN.match(url)) else url
 

@@ -278,9 +278,14 @@ def add_standalone_port(
 def _free_mac(connection: Connection, written: str) -> str:
     """Hosts name a port's devices after its MAC, so it is unique in the cluster and not just on its network."""
     mac = parse_mac(written)
-    if mac == SERVICE_MAC or store.count_of(connection, PortRecord, mac=mac):
-        raise MacTaken(f"the MAC address {mac} is in use; choose another, or leave it out")
+    check_mac_free(mac, is_taken=bool(store.count_of(connection, PortRecord, mac=mac)))
     return mac
+
+
+def check_mac_free(mac: str, *, is_taken: bool) -> None:
+    """Raise MacTaken if a port has it, or the hosts' services do."""
+    if is_taken or mac == SERVICE_MAC:
+        raise MacTaken(f"the MAC address {mac} is in use; choose another, or leave it out")
 
 
 def _add(connection: Connection, network: NetworkRecord, port: PortRecord) -> PortRecord:
@@ -317,10 +322,14 @@ def choose(connection: Connection, network: NetworkRecord, wanted: WantedAddress
         return wanted.address
     subnets = [s for s in store.all_of(connection, SubnetRecord, network_id=network.id) if s.id == wanted.subnet_id]
     if not subnets:
-        raise RequestError(f"network {network.name} has no subnet {short(wanted.subnet_id)!r}")
+        raise no_such_subnet(network, wanted.subnet_id)
     if wanted.address:
         return str(host_address(wanted.address, ip_network(subnets[0].cidr)))
     return free_address(connection, network, subnets, owner_id)[1]
+
+
+def no_such_subnet(network: NetworkRecord, name: str) -> RequestError:
+    return RequestError(f"network {network.name} has no subnet {short(name)!r}")
 
 
 def check_addresses(connection: Connection, network_name: str, project: str, addresses: Iterable[str]) -> None:
@@ -366,6 +375,17 @@ def allocate(
 def _fixed(
     connection: Connection, network: NetworkRecord, subnets: Sequence[SubnetRecord], written: str, owner_id: str
 ) -> tuple[SubnetRecord, str]:
+    subnet = subnet_of_fixed(network, subnets, written, read_settings(connection).metadata_address)
+    address = str(parse_address(written))
+    if _own_address(connection, subnet, owner_id) not in ("", address):
+        raise RequestError(f"guests on subnet {subnet.name} make their own addresses (SLAAC): name no address there")
+    return subnet, address
+
+
+def subnet_of_fixed(
+    network: NetworkRecord, subnets: Sequence[SubnetRecord], written: str, metadata_address: str
+) -> SubnetRecord:
+    """Find the subnet of an address that a request names. Pure. Raises RequestError and AddressTaken."""
     address = parse_address(written)
     subnet = next((each for each in subnets if address in ip_network(each.cidr)), None)
     if subnet is None:
@@ -374,11 +394,9 @@ def _fixed(
     host_address(written, ip_network(subnet.cidr))
     if routed := next((each for each in subnets if each.gateway == str(address)), None):
         raise AddressTaken(f"{address} is the gateway of subnet {routed.name}; choose another address")
-    if str(address) == read_settings(connection).metadata_address:
+    if str(address) == metadata_address:
         raise AddressTaken(f"{address} is the address of the metadata service; choose another address")
-    if _own_address(connection, subnet, owner_id) not in ("", str(address)):
-        raise RequestError(f"guests on subnet {subnet.name} make their own addresses (SLAAC): name no address there")
-    return subnet, str(address)
+    return subnet
 
 
 def _own_address(connection: Connection, subnet: SubnetRecord, owner_id: str) -> str:
@@ -399,7 +417,11 @@ def free_address(
         ((taken,),) = statements.stored_rows(connection, _TAKEN, {"subnet_id": subnet.id})
         if address := first_free(subnet, {*taken.split(","), *reserved}):
             return subnet, address
-    raise SubnetExhausted(
+    raise no_free_address(network, subnets)
+
+
+def no_free_address(network: NetworkRecord, subnets: Sequence[SubnetRecord]) -> SubnetExhausted:
+    return SubnetExhausted(
         f"network {network.name} has no free address in {', '.join(each.cidr for each in subnets)}:"
         " add a subnet, or delete a server"
     )
@@ -407,16 +429,24 @@ def free_address(
 
 def take(connection: Connection, subnet: SubnetRecord, address: str, owner_id: str) -> AddressRecord:
     """Record that an address is in use. AddressTaken."""
-    if address in nodes.addresses_on(connection, store.get(connection, NetworkRecord, subnet.network_id)):
-        raise AddressTaken(f"{address} belongs to one of the cluster's own machines; choose another address")
+    network = store.get(connection, NetworkRecord, subnet.network_id)
+    check_not_of_node(address, nodes.addresses_on(connection, network))
     record = AddressRecord(f"{subnet.network_id}/{address}", subnet.id, address, owner_id)
     try:
         store.add(connection, record)
     except store.NameTaken:
-        raise AddressTaken(
-            f"{address} is in use in subnet {subnet.name}; choose another address, or leave it out"
-        ) from None
+        raise address_in_use(subnet, address) from None
     return record
+
+
+def check_not_of_node(address: str, node_addresses: Iterable[str]) -> None:
+    """Raises AddressTaken."""
+    if address in node_addresses:
+        raise AddressTaken(f"{address} belongs to one of the cluster's own machines; choose another address")
+
+
+def address_in_use(subnet: SubnetRecord, address: str) -> AddressTaken:
+    return AddressTaken(f"{address} is in use in subnet {subnet.name}; choose another address, or leave it out")
 
 
 def release_addresses(connection: Connection, owner_id: str) -> None:

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from scheduler.networks.operations.notes import Notes
     from scheduler.networks.operations.subnet_pools import PoolSettings
     from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
+    from scheduler.networks.trial.drafts import Finding, Wiring
     from scheduler.records.networks import NetworkRecord, SubnetPoolRecord, SubnetRecord
     from scheduler.requests.answers.networks import NetworkDetails, NetworkOffer, NicWork, SubnetDetails
 
@@ -168,3 +169,10 @@ class UpdateSubnetPool(InProject["SubnetPoolRecord"], action="subnet-pool.update
 
 class DeleteSubnetPool(InProject["SubnetPoolRecord"], action="subnet-pool.delete"):
     """Delete a subnet pool that has no subnets."""
+
+
+class CheckWiring(Request["tuple[Finding, ...]"], action="network.check-wiring", reads=True):
+    """Find why these changes of networks would be refused if they were made together. It books nothing."""
+
+    project: str
+    wiring: Wiring

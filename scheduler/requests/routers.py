@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Keys, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.lifecycle.servers.needs import Need
     from scheduler.networks import ports
     from scheduler.networks.operations.notes import Notes
     from scheduler.networks.operations.port_forwarding import Forwarding
@@ -39,6 +40,14 @@ class CreateRouter(InProject["RouterWork"], action="router.create"):
     second_address: ports.WantedAddress = deferred(lambda: ports.WantedAddress())
     up: bool = True
     id: str = field(default="", kw_only=True)
+
+
+class CheckRouter(Request["Need | None"], action="router.check-new", reads=True):
+    """Refuse a new router as `CreateRouter` would for its kind. Answers with what it needs if it would be a VM."""
+
+    project: str
+    external: str = ""
+    on_hosts: bool | None = None
 
 
 class UpdateRouter(InProject[tuple[int, ...]], action="router.update"):

@@ -15,7 +15,13 @@ if TYPE_CHECKING:
 
     from scheduler.records.stack_source import StackSource
     from scheduler.records.stacks import StackEventRecord
-    from scheduler.requests.answers.stacks import StackDetails, StackDocuments, StackResource, StackSummary
+    from scheduler.requests.answers.scaling_stacks import ScalingStack
+    from scheduler.requests.answers.stacks import (
+        StackDetails,
+        StackDocuments,
+        StackResource,
+        StackSummary,
+    )
 
 CONSENT_TAG: Final = "destroy-data:"
 """With a resource's path after it, a tag that acts like `UpdateStack.destroy_data`. It is not stored."""
@@ -63,7 +69,10 @@ class DeleteStack(InProject["StackSummary"], action="stack.delete"):
 
 
 class CancelStack(InProject["StackSummary"], action="stack.cancel"):
-    """Stop the operation in progress. Only a creation or an update can be rolled back."""
+    """Stop the operation in progress. Only a creation or an update can be rolled back.
+
+    Without a rollback, the steps that are under way finish. A second such request stops those too.
+    """
 
     roll_back: bool = True
 
@@ -86,6 +95,12 @@ class ListStacks(Request["tuple[StackSummary, ...]"], action="stack.list"):
     project: str = ""
     with_nested: bool = False
     with_deleted: bool = False
+
+
+class ListScalingStacks(Request["tuple[ScalingStack, ...]"], action="stack.scaling-list"):
+    """List the stacks that depend on their user's rights between operations: all, or those of a project."""
+
+    project: str = ""
 
 
 class FindStack(Request["StackSummary"], action="stack.state-show"):

@@ -135,7 +135,11 @@ def _admitted(context: Context, connection: Connection, request: CreateAlarm | U
     """The settings after the request. What it leaves alone may name a deleted server, or a URL that was once allowed."""
     if request.state not in ("", *ACTION_LISTS):
         raise RequestError(f"there is no state {short(request.state)!r}; use one of {', '.join(ACTION_LISTS)}")
-    settings = checked_settings({**old, **request.settings})
+    given = dict(request.settings)
+    for key in ACTION_LISTS.values():
+        if context.caller.is_restricted and isinstance(given.get(key), list | tuple):
+            given[key] = actions.with_signal_secrets(given[key], old.get(key, ()))
+    settings = checked_settings({**old, **given})
     rule = settings["rule"]
     if rule.get("resource_id") not in (None, old.get("rule", {}).get("resource_id")):
         rule["resource_id"] = references.mentioned(connection, ServerRecord, rule["resource_id"], request.project).id
@@ -193,6 +197,8 @@ def _details(context: Context, connection: Connection, alarms: Sequence[AlarmRec
     def shown_actions(alarm: AlarmRecord) -> dict[str, tuple[str, ...]]:
         urls = actions.open_actions(context.secrets, alarm)
         shown = urls if changer.sees("alarm", alarm.name, alarm.project) else _without_secrets(urls)
+        if context.caller.is_restricted:
+            shown = {key: [actions.without_signal_secret(url) for url in each] for key, each in shown.items()}
         return {key: tuple(value) for key, value in shown.items()}
 
     return tuple(

@@ -19,6 +19,7 @@ from typing import Any, Final
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.records.stack_source import StackSource
 from scheduler.requests.base import Request
+from scheduler.requests.networks import CheckWiring
 from scheduler.requests.servers import CheckRoom
 
 ITEMS_MAX: Final = 2000
@@ -27,8 +28,8 @@ ALL_ITEMS_MAX: Final = 20_000
 """In all lists and maps together."""
 CHARACTERS_MAX: Final = 2 << 20
 """In all texts together. An API's body has half as many, and a text may be copied into two fields."""
-_BOUNDED_ELSEWHERE: Final = (StackSource, CheckRoom)
-"""The limits of a stack apply to its source, and to the room that it needs."""
+_BOUNDED_ELSEWHERE: Final = (StackSource, CheckRoom, CheckWiring)
+"""The limits of a stack apply to its source, and to the room and the networks that it needs."""
 
 
 def check_limits(request: Request[Any]) -> None:

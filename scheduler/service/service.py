@@ -73,6 +73,8 @@ class Caller:
     """When the user was created. A later user of the same name is somebody else."""
     database_id: str = field(default="", kw_only=True)
     """Set where the controller itself asks, for the parts of this database instance."""
+    is_restricted: bool = field(default=False, kw_only=True)
+    """They use a restricted application credential, and must not read the secrets that would outlast it."""
 
 
 May = Callable[[Caller, str, Resource], bool]
@@ -248,6 +250,8 @@ class CloudService:
         self._parts = (controller, images, secrets, connect, may)
         self.present_rights: PresentRights | None = None
         """Without it, rights never change."""
+        self.has_rights: Callable[[Caller], Awaitable[bool]] | None = None
+        """Whether `present_rights` passes, by the newest records instead of a cache."""
         handlers()  # so that the first request does not wait for the imports
 
     @property

@@ -13,12 +13,13 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Mapping, Set
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeVar
 
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.lifecycle.servers.needs import Need
+from scheduler.networks.trial.drafts import Draft
 from scheduler.requests.base import Request
 from scheduler.stacks.hot.schema import Member as Member
 from scheduler.stacks.hot.schema import Schema, Values
@@ -90,11 +91,23 @@ class Preview(Cloud, Protocol):
     predecessor_id: str
     """The id that the resource being checked has so far, also if it is to be replaced. Empty for a new one."""
 
+    key: str
+    """What stands for the resource being checked in the drafts of `wiring`."""
+
     known_demands: dict[str, Demand]
     """For a type that has many alike: the demands that it has worked out, under keys of its choice."""
 
     def planned(self, reference: object) -> tuple[Schema, Values] | None:
         """The type and properties of the resource to be created, if `reference` is its `Unknown`."""
+
+    async def key_of(self, constraint: str, value: object, *, of_attribute: bool = False) -> str:
+        """Find the key of what a property refers to. Empty if that is not known.
+
+        With `of_attribute`, an unknown attribute stands for its resource.
+        """
+
+    async def require(self, constraint: str, name: str, *path: str | int) -> None:
+        """Note a problem at this property unless the cloud has what it names, or the plan creates it."""
 
 
 class Resource(Cloud, Protocol):
@@ -202,7 +215,9 @@ class ResourceType(Schema):
     """A type has no state: one instance serves all stacks. Its docstring is its description for users."""
 
     is_scaling_group = False
-    """Its members come and go, so removing one needs no consent."""
+    """Its members come and go, so removing one needs no consent. Their data is kept instead."""
+    destroys_only_on_request = False
+    """Deleting it destroys only data that one of its properties has given up."""
     is_link = False
     """Two with equal properties are the same thing in the cloud, so renaming one in the template keeps it."""
     outlives_rollback = False
@@ -237,9 +252,21 @@ class ResourceType(Schema):
         """What a creation takes, or an update of `old` in place. Raises BadProperty if the cloud would refuse it."""
         return Demand()
 
+    async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
+        """Draft what a creation changes in networks, or an update of `old`. Any property may be unknown."""
+        return ()
+
+    def held_ports(self, resource: Resource) -> Collection[str]:
+        """The ids of the ports that it gives up when it leaves, if the cloud does not know them as its own."""
+        return ()
+
     async def data_at_risk(self, resource: Resource) -> str:
         """The data that deleting it would destroy, such as `volume db of 20 GiB`. Empty if there is none."""
         return ""
+
+    async def deleted_along(self, resource: Resource) -> Collection[str]:
+        """The ids of the other resources that the cloud deletes with it."""
+        return ()
 
     def data_dropped(self, old: Values, new: Values, secret: Collection[str]) -> str:
         """The data that an update in place would destroy, which needs consent. A rollback must leave it.

@@ -46,6 +46,10 @@ class State:
     needed          the ids that it used before an update; leftovers may still use them through it
     hooks_reached   as `OPERATION HOOK`, so that a restart does not pause at a cleared hook again
     is_released     `release` may have run, and `reclaim` has not
+    keeps_data      a scaling group that keeps the data of the members that leave; see `planning/departures.py`
+    is_kept         it has outlived its member, and is in the root stack without being in the template
+
+    `has_deletion_policy` says that the template names the policy, even if it is the default.
     """
 
     phase: Literal["new", "creating", "created", "deleting"] = "new"
@@ -70,6 +74,9 @@ class State:
     hooks: Sequence[str] = ()
     hooks_reached: Sequence[str] = ()
     is_released: bool = False
+    has_deletion_policy: bool = False
+    keeps_data: bool = False
+    is_kept: bool = False
 
 
 class _NestedTemplate(ResourceType):
@@ -179,6 +186,10 @@ class Tree:
     def children(self, stack_id: str) -> list[Node]:
         """All creations in one root or nested stack."""
         return [node for nodes in self._names.get(stack_id, {}).values() for node in nodes]
+
+    def kept(self) -> list[Node]:
+        """The resources that have outlived their members of scaling groups."""
+        return [each for each in self.children(self.stack.id) if each.state.is_kept]
 
     def deleted_with(self, node: Node) -> Iterator[Node]:
         """What taking it out of its stack would delete."""

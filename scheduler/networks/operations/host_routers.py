@@ -106,7 +106,7 @@ def add_subnet(transaction: TransactionContext, router: RouterRecord, name: str,
     except AddressTaken:
         if not store.count_of(connection, AddressRecord, subnet_id=subnet.id, address=subnet.gateway):
             raise  # a node is the gateway
-        raise InUse(f"subnet {subnet.name} has a router already") from None
+        raise routers.has_router(subnet) from None
 
 
 def remove_subnet(connection: Connection, router: RouterRecord, name: str) -> None:
@@ -156,17 +156,14 @@ def _next_to(own: Iterable[FixedIp], address: str) -> FixedIp | None:
     return next((each for each in own if ip_address(address) in ip_network(each.subnet.cidr)), None)
 
 
-def check(connection: Connection, router_id: str) -> None:
-    """InUse or RequestError unless the router's ports, routes and floating addresses fit together."""
-    layout = read_own_layout(connection, router_id)
-    router, inside, outside = layout.routers[router_id], layout.inside(router_id), layout.outside(router_id)
-    if len(inside) > INTERFACES_MAX:
+def check_interface_count(router: RouterRecord, count: int) -> None:
+    """Raises InUse."""
+    if count > INTERFACES_MAX:
         raise InUse(f"router {router.name} has {INTERFACES_MAX} interfaces, which is the limit")
-    if outside is None and not router.snat:
-        raise RequestError(f"router {router.name} has no external gateway, so it has no source NAT to switch off")
-    # All subnets of the external network count: the router must not send from their addresses.
-    external = store.all_of(connection, SubnetRecord, network_id=router.network_id)
-    subnets = [*external, *(each.subnet for port in inside for each in port.fixed)]
+
+
+def check_subnets_apart(router: RouterRecord, subnets: Sequence[SubnetRecord]) -> None:
+    """Raise InterfacesOverlap unless one router can be on all of these. Pure."""
     blocks = [(ip_network(each.cidr), each) for each in subnets]
     for (block, one), (other_block, other) in combinations(blocks, 2):
         if one.id == other.id:
@@ -175,6 +172,20 @@ def check(connection: Connection, router_id: str) -> None:
             raise InterfacesOverlap(
                 f"subnet {other.name} overlaps {one.name} ({one.cidr}), which the router has already"
             )
+
+
+def check(connection: Connection, router_id: str) -> None:
+    """InUse or RequestError unless the router's ports, routes and floating addresses fit together."""
+    layout = read_own_layout(connection, router_id)
+    router, inside, outside = layout.routers[router_id], layout.inside(router_id), layout.outside(router_id)
+    check_interface_count(router, len(inside))
+    if outside is None and not router.snat:
+        raise RequestError(f"router {router.name} has no external gateway, so it has no source NAT to switch off")
+    # All subnets of the external network count: the router must not send from their addresses.
+    external = store.all_of(connection, SubnetRecord, network_id=router.network_id)
+    subnets = [*external, *(each.subnet for port in inside for each in port.fixed)]
+    blocks = [(ip_network(each.cidr), each) for each in subnets]
+    check_subnets_apart(router, subnets)
     routers.check_gateways(connection, router_id)
     own = [each for port in layout.all_ports() for each in port.fixed]
     for destination, hop in router.routes:

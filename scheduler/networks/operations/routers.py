@@ -56,8 +56,16 @@ def _allocate(
     address = ports.choose(connection, network, wanted)
     found = ports.allocate(connection, network, owner_id, [address] if address else [], versions=[4])
     if not found:
-        raise RequestError(f"network {network.name} has no IPv4 subnet; create a subnet on it first")
+        raise no_ipv4_subnet(network)
     return found[0]
+
+
+def no_ipv4_subnet(network: NetworkRecord) -> RequestError:
+    return RequestError(f"network {network.name} has no IPv4 subnet; create a subnet on it first")
+
+
+def has_router(subnet: SubnetRecord) -> InUse:
+    return InUse(f"subnet {subnet.name} has a router already")
 
 
 def make_router(
@@ -84,7 +92,7 @@ def add_gateway(
     port = ports.add_port(connection, transaction.new_id(), server, network)
     if address != ports.WantedAddress() or store.count_of(connection, SubnetRecord, network_id=network.id):
         subnet = store.get(connection, SubnetRecord, _allocate(connection, network, port.id, address).subnet_id)
-        _check_apart(subnet, layout.inside(server.id))
+        check_apart(subnet, layout.inside(server.id))
         check_gateway_apart(subnet, layout.inside(server.id))
     store.change(connection, RouterRecord, server.id, network_id=network.id)
     return port
@@ -105,7 +113,7 @@ def address_gateways(connection: Connection, subnet: SubnetRecord) -> None:
             continue
         if version == 4 or router.on_hosts:
             with suppress(InterfacesOverlap, SubnetExhausted):
-                _check_apart(subnet, inside)
+                check_apart(subnet, inside)
                 check_gateway_apart(subnet, inside)
                 ports.assign(connection, network, port.id, [ports.WantedAddress(subnet.id)])
 
@@ -150,7 +158,8 @@ def check_no_floating(connection: Connection, router: RouterRecord) -> None:
         raise InUse(f"floating address {attached[0].name} needs router {router.name}; detach it first")
 
 
-def _check_apart(subnet: SubnetRecord, own: Sequence[Port]) -> None:
+def check_apart(subnet: SubnetRecord, own: Sequence[Port]) -> None:
+    """Raise InterfacesOverlap unless a router VM with these ports can join the subnet."""
     for other in (each.subnet for port in own for each in port.fixed):
         if other.network_id == subnet.network_id:
             raise InterfacesOverlap(f"the router is on that network already, with subnet {other.name}")
@@ -168,7 +177,7 @@ def add_subnet(transaction: TransactionContext, server: ServerRecord, name: str,
     if version_of(subnet) != 4 or not subnet.gateway:
         raise RequestError(f"a router needs an IPv4 subnet with a gateway, and {subnet.name} is not one")
     check_routable(subnet)
-    _check_apart(subnet, own)
+    check_apart(subnet, own)
     network = store.get(connection, NetworkRecord, subnet.network_id)
     if network.external:
         raise RequestError(f"subnet {subnet.name} is on an external network, whose gateway is not Ringstead's")
@@ -178,7 +187,7 @@ def add_subnet(transaction: TransactionContext, server: ServerRecord, name: str,
     except AddressTaken:
         if not store.count_of(connection, AddressRecord, subnet_id=subnet.id, address=subnet.gateway):
             raise  # a node is the gateway
-        raise InUse(f"subnet {subnet.name} has a router already") from None
+        raise has_router(subnet) from None
     check_gateways(connection, server.id)
     return port
 
@@ -219,7 +228,7 @@ def add_port(connection: Connection, router: RouterRecord, port: PortRecord) -> 
             raise RequestError(f"router {router.name} is a VM, and takes only ports with a single IPv4 address")
         if len(own) >= ports.NICS_MAX:
             raise RequestError(f"a server has at most {ports.NICS_MAX} NICs")
-        _check_apart(subnet, own)
+        check_apart(subnet, own)
         xcp_limits.check_ports(connection, [replace(port, server_id=router.id)])
     take_port(connection, router, port)
     check_gateways(connection, router.id)

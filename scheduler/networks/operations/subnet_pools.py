@@ -104,23 +104,37 @@ def draw(
     connection: Connection, pool: SubnetPoolRecord, network: NetworkRecord, cidr: str, prefix_length: int
 ) -> Block:
     """The block of a new subnet: `cidr`, or else the lowest free one. RequestError, SubnetExhausted, QuotaExceeded."""
+    drawn = store.all_of(connection, SubnetRecord, subnet_pool_id=pool.id)
+    beside = store.all_of(connection, SubnetRecord, network_id=network.id)
+    return choose_block(pool, network.project, drawn, beside, cidr, prefix_length)
+
+
+def choose_block(
+    pool: SubnetPoolRecord,
+    project: str,
+    drawn: Sequence[SubnetRecord],
+    beside: Sequence[SubnetRecord],
+    cidr: str,
+    prefix_length: int,
+) -> Block:
+    """Decide `draw`, given the subnets that are `drawn` from the pool and those `beside` the new one. Pure."""
     called, block = f"subnet pool {pool.name or pool.id}", parse_cidr(cidr) if cidr else None
     if block and prefix_length not in (0, block.prefixlen):
         raise RequestError("give a CIDR or a prefix length, not both")
     length = block.prefixlen if block else prefix_length or pool.default_prefixlen
     if not pool.min_prefixlen <= length <= pool.max_prefixlen:
         raise RequestError(f"{called} has subnets from /{pool.min_prefixlen} to /{pool.max_prefixlen}, not /{length}")
-    prefixes, drawn = _merged(pool.prefixes), store.all_of(connection, SubnetRecord, subnet_pool_id=pool.id)
+    prefixes = _merged(pool.prefixes)
     taken = [ip_network(each.cidr) for each in drawn]
     if block is None:
-        beside = [ip_network(each.cidr) for each in store.all_of(connection, SubnetRecord, network_id=network.id)]
-        if (block := lowest_free(prefixes, [*taken, *beside], length)) is None:
+        on_network = [ip_network(each.cidr) for each in beside]
+        if (block := lowest_free(prefixes, [*taken, *on_network], length)) is None:
             raise SubnetExhausted(f"{called} has no free /{length}; add a prefix, or ask for a smaller subnet")
     elif not _is_within(block, prefixes):
         raise RequestError(f"{block} is not within the prefixes of {called}")
     elif any(block.overlaps(each) for each in taken):
         raise SubnetExhausted(f"{block} is not free in {called}; let the pool choose")
-    _check_quota(pool, network.project, [ip_network(s.cidr) for s in drawn if s.project == network.project], block)
+    _check_quota(pool, project, [ip_network(s.cidr) for s in drawn if s.project == project], block)
     return block
 
 

@@ -406,13 +406,17 @@ def check_carried(network: NetworkRecord, block: Block, *, has_libvirt: bool) ->
 def _checked_block(connection: Connection, network: NetworkRecord, cidr: str) -> Block:
     block = usable_block(cidr)
     check_carried(network, block, has_libvirt=pool_kinds(connection).has_libvirt)
-    others = store.all_of(connection, SubnetRecord, network_id=network.id)
+    check_beside(block, store.all_of(connection, SubnetRecord, network_id=network.id))
+    return block
+
+
+def check_beside(block: Block, others: Sequence[SubnetRecord]) -> None:
+    """Raise RequestError or SubnetsOverlap unless a network with these subnets can take another. Pure."""
     if len(others) >= SUBNETS_MAX:
         raise RequestError(f"a network has at most {SUBNETS_MAX} subnets; create another network")
     for other in others:
         if block.overlaps(ip_network(other.cidr)):
             raise SubnetsOverlap(f"{block} overlaps subnet {other.name} ({other.cidr}); choose another block")
-    return block
 
 
 def delete_subnet(connection: Connection, name: str, project: str) -> SubnetRecord:

@@ -54,6 +54,7 @@ class StackPlan:
     stack_id, revision   of the stack that would be updated; empty and 0 for a new one
     problems             why applying it would fail: quotas, room, missing resources, what the pool can't enforce
     parameters           as text, with the hidden ones masked
+    warnings             what the user should know, although it can be applied
     """
 
     stack_id: str
@@ -62,3 +63,4 @@ class StackPlan:
     problems: tuple[str, ...] = ()
     description: str = ""
     parameters: Mapping[str, str] = field(default_factory=dict)
+    warnings: tuple[str, ...] = ()

@@ -80,6 +80,7 @@ class StackResource:
     nested_name       the name of its nested stack, whose id is `nested_id`
     hook              the hook that it waits at
     attributes        None unless the request asks for them
+    is_kept           it has outlived its member of a scaling group, and is not in the template
     """
 
     name: str
@@ -101,6 +102,7 @@ class StackResource:
     hook: str = ""
     metadata: Mapping[str, JsonValue] = field(default_factory=dict, repr=False)
     attributes: Mapping[str, JsonValue] | None = field(default=None, repr=False)
+    is_kept: bool = False
 
     @property
     def state(self) -> str:

@@ -21,6 +21,7 @@ from scheduler.errors import RequestError
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.servers import change_operations, creation_operations, server_operations
 from scheduler.lifecycle.servers.hardware_choice import is_upgraded
+from scheduler.lifecycle.servers.needs import Need
 from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.networks import host_limits, ports, router_config
 from scheduler.networks.layout import Layout, Port, read_own_layout, read_router_layout
@@ -40,6 +41,7 @@ from scheduler.requests.answers.networks import (
 )
 from scheduler.requests.routers import (
     AddRouterSubnet,
+    CheckRouter,
     CreateRouter,
     DeleteRouter,
     ListRouters,
@@ -54,7 +56,7 @@ from scheduler.service.server_details import server_details, with_silence
 from scheduler.service.service import Context, handles
 from scheduler.service.tasks import await_claim
 from scheduler.transactions.display_names import displayed, names_for
-from scheduler.transactions.operations import InUse, TransactionContext
+from scheduler.transactions.operations import InUse, TransactionContext, check_name
 
 NOT_RUNNING: Final = "no host runs it"
 HOST_PROBLEM: Final = "a host cannot set it up; an administrator sees why"
@@ -188,6 +190,26 @@ async def _started(context: Context, router: RouterRecord) -> None:
     wait=_started,
 )
 async def create_router(request: CreateRouter, context: Context) -> RouterWork:
+    if await _runs_on_hosts(request, context):
+        create = partial(_create_on_hosts, request, context, host_count(context.pools))
+        return await change_on_hosts(context, create, joins=bool(request.external or request.subnets))
+    return await _create_as_vm(request, context)
+
+
+@handles(CheckRouter)
+async def check_router(request: CheckRouter, context: Context) -> Need | None:
+    project = check_name("project", request.project)
+    create = CreateRouter("planned", project, request.external, "", "", on_hosts=request.on_hosts)
+    if await _runs_on_hosts(create, context):
+        return None
+    offer = context.controller.self_service
+    wanted = NewServer(create.name, project, offer.router_flavor, "")
+    wanted = await context.read(lambda connection: _with_image(connection, wanted, offer.router_image))
+    return Need(wanted.flavor, wanted.image, planned_root=not wanted.image)
+
+
+async def _runs_on_hosts(request: CreateRouter, context: Context) -> bool:
+    """Choose the kind of a new router. Raises Unenforceable if that kind can't reach its networks."""
     pools, on_hosts = context.pools, request.on_hosts
     named, likely = await context.read(partial(_networks, request))
     if request.external:
@@ -196,10 +218,7 @@ async def create_router(request: CreateRouter, context: Context) -> RouterWork:
         has_image = bool(request.image or context.controller.self_service.router_image)
         on_hosts = await router_kinds.runs_on_hosts(pools, likely, has_image=has_image)
     await router_kinds.require_reach(pools, named, on_hosts=on_hosts)
-    if on_hosts:
-        create = partial(_create_on_hosts, request, context, host_count(pools))
-        return await change_on_hosts(context, create, joins=bool(named))
-    return await _create_as_vm(request, context)
+    return on_hosts
 
 
 def _networks(request: CreateRouter, connection: Connection) -> tuple[list[NetworkRecord], list[NetworkRecord]]:

@@ -40,7 +40,7 @@ from scheduler.service.service import Context, handles
 from scheduler.service.stack import plans, sources
 from scheduler.service.stack.finding import check_stack_name, locked_root, summary_of
 from scheduler.stacks.engine.events import event_id
-from scheduler.stacks.engine.operations import Operations
+from scheduler.stacks.engine.operations import Operations, cancel_reason, is_winding_down
 from scheduler.stacks.hot.definition import Identity
 from scheduler.stacks.redaction import description_of
 from scheduler.stacks.state import add_source
@@ -119,11 +119,18 @@ async def delete_stack(request: DeleteStack, context: Context) -> StackSummary:
 async def cancel_stack(request: CancelStack, context: Context) -> StackSummary:
     def cancel(_: TransactionContext, operations: Operations) -> None:
         stack = operations.stack
+        if is_winding_down(stack) and not request.roll_back:
+            operations.end_requests()
+            return
         if stack.status != IN_PROGRESS:
             raise WrongStateForThis(f"{_state(stack)}, so there is nothing to cancel")
         if request.roll_back and stack.action not in (CREATE, UPDATE):
             raise WrongStateForThis(f"{_state(stack)}, which can't be rolled back; cancel it without a rollback")
-        operations.fail(f"Stack {stack.action} cancelled", roll_back=request.roll_back, actor=_actor(context))
+        # A controller of release 0.4 would not notice that its operation winds down.
+        if request.roll_back or not context.tools.has_format_5():
+            operations.fail(cancel_reason(stack.action), roll_back=request.roll_back, actor=_actor(context))
+        else:
+            operations.wind_down()
 
     return await _operate(request, context, cancel)
 
@@ -150,7 +157,7 @@ async def _act(request: InProject[Any], context: Context, action: str) -> StackS
         require_idle(stack)
         if action == CHECK:
             _check_updatable(stack, None)
-        if action == CHECK and stack.is_due:
+        if action == CHECK and stack.is_due and not is_winding_down(stack):
             raise Busy(f"a group of stack {stack.name} is changing its size; check the stack after that")
         if action == RESUME and stack.action not in (SUSPEND, RESUME):
             raise WrongStateForThis(f"{_state(stack)}, and not suspended")

@@ -14,7 +14,15 @@ from ring.messages import short
 from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.records import store
-from scheduler.records.stacks import COMPLETE, DELETE, FAILED, DeletedStackRecord, StackRecord, StackResourceRecord
+from scheduler.records.stacks import (
+    COMPLETE,
+    CREATE,
+    DELETE,
+    FAILED,
+    DeletedStackRecord,
+    StackRecord,
+    StackResourceRecord,
+)
 from scheduler.requests.answers.stacks import StackSummary
 from scheduler.service.service import Context
 from scheduler.stacks.engine.events import usual_reason
@@ -131,7 +139,14 @@ def summary_of(stack: StackRecord) -> StackSummary:
 def summary_of_nested(root: StackRecord, record: StackResourceRecord) -> StackSummary:
     reason = record.reason if record.status == FAILED else usual_reason(record.action, record.status)
     own = (record.id, record.nested_name, root.project, record.action, record.status, reason, record.created_s)
-    return StackSummary(*own, record.updated_s, user=root.author.user, parent_id=record.stack_id, revision=root.version)
+    return StackSummary(
+        *own,
+        updated_s=0.0 if record.action == CREATE else record.updated_s,
+        timeout_s=root.timeout_s,
+        user=root.author.user,
+        parent_id=record.stack_id,
+        revision=root.version,
+    )
 
 
 def summary_of_deleted(stack: DeletedStackRecord) -> StackSummary:

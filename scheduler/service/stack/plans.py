@@ -20,7 +20,7 @@ from scheduler.stacks.engine.run import consent_needed
 from scheduler.stacks.hot.definition import Identity
 from scheduler.stacks.planning.forecast import Forecast
 from scheduler.stacks.planning.planner import Bound, Planner
-from scheduler.stacks.planning.preview import CloudPreview
+from scheduler.stacks.planning.preview import PROBLEMS_MAX, CloudPreview
 from scheduler.stacks.resource_type import Demand, ResourceType
 from scheduler.stacks.state import RecordedResource, Tree
 from scheduler.transactions.operations import WrongStateForThis, check_name
@@ -37,6 +37,7 @@ async def plan_stack(request: PlanStack, context: Context) -> StackPlan:
     # A new stack's name may be the beginning of another one's id.
     if found is None or request.name not in (found.name, found.id):
         return await _plan(request, context, Tree(new, context.secrets))
+    sources.refuse_restricted(context, "the plan of an update can reveal the stack's secrets")
     async with reading_tree(context, found) as tree:
         return await _plan(request, context, tree)
 
@@ -55,15 +56,27 @@ async def _plan(request: PlanStack, context: Context, tree: Tree) -> StackPlan:
             context, request.source, Identity(stack_name=stack.name, project_id=stack.project)
         )
         planner.preview.demands[f"stack {stack.name}"] = Demand({"stacks": 1})
-    await sources.check_lookups(sources.CallersCloud(context, stack.project), wanted)
+    missing = await sources.missing_names(sources.CallersCloud(context, stack.project), wanted)
     async for node in in_turns(tree.nodes.values() if request.converge else ()):
         if node.record.is_current and node.state.phase == "created" and not node.state.is_released:
             seen = await node.type.observe(RecordedResource(tree, node, planner.preview.ask), node.outcome)
             fault, differences = findings(node.state, seen)
             node.state = replace(node.state, fault=fault, drifted=sorted(differences))
     await planner.plan(Forecast(wanted.scope, stack.id))
-    about = wanted.scope.template.description, await planner.compute(wanted.scope.shown_parameters)
-    return StackPlan(stack.id, stack.version, tuple(planner.resources), await planner.preview.problems(), *about)
+    await planner.check_kept()
+    problems = await planner.preview.problems()
+    if missing:  # the request itself would be refused, so this is an error
+        others = [text for text in problems if not any(each.problem in text for each in missing)]
+        raise sources.all_of(missing, others)
+    return StackPlan(
+        stack.id,
+        stack.version,
+        tuple(planner.resources),
+        problems,
+        wanted.scope.template.description,
+        await planner.compute(wanted.scope.shown_parameters),
+        warnings=tuple(planner.warnings[:PROBLEMS_MAX]),
+    )
 
 
 @handles(PlanStackDeletion)
@@ -93,4 +106,4 @@ async def _root(context: Context, name: str, project: str) -> StackRecord:
 def _planner(context: Context, tree: Tree, *, checks_cloud: bool = True, with_properties: bool = False) -> Planner:
     preview = CloudPreview(sources.CallersCloud(context, tree.stack.project))
     compute = context.service.stacks.scopes.computing.of(tree.stack.project)
-    return Planner(tree, preview, compute, checks_cloud, with_properties)
+    return Planner(tree, preview, compute, checks_cloud, with_properties, context.tools.has_format_5())

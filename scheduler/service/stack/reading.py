@@ -1,6 +1,7 @@
 """The requests that read stacks.
 
 Invariant: who may not change a stack sees none of its secrets. Who may change it could put them into an output anyway.
+A restricted application credential may not change a stack.
 """
 
 from __future__ import annotations
@@ -26,10 +27,18 @@ from scheduler.records.stacks import (
     StackRecord,
     StackResourceRecord,
 )
-from scheduler.requests.answers.stacks import StackDetails, StackDocuments, StackOutput, StackResource, StackSummary
+from scheduler.requests.answers.scaling_stacks import ScalingStack
+from scheduler.requests.answers.stacks import (
+    StackDetails,
+    StackDocuments,
+    StackOutput,
+    StackResource,
+    StackSummary,
+)
 from scheduler.requests.base import Request, Resource
 from scheduler.requests.stacks import (
     FindStack,
+    ListScalingStacks,
     ListStackEvents,
     ListStackResources,
     ListStacks,
@@ -38,10 +47,11 @@ from scheduler.requests.stacks import (
     ShowStackResource,
     UpdateStack,
 )
-from scheduler.service.service import Context, handles
+from scheduler.service.service import Caller, Context, handles
 from scheduler.service.stack import finding
-from scheduler.service.stack.sources import CallersCloud
+from scheduler.service.stack.sources import CallersCloud, refuse_restricted
 from scheduler.stacks.engine import events
+from scheduler.stacks.engine.healing import roots_with_groups
 from scheduler.stacks.engine.observer import Observer
 from scheduler.stacks.engine.scopes import Bound
 from scheduler.stacks.hot.environment import MASK
@@ -74,6 +84,25 @@ async def list_stacks(request: ListStacks, context: Context) -> tuple[StackSumma
     return context.visible(
         "stack", await context.read(lambda connection: sorted(read(connection), key=lambda each: each.name))
     )
+
+
+@handles(ListScalingStacks)
+async def list_scaling_stacks(request: ListScalingStacks, context: Context) -> tuple[ScalingStack, ...]:
+    project = context.searched(request.project)
+
+    roots = await context.read(lambda each: store.find_all(each, StackRecord, roots_with_groups(each)))
+    own = context.visible("stack", (each for each in roots if project in ("", each.project)))
+    check = context.service.has_rights
+    rights: dict[tuple[Caller, int], bool] = {}
+    found = []
+    for stack in sorted(own, key=lambda each: (each.project, each.name)):
+        author = stack.author
+        caller = Caller(author.user, stack.project, author.is_admin, created_us=author.created_us)
+        key = caller, author.created_us
+        if key not in rights:
+            rights[key] = check is None or await check(caller)
+        found.append(ScalingStack(stack.name, stack.project, author.user, rights[key]))
+    return tuple(found)
 
 
 @handles(FindStack)
@@ -110,7 +139,8 @@ async def _details(
     names = [name for name in scope.outputs if request.resolve_outputs and request.output in ("", name)]
     values, errors = await observer.outputs(scope, summary.id, names)
     # The template can't tell where the secrets of an earlier one are, which an unfinished update has left.
-    sources = {each.record.source_id for each in observer.tree.nodes.values() if each.state.secret}
+    readable = [each for each in observer.tree.nodes.values() if not each.state.is_kept]
+    sources = {each.record.source_id for each in readable if each.state.secret}
     has_older = bool(sources - {observer.tree.stack.source_id})
 
     def outputs() -> Iterator[StackOutput]:
@@ -132,6 +162,7 @@ async def _details(
 @handles(ShowStackDocuments)
 async def show_documents(request: ShowStackDocuments, context: Context) -> StackDocuments:
     found = await _find(request, context)
+    refuse_restricted(context, "a stack's template, environment and files may hold secrets")
     if not _may_change(context, found.summary):
         raise ServiceError(
             ErrorKind.FORBIDDEN, "a stack's files may hold secrets, so reading them needs the role member"
@@ -152,6 +183,7 @@ async def list_resources(request: ListStackResources, context: Context) -> tuple
     if found.root is None:
         return ()
     async with _observing(found, context) as observer:
+        await observer.hide_deleted_kept()
         listed = await observer.compute(lambda: list(_resources(observer.tree, found.summary.id, request.nested_depth)))
         if not request.with_attributes:
             return tuple(each for _, each in listed)
@@ -214,6 +246,8 @@ async def _observing(found: finding.Found, context: Context) -> AsyncIterator[Ob
 
 
 def _may_change(context: Context, stack: StackSummary) -> bool:
+    if context.caller.is_restricted:
+        return False
     return context.may(context.caller, UpdateStack.action, Resource("stack", stack.name, stack.project))
 
 
@@ -235,6 +269,7 @@ def _resources(tree: Tree, stack_id: str, depth: int) -> Iterator[tuple[Node, St
                 nested_id=node.id if node.is_nested else "",
                 nested_name=record.nested_name,
                 hook=record.hook,
+                is_kept=node.state.is_kept,
             ),
         )
         if depth > 0:

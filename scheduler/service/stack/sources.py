@@ -25,6 +25,7 @@ from scheduler.stacks.hot.schema import Values
 from scheduler.stacks.hot.scope import bind
 from scheduler.stacks.hot.sizes import size_of
 from scheduler.stacks.hot.validation import Lookup, validate
+from scheduler.stacks.planning.preview import PROBLEMS_MAX
 from scheduler.stacks.state import Tree, read_source
 from scheduler.stacks.types.lookups import KINDS, resolve
 
@@ -52,6 +53,13 @@ class Wanted:
     scope: Bound
     lookups: Sequence[Lookup]
     old: Bound | None = None
+
+
+def refuse_restricted(context: Context, why: str) -> None:
+    """Raise ServiceError if the caller uses a restricted application credential."""
+    if context.caller.is_restricted:
+        advice = "log in with a password, or an unrestricted application credential"
+        raise ServiceError(ErrorKind.FORBIDDEN, f"{why}; {advice}")
 
 
 def one_of_few(handler: Callable[[R, Context], Awaitable[A]]) -> Callable[[R, Context], Awaitable[A]]:
@@ -103,7 +111,20 @@ async def for_update(
 
 
 async def check_lookups(cloud: CallersCloud, wanted: Wanted) -> None:
-    """Raises TemplateError for a name that the cloud lacks. One that the stack already uses may be gone, as an old image."""
+    """Raise a TemplateError that has all the names that the cloud lacks."""
+    if missing := await missing_names(cloud, wanted):
+        raise all_of(missing)
+
+
+def all_of(errors: Sequence[TemplateError], more: Sequence[str] = ()) -> TemplateError:
+    """Join errors and further findings into one error, with a line for each."""
+    if len(errors) == 1 and not more:
+        return errors[0]
+    return TemplateError("\n".join([*map(str, errors), *more]))
+
+
+async def missing_names(cloud: CallersCloud, wanted: Wanted) -> list[TemplateError]:
+    """Find the first names that the cloud lacks. One that the stack already uses may be gone, as an old image."""
     missing = {}
     async for lookup in in_turns(wanted.lookups):
         key = lookup.constraint, lookup.value
@@ -120,8 +141,7 @@ async def check_lookups(cloud: CallersCloud, wanted: Wanted) -> None:
             computing = cloud.context.service.stacks.scopes.computing
             async for each in in_turns(await computing.compute(partial(validate, old), cloud.project)):
                 missing.pop((each.constraint, each.value), None)
-    if missing:
-        raise missing.popitem()[1]()
+    return [error() for error in list(reversed(missing.values()))[:PROBLEMS_MAX]]
 
 
 def _given_names(scope: Bound) -> Iterator[str]:

@@ -126,7 +126,7 @@ class Change:
             if is_whole and old.record.kind == self._type.name and old.properties == self.wanted.properties:
                 self.level.dropped.remove(old)
                 self._journal.remove(self.node)
-                self._journal.rename(old, self.name)
+                self._journal.move(old, self.level.stack_id, self.name)
                 self.node = old
                 return
 
@@ -181,6 +181,8 @@ class Change:
                 phase="creating",
                 created_by=node.state.created_by or self.run.operation,
                 external_id=self._external_id,
+                # Release 0.4 would take a kept row for a leftover, and delete it.
+                keeps_data=self._type.is_scaling_group and self.run.tools.has_format_5(),
             )
         if (self._type is NESTED_TEMPLATE or self._type.member_property) and not self._external_id:
             self._journal.set_columns(node, nested_name=self.run.tree.default_name(node.record))
@@ -272,6 +274,7 @@ class Change:
             metadata=dict(self.wanted.metadata),
             update_policy=dict(self.wanted.update_policy),
             deletion_policy=definition.deletion_policy,
+            has_deletion_policy=definition.has_deletion_policy,
             secret=sorted(definition.secret),
             hooks=sorted(definition.hooks),
             requires=sorted(definition.depends_on),

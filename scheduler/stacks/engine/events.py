@@ -44,6 +44,7 @@ def of_resource(tree: Tree, node: Node, action: str, status: str, reason: str, n
     stack_id = node.record.stack_id
     names = (tree.stack.id, stack_id, tree.stack_name(stack_id), node.name, node.record.type, shown_id(node))
     ancestors = tuple(each.record.stack_id for each in tree.lineage(stack_id))
+    reason = reason.removeprefix(f"resources.{node.name}: ")  # the event names its resource already
     return StackEventRecord("", *names, action, status, plain(reason), now_s, ancestors, tree.path(node))
 
 

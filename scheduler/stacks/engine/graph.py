@@ -23,6 +23,7 @@ async def walk(graph: Graph, visit: Callable[[str], Awaitable[None]], run: Run, 
     """Raises the first ResourceFailed, once all has ended that does not depend on it.
 
     With `grace_s`, nothing starts after a failure, and the running visits are cancelled after that time.
+    After a cancel nothing starts either, but the running visits take their time.
     The walks of one run take turns to start a visit, so that thousands of them don't stall the event loop.
     """
     sorter = await run.compute(partial(_sorter, graph))
@@ -32,10 +33,11 @@ async def walk(graph: Graph, visit: Callable[[str], Awaitable[None]], run: Run, 
 
     async def visit_one(key: str) -> None:
         try:
+            run.stop_if_cancelled()
             await visit(key)
             sorter.done(key)
         except ResourceFailed as failure:
-            if not failures:
+            if not failures and not run.cancelled.is_set():
                 nursery.cancel_scope.deadline = trio.current_time() + grace_s
             failures.append(failure)
         send.send_nowait(None)

@@ -79,7 +79,7 @@ class Healer:
     async def _check_all(self) -> None:
         database = self._tools.database
         earlier, self._since_s = self._since_s, {}
-        root_ids = await database.look_up(lambda connection: sorted(connection.scalars(_WITH_GROUPS)))
+        root_ids = await database.look_up(roots_with_groups)
         failure = None
         for root_id in root_ids:
             try:
@@ -141,6 +141,11 @@ class Healer:
         group = SignalledResource(transaction, stack.project, seen.id)
         if not group.is_busy and (group.tree.stack.operation, group.data) == (stack.operation, seen.data):
             group.commit(heal(group, states, down_s, with_data))
+
+
+def roots_with_groups(connection: Connection) -> list[str]:
+    """The ids of the root stacks that have a scaling group."""
+    return sorted(connection.scalars(_WITH_GROUPS))
 
 
 def _has_groups(connection: Connection) -> bool:

@@ -102,9 +102,9 @@ class Journal:
         self._open().removed.append(node.id)
         self._batch.columns.pop(node.id, None)
 
-    def rename(self, node: Node, name: str) -> None:
+    def move(self, node: Node, stack_id: str, name: str) -> None:
         self._tree.remove(node)
-        self.set_columns(node, name=name)
+        self.set_columns(node, stack_id=stack_id, name=name)
         self._tree.add(node)
 
     def set_columns(self, node: Node, **changes: Any) -> None:

@@ -11,6 +11,7 @@ from typing import Any
 from scheduler.errors import SchedulerError, ServiceError
 from scheduler.loop_turns import in_turns
 from scheduler.records.stacks import STACK_TYPE
+from scheduler.stacks.engine.keeping import is_gone
 from scheduler.stacks.engine.scopes import Bound, Level, Scopes, inner_scope
 from scheduler.stacks.state import Ask, Node, RecordedResource, Tree
 
@@ -82,6 +83,12 @@ class Observer:
                 node.state = replace(node.state, attributes=outcome.attributes)
             elif seen := await node.type.observe(RecordedResource(self.tree, node, self._ask), node.outcome):
                 node.state = replace(node.state, attributes=seen.attributes)
+
+    async def hide_deleted_kept(self) -> None:
+        """Leave out the kept resources that users have deleted. Their rows go with the next update or scaling."""
+        async for node in in_turns(self.tree.kept()):
+            if await is_gone(RecordedResource(self.tree, node, self._ask)):
+                self.tree.remove(node)
 
     def _members(self, node: Node) -> list[Node]:
         return [each for each in self.tree.children(node.id) if each.is_usable]

@@ -1,6 +1,7 @@
 """The transactions that begin and end a stack's operation. The caller has locked the stack's row.
 
-Invariant: each of them raises the stack's `version`. A controller that still works on an earlier one can commit nothing.
+Invariant: each of them but `wind_down` raises the stack's `version`. A controller that still works on an earlier one can
+commit nothing.
 """
 
 from __future__ import annotations
@@ -80,8 +81,15 @@ class Operations:
                 ROLLBACK, operation=stack.operation, source_id=stack.good_source_id or stack.source_id, **changes
             )
 
+    def wind_down(self) -> None:
+        """Fail the operation as cancelled, but let its running steps finish. The stack stays due until they have."""
+        changes: dict[str, Any] = {"status": FAILED, "reason": cancel_reason(self.stack.action)}
+        store.change(self._connection, StackRecord, self.stack.id, **changes)
+        self.stack = replace(self.stack, **changes)
+        events.add(self._connection, self.stack.id, [events.of_stack(self.stack, self._now_s)])
+
     def end_requests(self) -> None:
-        """After the updates that signals have asked for."""
+        """End the work that has no operation: the updates that signals have asked for, or the steps after a cancel."""
         self._abort_steps()
         self.change(is_due=self._has_requests())
         drop_unused_texts(self._connection, self.stack.id)
@@ -158,6 +166,15 @@ class Operations:
             forget(connection, each.id)
         names = (stack.id, stack.name, stack.project, stack.author.user)
         store.add(connection, DeletedStackRecord(*names, stack.created_s, self._now_s, stack.tags))
+
+
+def cancel_reason(action: str) -> str:
+    return f"Stack {action} cancelled"
+
+
+def is_winding_down(stack: StackRecord) -> bool:
+    """Whether steps of a cancelled operation may still run."""
+    return stack.is_due and stack.status == FAILED and stack.reason == cancel_reason(stack.action)
 
 
 def way_on(action: str) -> str:

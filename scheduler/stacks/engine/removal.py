@@ -15,6 +15,7 @@ from scheduler.errors import SchedulerError, ServiceError
 from scheduler.loop_turns import in_turns
 from scheduler.records.stacks import COMPLETE, DELETE, IN_PROGRESS, UPDATE
 from scheduler.stacks.engine.graph import backwards, combined, walk
+from scheduler.stacks.engine.keeping import keep_data
 from scheduler.stacks.engine.run import Run
 from scheduler.stacks.engine.step import RunningStep
 from scheduler.stacks.state import Node
@@ -23,7 +24,11 @@ from scheduler.stacks.state import Node
 async def clean_up(run: Run, stack_id: str, untouched: Set[str] = frozenset()) -> None:
     """Delete what is replaced or not in `run.wanted`, also in the nested templates. Raises StepFailed."""
     wanted = run.wanted.get(stack_id, set())
-    nodes = {each.id: each for each in run.tree.children(stack_id) if each.name not in untouched}
+    if stack_id in run.wanted:
+        await _see_members_off(run, stack_id, wanted)
+    is_deletion = run.tree.stack.action == DELETE
+    present = [each for each in run.tree.children(stack_id) if is_deletion or not each.state.is_kept]
+    nodes = {each.id: each for each in present if each.name not in untouched}
     leftovers = {key: each for key, each in nodes.items() if not each.record.is_current or each.name not in wanted}
     # A volume that has to stay must not lose its attachment first.
     for node in leftovers.values():
@@ -47,6 +52,17 @@ async def clean_up(run: Run, stack_id: str, untouched: Set[str] = frozenset()) -
     async for node in in_turns([each for key, each in nodes.items() if each.state.needed and key not in leftovers]):
         run.journal.set_state(node, needed=[])
     run.wanted.pop(stack_id, None)
+
+
+async def _see_members_off(run: Run, stack_id: str, wanted: Set[str]) -> None:
+    """Keep the data of the members that leave, if the stack is a scaling group."""
+    group = run.tree.nodes.get(stack_id)
+    if group is None or not group.type.is_scaling_group:
+        return
+    for member in run.tree.children(stack_id):
+        if member.name not in wanted:
+            with run.recording_failure(member, DELETE):
+                await keep_data(run, member)
 
 
 async def remove(run: Run, node: Node) -> None:

@@ -61,9 +61,13 @@ class Run:
     scopes: Scopes
     binding: Binding
     random_bytes: Callable[[int], bytes]
+    cancelled: trio.Event = field(default_factory=trio.Event)
+    """Set by a cancel without rollback. From then on, no step begins."""
     pace: trio.Lock = field(default_factory=trio.Lock)
     wanted: dict[str, set[str]] = field(default_factory=dict)
     """The names in each stack that has converged, until its leftovers are deleted."""
+    doomed: set[str] = field(default_factory=set)
+    """The resources whose data goes with a member that leaves its scaling group."""
     _polling_count: int = 0
 
     @property
@@ -167,19 +171,35 @@ class Run:
             await self.journal.commit()
 
         def is_cleared(connection: Connection) -> bool | None:
+            self.stop_if_cancelled()
             return store.get(connection, StackResourceRecord, node.id).hook != hook or None
 
         await self.attempt(node, partial(self.until, partial(self.read, is_cleared)))
 
+    def stop_if_cancelled(self) -> None:
+        """Raises ResourceFailed if no further step may begin."""
+        if self.cancelled.is_set():
+            raise ResourceFailed("the operation was cancelled")
+
     def has_created(self, node: Node) -> bool:
         return not self.is_unattended and node.state.created_by == self.operation
+
+    def is_failed_scaling(self, member: Node, node: Node) -> bool:
+        """Whether the resource is part of a member that a scaling has failed to complete, and so has never served."""
+        if not self.is_unattended or member.state.phase == "created":
+            return False
+        if not self.tree.nodes[member.record.stack_id].state.keeps_data:
+            return True
+        is_by_signal = member.state.created_by == 0
+        return member.state.phase == "creating" and is_by_signal and not node.type.outlives_rollback
 
     def may_destroy(self, node: Node) -> bool:
         """Whether this resource's data may go."""
         stack, lineage = self.tree.stack, self.tree.lineage(node.id)
+        if node.id in self.doomed:
+            return True
         for group, member in pairwise(lineage):
-            is_removed = member.name not in self.wanted.get(group.id, (member.name,))
-            if group.type.is_scaling_group and (is_removed or (self.is_unattended and member.state.phase != "created")):
+            if group.type.is_scaling_group and self.is_failed_scaling(member, node):
                 return True
         is_agreed = stack.action == DELETE or has_consent(self.tree.path(node), stack.consent)
         return not self.is_unattended and (is_agreed or (self.has_created(node) and not node.type.outlives_rollback))

@@ -30,6 +30,7 @@ from scheduler.stacks.engine.actions import act
 from scheduler.stacks.engine.converge import converge
 from scheduler.stacks.engine.healing import Healer
 from scheduler.stacks.engine.journal import Journal, renew_lease
+from scheduler.stacks.engine.keeping import forget_kept
 from scheduler.stacks.engine.operations import Operations, forget_expired
 from scheduler.stacks.engine.removal import clean_up, protect_new_data
 from scheduler.stacks.engine.run import DATABASE_ERRORS, Run, cause_of, describe, log
@@ -63,6 +64,7 @@ class _Work:
     stack: StackRecord
     attempt: Attempt
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    cancelled: trio.Event = field(default_factory=trio.Event)
     failure: str = ""
     changes: dict[str, Any] = field(default_factory=dict)
 
@@ -106,6 +108,8 @@ class Engine:
         for key, work in self._working.items():
             if key not in due or (due[key].version, due[key].fence) != (work.stack.version, work.stack.fence):
                 work.scope.cancel()
+            elif due[key].status != work.stack.status:
+                work.cancelled.set()
         for key in [key for key in due if key in free and key not in self._working]:
             if taken := await database.transact(partial(self._take, key, seen_marks(self.tools.pools))):
                 self._working[key] = taken
@@ -190,9 +194,8 @@ class Engine:
             journal.on_progress = partial(self._note_progress, work, run, journal)
             nursery.start_soon(journal.run, work.scope.cancel)
             with work.scope, journal.accepting, self.scopes.bindings.operation(stack.project) as binding:
-                work.failure = await _operate(
-                    Run(self.tools, tree, journal, access, self.scopes, binding, self.random_bytes), work
-                )
+                steps = Run(self.tools, tree, journal, access, self.scopes, binding, self.random_bytes, work.cancelled)
+                work.failure = await _operate(steps, work)
                 await journal.commit()
             work.failure = journal.refusal or work.failure
             with trio.move_on_after(DRAIN_S):
@@ -208,7 +211,8 @@ class Engine:
             return
         work.attempt.forget(connection)
         operations = Operations(connection, self.secrets, stack, self.tools.now_s())
-        match stack.status == IN_PROGRESS, work.failure:
+        is_cancelled = stack.status != work.stack.status
+        match stack.status == IN_PROGRESS, "" if is_cancelled else work.failure:
             case True, "":
                 operations.succeed(**work.changes)
             case True, reason:
@@ -231,6 +235,7 @@ async def _operate(run: Run, work: _Work) -> str:
     timeout_s = stack.timeout_s or DEFAULT_TIMEOUT_S
     if run.is_unattended:
         await serve_requests(run, timeout_s)
+        await forget_kept(run)
         return ""
     if stack.action in (DELETE, ROLLBACK):  # a timeout that is too short must not prevent its remedy
         timeout_s = max(timeout_s, DEFAULT_TIMEOUT_S)
@@ -243,6 +248,7 @@ async def _operate(run: Run, work: _Work) -> str:
                 work.changes["description"] = description_of(scope.template.description)
                 await converge(run, Level(run.tree, scope, stack.id), stack.source_id)
                 await protect_new_data(run)
+                await forget_kept(run)
                 await clean_up(run, stack.id)
             else:
                 await act(run, stack.id, stack.action)

@@ -54,6 +54,7 @@ class Definition(Generic[S]):
     hooks: frozenset[str] = frozenset()
     restricted_actions: frozenset[str] = frozenset()
     secret: frozenset[str] = frozenset()
+    has_deletion_policy: bool = False
 
 
 @dataclass(frozen=True, slots=True)

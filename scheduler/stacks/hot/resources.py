@@ -74,6 +74,7 @@ def draft_resource(definition: Definition[Any], body: Values, evaluation: Evalua
                 problem = f"{definition.type_name} takes the deletion_policy {' or '.join(policies)}"
                 raise BadProperty(problem, *at, "deletion_policy")
             definition.deletion_policy = policy.title()
+            definition.has_deletion_policy = True
         definition.external_id = _setting(body, (*at, "external_id"), evaluation) or None
         if definition.external_id and definition.type is None:
             raise BadName("a nested template can't be external; remove external_id", *at, "external_id")

@@ -15,26 +15,32 @@ from __future__ import annotations
 from collections.abc import Container, Iterable
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import takewhile
 from typing import Final
 
 from scheduler.errors import ServiceError
+from scheduler.loop_turns import in_turns
 from scheduler.records.stacks import StackResourceRecord
 from scheduler.requests.answers.stack_plans import PlannedAction, PlannedResource, PropertyChange
+from scheduler.requests.networks import ListNetworks
 from scheduler.stacks.hot.definition import Evaluated, Identity
 from scheduler.stacks.hot.errors import TemplateError
-from scheduler.stacks.hot.pacing import Compute
+from scheduler.stacks.hot.pacing import Compute, paced
 from scheduler.stacks.hot.schema import BadProperty, Values
 from scheduler.stacks.hot.scope import Scope
 from scheduler.stacks.hot.sizes import LEFT_OUT, Room, size_of
 from scheduler.stacks.planning import differences
 from scheduler.stacks.planning.changes import Decision
 from scheduler.stacks.planning.creations import choose
+from scheduler.stacks.planning.departures import Departure, departure_of, is_on, kept_name, risks_data
 from scheduler.stacks.planning.forecast import Forecast
 from scheduler.stacks.planning.preview import CloudPreview
 from scheduler.stacks.redaction import shown_id, without_secrets
 from scheduler.stacks.resource_type import Outcome, ResourceType
 from scheduler.stacks.state import NESTED_TEMPLATE, Node, RecordedResource, State, Tree
+from scheduler.stacks.types.heat.group_rules import batches
 from scheduler.stacks.types.heat.groups import Group
+from scheduler.stacks.types.network.subnets import Subnet
 
 Bound = Scope[ResourceType]
 CHANGE_COUNT_MAX: Final = 20_000
@@ -54,36 +60,81 @@ class Planner:
     compute: Compute
     checks_cloud: bool = True
     with_properties: bool = False
+    has_format_5: bool = True
     resources: list[PlannedResource] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
     _surely_new: set[str] = field(default_factory=set)
     _room: Room = field(default_factory=Room)
     _change_count: int = 0
 
     async def plan(self, level: Forecast, *, is_scaling: bool = False) -> None:
-        """One root or nested stack. Members leave a scaling group without consent."""
+        """Plan one root or nested stack. Members leave a scaling group without consent."""
         for name in level.scope.resources:
             level.outcomes[name] = level.unknown(name)
             try:
                 await self._plan_resource(level, name)
             except TemplateError as error:
                 level.opaque.add(name)
+                self.preview.wiring.is_complete = False
                 self.preview.refuse(error)
-        gone = [each for each in self.tree.children(level.stack_id) if each.name not in level.scope.resources]
-        reason = "it is no longer in the template" if level.scope.template.version else "it leaves its group"
-        await self.remove(gone, reason, needs_consent=not is_scaling)
+        present = [each for each in self.tree.children(level.stack_id) if not each.state.is_kept]
+        gone = [each for each in present if each.name not in level.scope.resources]
+        if not is_scaling:
+            reason = "it is no longer in the template" if level.scope.template.version else "it leaves its group"
+            await self.remove(gone, reason)
+            return
+        for member in sorted(gone, key=lambda each: each.name):
+            departure = await departure_of(self.tree, member, self._resource, self._data_of)
+            await self.remove([member], "it leaves its group", departure)
 
-    async def remove(self, nodes: Iterable[Node], reason: str = "", *, needs_consent: bool = True) -> None:
+    async def remove(self, nodes: Iterable[Node], reason: str = "", departure: Departure | None = None) -> None:
+        """Plan to take resources out of the stack. `departure` is that of their member, if it leaves a scaling group."""
         begun = sorted((each for each in nodes if each.state.phase != "new"), key=lambda each: each.name)
         for node in begun:
             action: PlannedAction = "delete" if node.is_own else "retain"
-            data = await self._data_at_risk(node)
             path = await self.compute(partial(self.tree.path, node))
-            entry = PlannedResource(path, node.record.type, action, reason, data_at_risk=data)
-            if data and not needs_consent:
-                entry = replace(entry, reason=f"the group shrinks, which destroys {data}", data_at_risk="")
+            entry = PlannedResource(path, node.record.type, action, reason)
+            if departure and node.id in departure.kept:
+                name = kept_name(self.tree, node)
+                why = f"the group shrinks, and the stack keeps {departure.kept[node.id]} as its resource {name}"
+                entry = replace(entry, action="retain", reason=why)
+            elif not departure:
+                entry = replace(entry, data_at_risk=await self._data_at_risk(node))
+            elif data := await self._data_at_risk(node):
+                entry = replace(entry, reason=f"the group shrinks, which destroys {data}")
             self.resources.append(replace(entry, physical_id=shown_id(node), is_nested=node.is_nested))
+            # A group deletes early, and a renamed link is kept. All else is deleted last, and holds its addresses.
+            if node.type.is_link or self._is_in_group(node):
+                self._free([node])
             if node.is_own:
-                await self.remove(self.tree.children(node.id), needs_consent=needs_consent)
+                await self.remove(self.tree.children(node.id), departure=departure)
+
+    def _is_in_group(self, node: Node) -> bool:
+        return any(isinstance(each.type, Group) for each in self.tree.lineage(node.record.stack_id))
+
+    def _held(self, node: Node) -> set[str]:
+        """The ids under which the cloud knows what a resource holds in networks."""
+        return {node.id, *node.type.held_ports(self._resource(node))}
+
+    def _free(self, nodes: Iterable[Node]) -> None:
+        """Note that these may be gone before others need their addresses."""
+        for node in nodes:
+            self.preview.wiring.freed |= self._held(node)
+            self._free(self.tree.children(node.id))
+
+    async def check_kept(self) -> None:
+        """Refuse to delete a subnet that a kept database is on. Call it after the root stack's plan."""
+        deleted = {each.physical_id: each.path for each in self.resources if each.action in ("delete", "replace")}
+        subnets = [each for each in self.tree.nodes.values() if each.record.kind == Subnet.name and each.is_own]
+        async for kept in in_turns(self.tree.kept()):
+            for subnet in subnets:
+                if subnet.id in deleted and is_on(kept, subnet) and await self._has_port_on(kept, subnet):
+                    self.preview.refuse(f"{deleted[subnet.id]}: the kept {kept.name} is on it; delete that first")
+
+    async def _has_port_on(self, kept: Node, subnet: Node) -> bool:
+        """Whether it surely has: it exists, and its network has no other subnet."""
+        networks = await self.preview.ask(ListNetworks(self.preview.project, subnet.properties["network"]))
+        return [len(each.subnets) for each in networks] == [1] and bool(await self._data_of(kept))
 
     async def _plan_resource(self, level: Forecast, name: str) -> None:
         scope, definition = level.scope, level.scope.resources[name]
@@ -104,12 +155,17 @@ class Planner:
         if kept is None:
             self.preview.creations[entry.path] = kind, wanted.properties
             self._surely_new.update([entry.path] * entry.is_certain)
+        for each in creations:
+            if each is node and each.state.phase == "created" and not each.state.is_released:
+                self.preview.wiring.replaced |= set() if kept else self._held(each)
+            elif not (each is kept and each.is_nested):
+                self._free([each])
         if entry.is_nested:
             await self._plan_nested(level, name, wanted, kept)
         elif kept and entry.action == "keep":
             level.outcomes[name] = kept.outcome
         elif definition.external_id is None:
-            await self._plan_change(level, name, kind, wanted.properties, kept, decision)
+            await self._plan_change(level, name, kind, wanted.properties, kept, decision, entry)
         elif isinstance(definition.external_id, str) and self.checks_cloud:
             await self._find_external(level, name, kind, definition.external_id, wanted.properties)
         if node and not kept and node.is_own:
@@ -173,13 +229,22 @@ class Planner:
         return changes
 
     async def _plan_change(
-        self, level: Forecast, name: str, kind: ResourceType, properties: Values, kept: Node | None, decision: Decision
+        self,
+        level: Forecast,
+        name: str,
+        kind: ResourceType,
+        properties: Values,
+        kept: Node | None,
+        decision: Decision,
+        entry: PlannedResource,
     ) -> None:
         old = self._resource(kept) if kept and kept.state.phase == "created" else None
-        if self.checks_cloud and (old or not kept):  # a creation that has begun has its room
+        if self.checks_cloud:
             node = kept or self.tree.current(level.stack_id, name)
             self.preview.predecessor_id = node.id if node else ""
-            await self.preview.check(level.scope, name, properties, old)
+            has_begun = kept is not None and old is None
+            is_certain = level.is_certain and level.scope.resources[name].is_certain and (entry.is_certain or bool(old))
+            await self.preview.check(level.scope, name, properties, old, is_certain=is_certain, has_begun=has_begun)
         if kept and old:
             level.outcomes[name] = level.updated(name, kind, kept.outcome, decision.changed)
         if predicted := kind.predict(properties):
@@ -218,20 +283,38 @@ class Planner:
             members := await self.compute(partial(kind.members, wanted.properties, data, wanted.update_policy))
         ) is None:
             level.opaque.add(name)
+            self.preview.wiring.is_complete = False
+            self._free(self.tree.children(kept.id) if kept else ())
             level.outcomes[name] = Outcome(reference=reference)
             entry = replace(entry, reason="its members are known only later, so this plan does not cover them")
         else:
             inner = inside(await self.compute(partial(level.scope.group, name, members, identity)))
             await self.plan(inner, is_scaling=kind.is_scaling_group)
+            if kind.is_scaling_group and not (kept.state.keeps_data if kept else self.has_format_5):
+                await self._warn_of_loss(level.scope, name)
             outcomes = {key: (inner.scope.resources[key].schema, each) for key, each in inner.outcomes.items()}
             outcome = await self.compute(partial(kind.outcome, outcomes, data))
             level.outcomes[name] = replace(outcome, reference=reference)
             level.opaque.update([name] * bool(inner.opaque))
-            if policy := kind.rolling_policy(wanted.properties, wanted.update_policy):
-                entry = replace(entry, reason=entry.reason or self._roll(index, policy["max_batch_size"]))
+            if not (policy := kind.rolling_policy(wanted.properties, wanted.update_policy)):
+                self._free_replaced(index)
+            elif kept:
+                notes = [self._roll(index, policy["max_batch_size"])]
+                if spares := await self._spares(kind, kept, wanted.properties, index, list(members), policy):
+                    await self._check_spares(level, name, kind, wanted.properties, spares)
+                    notes.append(f"it has {len(spares)} spare {'member' if len(spares) == 1 else 'members'} meanwhile")
+                entry = replace(entry, reason=entry.reason or "; ".join(filter(None, notes)))
         if entry.action == "keep" and (changes := [each for each in self.resources[index:] if each.action != "keep"]):
             entry = replace(entry, action="update", is_certain=any(each.is_certain for each in changes))
         self.resources[index] = entry
+
+    async def _warn_of_loss(self, scope: Bound, name: str) -> None:
+        """Warn of a scaling group that deletes its members' data, unless its template says so."""
+        if await self.compute(partial(risks_data, scope, name)):
+            self.warnings.append(
+                f"{scope.path}{name}: when this group shrinks, also by an alarm, it deletes the volumes, databases and"
+                " buckets of the members that leave. Give them `deletion_policy: Retain`, or `Delete` to agree"
+            )
 
     def _roll(self, index: int, batch_size: int) -> str:
         """In a rolling update, only one batch of replacements needs room beside what it replaces."""
@@ -242,7 +325,48 @@ class Planner:
         first = set(list(dict(replaced))[:batch_size])
         for path in (path for member, path in replaced if member not in first):
             self.preview.demands.pop(path, None)
+            self.preview.wiring.doubt(path)
         return f"its members are replaced {batch_size} at a time" if replaced else ""
+
+    def _free_replaced(self, index: int) -> None:
+        """Note that a group deletes what it has replaced before the resources after it begin."""
+        ids = [each.physical_id for each in self.resources[index + 1 :] if each.action == "replace"]
+        self._free(self.tree.nodes[key] for key in ids if key in self.tree.nodes)
+
+    async def _spares(
+        self, kind: Group, group: Node, properties: Values, index: int, names: list[str], policy: Values
+    ) -> list[str]:
+        """The names of the spare members that a group's rolling update is sure to add. Its entry is at `index`."""
+        prefix = f"{self.resources[index].path}/"
+        changing = {each.path for each in self.resources[index + 1 :] if each.action != "keep" and each.is_certain}
+        members = [each for each in self.tree.children(group.id) if each.record.is_current]
+        is_current = {each.name: prefix + each.name not in changing for each in members}
+        unhealthy = {*group.data.get("unhealthy", ()), *group.data.get("batch", ())}
+        unhealthy |= {each.name for each in members if not each.is_usable or each.state.fault}
+
+        def spares() -> list[str]:
+            steps = batches(names, is_current, unhealthy, kind.spare_names(properties, group.data), policy)
+            serving = is_current.keys() - unhealthy
+            known = {*names, *is_current}
+            first = takewhile(lambda batch: serving.isdisjoint(batch.changed), paced(steps))
+            return [name for batch in first for name in batch.changed if name not in known]
+
+        return await self.compute(spares)
+
+    async def _check_spares(
+        self, level: Forecast, name: str, kind: Group, properties: Values, names: list[str]
+    ) -> None:
+        """Check the creation of spare members. They are gone at the end, so the plan has no entries for them."""
+        if not self.checks_cloud:
+            return
+
+        def bind() -> Bound:
+            members = {each: kind.member(properties, each) for each in paced(names)}
+            return level.scope.group(name, members, Identity(project_id=self.preview.project))
+
+        apart = replace(self, resources=[], warnings=[])
+        await apart.plan(Forecast(await self.compute(bind), ""))
+        self.preview.spares[level.scope.path + name] = {each.path for each in apart.resources}
 
     async def _data_at_risk(self, node: Node, *, is_certain: bool = True) -> str:
         try:
@@ -252,6 +376,9 @@ class Planner:
         except ServiceError as error:
             data = f"whatever data it holds, which can't be checked now ({error})"
         return data and without_secrets(data, node.state.properties, node.state.secret)
+
+    async def _data_of(self, node: Node) -> str:
+        return await node.type.data_at_risk(self._resource(node))
 
     def _resource(self, node: Node) -> RecordedResource:
         return RecordedResource(self.tree, node, self.preview.ask)

@@ -1,30 +1,81 @@
-"""Asks the cloud whether it would allow the changes of a plan, and collects the problems."""
+"""Asks the cloud whether it would allow the changes of a plan, and collects the problems.
+
+Each change is checked alone as the plan reaches it. Quotas, room and networks are checked at the end, for all together.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
 from scheduler.errors import ErrorKind, SchedulerError, ServiceError
+from scheduler.loop_turns import in_turns
+from scheduler.networks.trial.present import PLANNED
 from scheduler.requests.base import Request
+from scheduler.requests.networks import CheckWiring
 from scheduler.stacks.hot.errors import TemplateError
 from scheduler.stacks.hot.schema import BadProperty, Schema, Unknown, Values
 from scheduler.stacks.hot.scope import Scope
 from scheduler.stacks.planning.room import shortages
+from scheduler.stacks.planning.wiring import PlannedWiring
+from scheduler.stacks.redaction import without_secrets
 from scheduler.stacks.resource_type import Cloud, Demand, Resource, ResourceType
+from scheduler.stacks.types.lookups import UUID, resolve
 
 T = TypeVar("T")
 PROBLEMS_MAX: Final = 50
+SPARE_CHECKS_MAX: Final = 10
+"""The groups whose spares are checked. Each takes a trial of the whole plan."""
+_PASSING: Final = (ErrorKind.BUSY, ErrorKind.UNAVAILABLE)
+_CREATED_BY: Final = {
+    "neutron.network": "OS::Neutron::Net",
+    "neutron.subnet": "OS::Neutron::Subnet",
+    "neutron.subnetpool": "OS::Neutron::SubnetPool",
+    "neutron.port": "OS::Neutron::Port",
+    "neutron.router": "OS::Neutron::Router",
+    "nova.server": "OS::Nova::Server",
+    "octavia.loadbalancer": "OS::Octavia::LoadBalancer",
+    "octavia.listener": "OS::Octavia::Listener",
+    "octavia.pool": "OS::Octavia::Pool",
+}
+"""By constraint, the type whose resources a template can also refer to by their names."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Checked:
+    """A resource that was checked."""
+
+    scope: Scope[ResourceType]
+    name: str
+    properties: Values
+
+    def locate(self, error: BadProperty) -> TemplateError:
+        return self.scope.locate(self.name, error, self.properties)
 
 
 class CloudPreview:
-    """The `Preview` of one plan. `creations` and `demands` are by the paths of resources."""
+    """The `Preview` of one plan. `creations` and `demands` are by the paths of resources.
+
+    `spares` has, for each rolling update, the paths of its spare members' resources.
+    """
 
     def __init__(self, cloud: Cloud) -> None:
         self.project, self._cloud = cloud.project, cloud
         self.predecessor_id = ""
+        self.key = ""
         self.creations: dict[str, tuple[Schema, Values]] = {}
         self.demands: dict[str, Demand] = {}
         self.known_demands: dict[str, Demand] = {}
+        self.wiring = PlannedWiring()
+        self.spares: dict[str, set[str]] = {}
+        self._checked: dict[str, _Checked] = {}
+        self._keys: dict[str, str] = {}
+        self._names: set[tuple[str, str | None]] = set()
+        """The types and names of what the plan creates or renames. None is a name that is not known yet."""
+        self._found: dict[tuple[str, str], str | ServiceError] = {}
+        self._missing: dict[str, list[tuple[str, str, BadProperty]]] = {}
+        self._path = ""
         self._answers: dict[object, Any] = {}
         self._problems: dict[str, None] = {}
 
@@ -48,26 +99,113 @@ class CloudPreview:
             else None
         )
 
-    async def check(self, scope: Scope[ResourceType], name: str, properties: Values, old: Resource | None) -> None:
-        """Note what a creation takes, or an update of `old`. Raises ServiceError if the cloud can't tell now."""
-        if kind := scope.resources[name].type:
+    async def key_of(self, constraint: str, value: object, *, of_attribute: bool = False) -> str:
+        if isinstance(value, Unknown):
+            return self._keys.get(value.resource, "") if value.is_reference or of_attribute else ""
+        if not value or not isinstance(value, str) or self._may_be_planned(constraint, value):
+            return ""
+        found = await self._look_up(constraint, value)
+        return found if isinstance(found, str) else ""
+
+    async def require(self, constraint: str, name: str, *path: str | int) -> None:
+        if constraint in _CREATED_BY and isinstance(found := await self._look_up(constraint, name), ServiceError):
+            self._missing.setdefault(self._path, []).append((constraint, name, BadProperty(str(found), *path)))
+
+    async def _look_up(self, constraint: str, name: str) -> str | ServiceError:
+        if (constraint, name) not in self._found:
             try:
-                self.demands[scope.path + name] = await kind.demand(self, properties, old)
-            except (BadProperty, ServiceError, SchedulerError) as error:
-                if isinstance(error, ServiceError) and error.kind in (ErrorKind.BUSY, ErrorKind.UNAVAILABLE):
+                self._found[constraint, name] = await resolve(self, constraint, name)
+            except ServiceError as error:
+                if error.kind in _PASSING:
                     raise
-                self.refuse(
-                    scope.locate(name, error if isinstance(error, BadProperty) else BadProperty(str(error)), properties)
-                )
+                self._found[constraint, name] = error
+        return self._found[constraint, name]
+
+    def _may_be_planned(self, constraint: str, name: str) -> bool:
+        kind = _CREATED_BY.get(constraint, "")
+        return not UUID.fullmatch(name) and not self._names.isdisjoint([(kind, name), (kind, None)])
+
+    async def check(
+        self,
+        scope: Scope[ResourceType],
+        name: str,
+        properties: Values,
+        old: Resource | None,
+        *,
+        is_certain: bool = True,
+        has_begun: bool = False,
+    ) -> None:
+        """Note what a creation takes, or an update of `old`. Raises ServiceError if the cloud can't tell now.
+
+        A creation that `has_begun` has its room, and perhaps its addresses.
+        """
+        if (kind := scope.resources[name].type) is None:
+            return
+        self._path = path = scope.path + name
+        self.key = self._keys[path] = old.id if old else PLANNED + path
+        self._checked[path] = checked = _Checked(scope, name, properties)
+        try:
+            if not has_begun:
+                self.demands[path] = await kind.demand(self, properties, old)
+        except (BadProperty, ServiceError, SchedulerError) as error:
+            _raise_if_passing(error)
+            self.refuse(checked.locate(error if isinstance(error, BadProperty) else BadProperty(str(error))))
+        is_sound = is_certain and path in self.demands
+        if not is_sound:
+            self._missing.pop(path, None)
+        try:
+            self.wiring.add(path, await kind.wiring(self, properties, old), is_certain=is_sound)
+        except (BadProperty, ServiceError, SchedulerError) as error:  # `demand` or the engine words it
+            _raise_if_passing(error)
+            self.wiring.is_complete = False
+        given = properties.get("name")
+        if given and not (old and old.properties.get("name") == given):
+            self._names.add((kind.name, given if isinstance(given, str) else None))
 
     def refuse(self, error: TemplateError | str) -> None:
         """The members of a group share their mistakes, and each is named once."""
         self._problems[str(error)] = None
 
     async def problems(self) -> tuple[str, ...]:
-        found = [*self._problems, *(f"{path}: {text}" for path, text in await shortages(self._cloud, self.demands))]
+        """Make the checks of the whole plan, and return all that was found."""
+        async for path, missing in in_turns(self._missing.items() if self.wiring.is_complete else ()):
+            for constraint, name, error in missing:
+                if not self._may_be_planned(constraint, name):
+                    self.refuse(self._checked[path].locate(error))
+        all_spares = {path for paths in self.spares.values() for path in paths}
+        found = await self._check_together(all_spares)
+        # Groups may roll one after the other, so each one's spares are tried without the others'.
+        for group, own in list(self.spares.items())[:SPARE_CHECKS_MAX] if not found else ():
+            for text in await self._check_together(all_spares - own):
+                found.append(f"{text} (with the spares that the rolling update of {group} needs for min_in_service)")
+        found = list(dict.fromkeys([*self._problems, *found]))
         more = [f"and {len(found) - PROBLEMS_MAX} more"] if len(found) > PROBLEMS_MAX else []
         return (*found[:PROBLEMS_MAX], *more)
+
+    async def _check_together(self, left_out: Collection[str]) -> list[str]:
+        demands = {path: each for path, each in self.demands.items() if path not in left_out}
+        found = [f"{path}: {text}" for path, text in await shortages(self._cloud, demands)]
+        wiring = self.wiring.without(left_out)
+        findings = await self._cloud.ask(CheckWiring(self.project, wiring)) if wiring.draft_count else ()
+        texts: dict[str, None] = {}
+        async for each in in_turns(findings):
+            texts[str(self._checked[each.label].locate(BadProperty(each.text)))] = None
+        shown = [await self._without_secrets(text) for text in list(texts)[:PROBLEMS_MAX]]
+        return found + shown + list(texts)[PROBLEMS_MAX:]
+
+    async def _without_secrets(self, text: str) -> str:
+        """A finding can quote the block or the name of another resource."""
+        async for path, drafts in in_turns(self.wiring.drafts.items()):
+            if drafts:
+                each = self._checked[path]
+                secret = each.scope.resources[each.name].secret & {"cidr", "gateway_ip"}
+                text = without_secrets(text, each.properties, secret) if secret else text
+        return text
+
+
+def _raise_if_passing(error: Exception) -> None:
+    if isinstance(error, ServiceError) and error.kind in _PASSING:
+        raise error
 
 
 def _key(request: Request[Any]) -> object:

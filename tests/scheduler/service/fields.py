@@ -21,9 +21,10 @@ REFERENCES = {
     "backup": "backup",
     "template": "template",
     "network": "network external pool_network ListPorts.network_id CreateDatabase.allowed UpdateDatabase.allowed",
-    "router": "ListFloatingIps.router_id",
-    "subnet": "subnet subnets subnet_id external_subnet_id",
-    "port": "port RemoveCard.card",
+    "router": "ListFloatingIps.router_id InterfaceDraft.router",
+    "subnet": "subnet subnets subnet_id external_subnet_id SubnetDraft.key",
+    "port": "port RemoveCard.card LinkDraft.target PortDraft.key",
+    "floating-ip": "LinkDraft.floating",
     "security-group": "security_groups remote_group ChangeServerGroups.add ChangeServerGroups.remove",
     "qos-policy": "qos_policy",
     "subnet-pool": "subnet_pool",
@@ -55,6 +56,7 @@ PLAIN = """
     routes ChangeRoutes.added ChangeRoutes.removed
     allow_ports revoke_ports
     keep_volumes spread_key NewServer.replaces planned_group
+    SubnetDraft.label PortDraft.label InterfaceDraft.label LinkDraft.label Wiring.freed Wiring.replaced
     device_alias display_name
     tag root_tag os_type scsi_model machine_type
     member_project member_status ImportImage.url

@@ -14,10 +14,12 @@ import yaml
 from ringstead.api.core.rights import may
 from scheduler.drivers.fabric import BalancerStatus
 from scheduler.errors import ServiceError
+from scheduler.networks.operations.subnet_pools import PoolSettings
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.rules import NewRule
 from scheduler.requests import balancers, networks, ports, routers, security_groups
 from scheduler.requests.stack_plans import PlanStack
+from scheduler.stacks.types import lookups
 from scheduler.stacks.types.network import members
 from tests.scheduler.lifecycle.world import World
 from tests.support.model_hosts import model_cloud, model_hosts
@@ -260,3 +262,139 @@ async def test_rules_change_in_one_step_on_xcp_ng(xcp, autojump_clock):
     )
     for words in ("cannot enforce", "no free VLAN", "static routes", "no image for routers", "run on libvirt hosts"):
         assert words in found
+
+
+def also(wanted: dict, **more: list) -> dict:
+    """A template with further resources, each a type and its properties."""
+    added = {name: {"type": f"OS::{kind}", "properties": properties} for name, (kind, properties) in more.items()}
+    text = re.sub(r'"\$(\w+)"', r'{"get_resource": "\1"}', json.dumps(added))
+    return {"resources": wanted["resources"] | json.loads(text)}
+
+
+def port_at(address: str = "", network: str = "$net", **more) -> list:
+    return ["Neutron::Port", {"network": network, "fixed_ips": [{"ip_address": address}] if address else None, **more}]
+
+
+def subnet_of(cidr: str, network: str = "$net") -> list:
+    return ["Neutron::Subnet", {"network": network, "cidr": cidr}]
+
+
+def floating_to(port: str | None, **more) -> list:
+    return ["Neutron::FloatingIP", {"floating_network": "public", "port_id": port, **more}]
+
+
+def joining(subnet: str, router: str = "$router") -> list:
+    return ["Neutron::RouterInterface", {"router": router, "subnet": subnet}]
+
+
+OTHER = ["Neutron::Net", {}]
+MAC = "02:00:00:00:00:07"
+TINY = {"other": OTHER, "tiny": subnet_of("10.1.0.0/29", "$other")}
+MEMBER = ["Octavia::PoolMember", {"pool": "web", "address": "10.0.0.9", "protocol_port": 80}]
+MISTAKES = {
+    "no router connects": ("net subnet port rules router", {"f": floating_to("$port")}),
+    "no router connects its port": (
+        "net subnet balancer",
+        {"f": floating_to({"get_attr": ["balancer", "vip_port_id"]})},
+    ),
+    "to the network public": (
+        "net subnet second",
+        {"p": port_at(), "i": joining("$subnet", "$second"), "f": floating_to("$p")},
+    ),
+    "10.0.0.50 is in use": ("net subnet port rules", {"p": port_at("10.0.0.50")}),
+    "10.0.0.2 is in use": ("net subnet", {"p": port_at("10.0.0.2")}),
+    "is the gateway": ("net subnet", {"p": port_at("10.0.0.1")}),
+    "is in no subnet": ("net subnet", {"p": port_at("10.5.0.5")}),
+    "MAC address": ("net subnet", {name: port_at(mac_address=MAC) for name in "ab"}),
+    "198.51.100.9 is in use": ("net", {name: floating_to(None, floating_ip_address="198.51.100.9") for name in "ab"}),
+    "has no free address": ("net", TINY | {f"p{index}": port_at(network="$other") for index in range(5)}),
+    "10.0.0.128/25 overlaps": ("net subnet", {"s": subnet_of("10.0.0.128/25")}),
+    "which the router has already": (
+        "net subnet router interface",
+        {"other": OTHER, "s": subnet_of("10.0.0.0/25", "$other"), "i": joining("$s")},
+    ),
+    "overlaps public": ("router", {"other": OTHER, "s": subnet_of("198.51.100.0/25", "$other"), "i": joining("$s")}),
+    "has a router already": ("net subnet router interface second", {"i": joining("$subnet", "$second")}),
+    "there is no router": ("net subnet", {"edge": ["Neutron::Net", {"name": "edge"}], "i": joining("$subnet", "edge")}),
+    "there is no load balancer pool": ("net", {"web": ["Neutron::Net", {"name": "web"}], "m": MEMBER}),
+}
+
+
+async def test_what_fails_between_resources_is_a_problem_of_the_plan(stacks, autojump_clock, monkeypatch):
+    """Each is found while the rest is only planned, and once it exists. Applying it then fails."""
+    monkeypatch.setattr(lookups, "PATIENCE_S", 0.0)
+    for words, (names, more) in MISTAKES.items():
+        wrong = also(template(names), **more)
+        assert words in await problems(stacks, wrong), words
+        await stacks.create("web", template(names))
+        assert words in await problems(stacks, wrong), words
+        await stacks.update("web", wrong, expect="UPDATE_FAILED")
+        await stacks.delete("web")
+
+
+async def test_what_just_works_is_no_problem(stacks, autojump_clock):
+    """A full subnet, a router that is referred to by its name, and addresses that replacements take over."""
+    named = ["Neutron::Router", {"name": "edge", "external_gateway_info": {"network": "public"}}]
+
+    def wanted(mac: str) -> dict:
+        ports = {f"p{index}": port_at(network="$other") for index in range(3)}
+        more = {"fixed": port_at("10.1.0.6", "$other", mac_address=mac), "f": floating_to("$fixed")}
+        made = also(template("net"), **TINY, **ports, **more, edge=named, i=joining("$tiny", "edge"))
+        made["resources"]["i"]["depends_on"] = "edge"
+        return made
+
+    assert not await problems(stacks, wanted(MAC))
+    await stacks.create("web", wanted(MAC))
+    assert not await problems(stacks, wanted("02:00:00:00:00:08"))
+    await stacks.update("web", wanted("02:00:00:00:00:08"))
+
+
+async def test_a_renamed_port_finds_its_address_taken(stacks, autojump_clock):
+    """The old one is deleted last."""
+    await stacks.create("web", also(template("net subnet"), old=port_at("10.0.0.9")))
+    renamed = also(template("net subnet"), new=port_at("10.0.0.9"))
+    assert "10.0.0.9 is in use" in await problems(stacks, renamed)
+    await stacks.update("web", renamed, expect="UPDATE_FAILED")
+
+
+async def test_a_plan_has_all_its_findings_at_once(stacks, autojump_clock):
+    wrong = also(
+        template("net subnet"), p=port_at("10.0.0.1"), s=subnet_of("10.0.0.0/25"), q=port_at(), f=floating_to("$q")
+    )
+    assert len((await stacks.do(PlanStack, "web", source_of(wrong))).problems) == 3
+    lines = (await problems(stacks, also(wrong, i=joining("$subnet", "nowhere"), m=MEMBER))).splitlines()
+    for words in ("no router 'nowhere'", "no load balancer pool 'web'", "overlaps", "is the gateway"):
+        assert sum(words in line for line in lines) == 1, lines
+
+
+async def test_a_subnet_pool_has_room_for_so_many(stacks, autojump_clock):
+    pool = await stacks.ask(networks.CreateSubnetPool("blocks", "demo", PoolSettings(("10.8.0.0/23",))))
+    drawn = ["Neutron::Subnet", {"network": "$net", "subnetpool": pool.id, "prefixlen": 24}]
+    too_many = also(template("net"), a=drawn, b=drawn, c=drawn)
+    assert not await problems(stacks, also(template("net"), a=drawn, b=drawn))
+    assert "has no free /24" in await problems(stacks, too_many)
+    await stacks.create("web", too_many, expect="CREATE_FAILED")
+
+
+async def test_the_spares_of_a_rolling_update_need_room(stacks, autojump_clock):
+    """Four ports fill the subnet. Groups that roll one after the other share the room for a spare."""
+
+    def wanted(size: int, label: str, count: int = 1) -> dict:
+        member = {"type": "OS::Neutron::Port", "properties": {"network": "$other", "name": label}}
+        sizes = {"min_size": size, "max_size": size, "rolling_updates": {"min_in_service": size}}
+        groups = {f"g{index}": ["Heat::AutoScalingGroup", {"resource": member, **sizes}] for index in range(count)}
+        made = also(template("net"), **TINY, **groups)
+        for index in range(count):
+            made["resources"][f"g{index}"]["depends_on"] = f"g{index - 1}" if index else "tiny"
+        return made
+
+    await stacks.create("web", wanted(4, "one"))
+    assert not await problems(stacks, wanted(4, "one"))
+    assert re.search("no free address.*spares that the rolling update of g0", await problems(stacks, wanted(4, "two")))
+    await stacks.update("web", wanted(4, "two"), expect="UPDATE_FAILED")
+    await stacks.delete("web")
+    await stacks.create("web", wanted(1, "one", 3))
+    plan = await stacks.do(PlanStack, "web", source_of(wanted(1, "two", 3)))
+    assert not plan.problems
+    assert [each.reason for each in plan.resources if each.path == "g0"] == ["it has 1 spare member meanwhile"]
+    await stacks.update("web", wanted(1, "two", 3))

@@ -22,6 +22,8 @@ from typing import Final
 
 from scheduler.lifecycle.servers.server_networks import usual_networks
 from scheduler.networks.ports import DEFAULT_GROUP, NICS_MAX, NewNic
+from scheduler.networks.trial.drafts import Draft, LinkDraft, PortDraft
+from scheduler.networks.trial.present import PLANNED
 from scheduler.records.networks import Protection
 from scheduler.requests.answers.networks import PortDetails
 from scheduler.requests.networks import AddCard, ListNetworks, RemoveCard
@@ -31,7 +33,7 @@ from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unk
 from scheduler.stacks.resource_type import Cloud, Preview, Resource, Step
 from scheduler.stacks.types.compute.steps import entries, idle_server, known, run
 from scheduler.stacks.types.lookups import find, or_none, resolve
-from scheduler.stacks.types.network.ports import EXTRA_PROPERTIES, PORT, new_port
+from scheduler.stacks.types.network.ports import EXTRA_PROPERTIES, PORT, new_port, port_draft, with_extras
 
 FIELDS: Final = {
     "network": Property("string", "The network of a new port.", old_names=("uuid",), refers_to="neutron.network"),
@@ -138,6 +140,29 @@ async def check_ports(preview: Preview, properties: Values) -> None:
                 await PORT.demand(preview, nic.port_properties(groups), None)
             except BadProperty as error:
                 raise BadProperty(str(error), "networks", index) from None
+
+
+async def wiring(preview: Preview, properties: Values) -> list[Draft]:
+    """Draft the server's NICs, and the floating IPs that it points at them."""
+    found = entries(properties, "networks")
+    unknown = PortDraft(preview.key, is_certain=False)
+    if is_automatic(properties) or not found:
+        return [unknown]
+    drafts: list[Draft] = [] if len(found) == len(properties["networks"]) else [unknown]
+    for index, each in found:
+        if each["port"]:
+            port = await preview.key_of("neutron.port", each["port"])
+            drafts.append(PortDraft(preview.key, port=port) if port else unknown)
+        else:
+            port = f"{PLANNED}NIC {index} of {preview.key}"
+            wanted = {"subnet": each["subnet"], "ip_address": each["fixed_ip"]}
+            draft = await port_draft(preview, port, each["network"], [wanted])
+            extra = each["port_extra_properties"] or {}
+            drafts.append(with_extras(draft, extra) if isinstance(extra, dict) else replace(draft, is_certain=False))
+            drafts.append(PortDraft(preview.key, port=port))
+        if each["floating_ip"]:
+            drafts.append(LinkDraft(await preview.key_of("neutron.floatingip", each["floating_ip"]), port))
+    return drafts
 
 
 async def _ports(cloud: Cloud, ids: Iterable[str]) -> dict[str, PortDetails]:

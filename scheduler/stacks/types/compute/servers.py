@@ -6,7 +6,7 @@ does not erase the root disk again, and neither does a new name for the same ima
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Set
+from collections.abc import Collection, Hashable, Iterable, Sequence, Set
 from dataclasses import replace
 from functools import lru_cache
 from typing import Any, Final
@@ -21,6 +21,7 @@ from scheduler.lifecycle.servers.new_server import BlockDevice, DefaultNetwork, 
 from scheduler.lifecycle.servers.server_notes import ServerNotes
 from scheduler.lifecycle.servers.server_operations import POWER_STATES
 from scheduler.networks.ports import NewNic
+from scheduler.networks.trial.drafts import Draft
 from scheduler.records.types import ServerRecord, ServerState, VolumeState
 from scheduler.requests.guests import ShowUserData
 from scheduler.requests.ports import ListPorts
@@ -50,6 +51,7 @@ class Server(ResourceType):
 
     name = "OS::Nova::Server"
     deletion_policies = ("Delete", "Retain", "Snapshot")
+    destroys_only_on_request = True
     properties = PROPERTIES
     attributes = ATTRIBUTES
     changes_attributes = {"name": ("instance_name",), "networks": ("addresses", "first_address")}
@@ -107,9 +109,20 @@ class Server(ResourceType):
             need = await _changed_need(preview, properties, old)
         return Demand({"ports": max(ports, 0)}, await steps.checked(preview, need) if need else ())
 
+    async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
+        if old and old.properties["networks"] == properties["networks"]:
+            return ()
+        return await server_nics.wiring(preview, properties)
+
+    def held_ports(self, resource: Resource) -> Collection[str]:
+        return list(resource.data.get("own_ports", ()))
+
     async def data_at_risk(self, resource: Resource) -> str:
         volumes = await server_disks.doomed(resource)
         return " and ".join(steps.volume_text(each) for each in volumes if each.state is not VolumeState.CREATING)
+
+    async def deleted_along(self, resource: Resource) -> Collection[str]:
+        return [each.id for each in await server_disks.doomed(resource)]
 
     async def create(self, step: Step) -> Outcome:
         devices = await server_disks.block_devices(step, step.properties)

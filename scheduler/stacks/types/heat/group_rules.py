@@ -67,7 +67,9 @@ def batches(
     present = is_current.keys() - (set(unhealthy) - set(wanted))
     if serving:
         needed = min(policy.get("min_in_service", 0), len(wanted)) + min(size, len(serving))
-        idle += islice(spare_names, max(needed - len((present - set(unhealthy)) | set(idle)), 0))
+        taken = set(wanted) | (is_current.keys() - set(unhealthy))
+        unused = (name for name in spare_names if name not in taken)
+        idle += islice(unused, max(needed - len((present - set(unhealthy)) | set(idle)), 0))
     for names in (idle, serving):
         for start in range(0, len(names), size):
             changed = names[start : start + size]

@@ -101,9 +101,11 @@ class Group(ResourceType):
             await step.save(digests={name: each for name, each in step.data["digests"].items() if name in wanted})
         return await step.compute(partial(self.outcome, members, step.data))
 
-    async def roll(
-        self, step: Step, names: Sequence[str], spare_names: Iterator[str], policy: Values, healthy_s: float = math.inf
-    ) -> None:
+    def spare_names(self, properties: Values, data: Values) -> Iterator[str]:
+        """The names from which a rolling update takes those of its spare members."""
+        raise NotImplementedError
+
+    async def roll(self, step: Step, names: Sequence[str], policy: Values, healthy_s: float = math.inf) -> None:
         """Bring these members about in batches. Each batch has `healthy_s` to become healthy."""
         states, digests, unfinished = (
             await step.read_members(),
@@ -113,9 +115,8 @@ class Group(ResourceType):
         wanted = await self.digests(step, states)
         is_current = {name: name not in unfinished and digests.get(name) == wanted[name] for name in states}
         unhealthy = {name for name, each in states.items() if each.fault or name in unfinished}
-        taken = set(names)
-        unused = (name for name in spare_names if name not in taken and (name not in states or name in unhealthy))
-        for index, batch in enumerate(batches(names, is_current, unhealthy, unused, policy)):
+        spare_names = await step.compute(partial(self.spare_names, step.properties, step.data))
+        for index, batch in enumerate(batches(names, is_current, unhealthy, spare_names, policy)):
             await trio.sleep(policy["pause_time"] if index else 0)
             await step.save(batch=list(batch.changed))
             await self.apply(step, batch.changed, batch.kept)
@@ -232,13 +233,16 @@ class ResourceGroup(Group):
         names = itertools.islice(_names(_removed(properties, data)), properties["count"])
         return {name: self.member(properties, name) for name in paced(names)}
 
+    def spare_names(self, properties: Values, data: Values) -> Iterator[str]:
+        return _names(_removed(properties, data))
+
     async def create(self, step: Step) -> Outcome:
         removed = await step.compute(partial(_removed, step.properties, step.data))
         await step.save(removed=removed)
         names, is_new = list(itertools.islice(_names(removed), step.properties["count"])), "refs" not in step.data
         policy = step.update_policy.get("batch_create" if is_new else "rolling_update")
         if policy and (is_new or await self.must_roll(step, names)):
-            await self.roll(step, names, _names(removed), policy)
+            await self.roll(step, names, policy)
         outcome = await self.apply(step, names)
         # A removed member's reference stays known, because the template may go on listing it.
         known = step.data.get("refs", {})

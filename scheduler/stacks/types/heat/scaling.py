@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Mapping, Set
+from collections.abc import Iterator, Mapping, Set
 from typing import Any, Final
 
 from scheduler.errors import RequestError
@@ -105,6 +105,9 @@ class AutoScalingGroup(Group):
             return None
         return {name: self.member(properties, name) for name in paced(_resized(properties, data)["names"])}
 
+    def spare_names(self, properties: Values, data: Values) -> Iterator[str]:
+        return (f"{_SPARE}{number}" for number in itertools.count(1))
+
     async def create(self, step: Step) -> Outcome:
         outcome = await (self._scale if step.is_unattended else self._converge)(step)
         await _note_members(step, reached=step.data["size"])
@@ -113,9 +116,8 @@ class AutoScalingGroup(Group):
     async def _converge(self, step: Step) -> Outcome:
         await step.save(**_updated(step))
         if await self.must_roll(step, names := step.data["names"]):
-            spares = (f"{_SPARE}{number}" for number in itertools.count(1))
             grace_s = step.properties["health_check"]["grace_period"]
-            await self.roll(step, names, spares, step.properties["rolling_updates"], grace_s)
+            await self.roll(step, names, step.properties["rolling_updates"], grace_s)
         return await self.apply(step, names)
 
     async def _scale(self, step: Step) -> Outcome:

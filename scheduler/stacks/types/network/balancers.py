@@ -6,7 +6,7 @@ configuration that has only the part and its parent.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Set
+from collections.abc import Callable, Sequence, Set
 from dataclasses import replace
 from typing import Any, Final, get_args
 
@@ -18,6 +18,7 @@ from scheduler.networks.balancers.configuration import Configuration
 from scheduler.networks.balancers.status import Provisioning
 from scheduler.networks.operations.balancer_parts import with_settings
 from scheduler.networks.ports import WantedAddress
+from scheduler.networks.trial.drafts import Draft
 from scheduler.records.balancers import (
     BalancerRecord,
     ListenerRecord,
@@ -43,7 +44,7 @@ from scheduler.stacks.types.network.base import (
     shown,
     updatable,
 )
-from scheduler.stacks.types.network.ports import check_address
+from scheduler.stacks.types.network.ports import check_address, port_draft
 
 _COMMON: Final = {"name": NAME, "description": DESCRIPTION, "admin_state_up": ENABLED, "tenant_id": OWNER}
 PORT: Final = Property("integer", "Its TCP or UDP port.", required=True, minimum=1, maximum=65535)
@@ -134,6 +135,10 @@ class LoadBalancer(OctaviaType):
             raise BadProperty("load balancers run on libvirt hosts, and this cluster has none")
         with blaming("vip_address"):
             await check_address(preview, WantedAddress(settings["vip_subnet"], settings["vip_address"]))
+
+    async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
+        wanted = {"subnet": properties["vip_subnet"], "ip_address": properties["vip_address"]}
+        return [] if old else [await port_draft(preview, preview.key, None, [wanted])]
 
     async def make(self, step: Step, settings: Values) -> None:
         async def running() -> bool | None:

@@ -74,6 +74,11 @@ def blaming(*path: str | int) -> Iterator[None]:
         raise BadProperty(str(error), *path) from None
 
 
+def has_changed(old: Resource | None, properties: Values, *names: str) -> bool:
+    """Whether it is a creation, or one of these properties changes."""
+    return old is None or any(old.properties.get(name) != properties.get(name) for name in names)
+
+
 async def offer_of(cloud: Cloud) -> NetworkOffer:
     return await cloud.ask(ShowNetworkOffer(cloud.project))
 
@@ -194,10 +199,18 @@ class NetworkType(ResourceType):
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
         _check_owner(preview, properties)
+        await self._require_references(preview, properties, old)
         if is_decided(self._schema, dict(properties)):
             with blaming():
                 await self.foresee(preview, await self.settings(preview, properties), old)
         return Demand(dict.fromkeys(() if old else self.quotas, 1))
+
+    async def _require_references(self, preview: Preview, properties: Values, old: Resource | None) -> None:
+        """The template's own check passes a name that any of its resources has, and an id that comes from one."""
+        for name, schema in self.properties.items():
+            value = properties.get(name)
+            if schema.refers_to and value and isinstance(value, str) and not (old and old.properties[name] == value):
+                await preview.require(schema.refers_to, value, name)
 
     async def create(self, step: Step) -> Outcome:
         await self.make(step, await self._wanted(step))

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
 from scheduler.networks.addresses import parse_address
 from scheduler.networks.operations.errors import NoRouter
+from scheduler.networks.trial.drafts import Draft, LinkDraft
 from scheduler.requests import routers as requests
 from scheduler.requests.answers.neutron import floating_ip_view
 from scheduler.requests.networks import ListNetworks
@@ -18,12 +19,14 @@ from scheduler.stacks.types.network.base import (
     NetworkType,
     blaming,
     first,
+    has_changed,
     notes_of,
     shown,
     updatable,
     value_specs,
 )
 from scheduler.stacks.types.network.networks import NETWORK
+from scheduler.stacks.types.network.ports import port_draft
 from scheduler.stacks.types.network.routers import ROUTED, check_external
 
 _PORT: Final = updatable("string", "The port that it leads to.", refers_to="neutron.port")
@@ -74,6 +77,17 @@ class FloatingIp(_Routed):
     async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
         await check_external(preview, settings["floating_network"], "floating_network")
 
+    async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
+        drafts: list[Draft] = []
+        if old is None:
+            wanted = {"subnet": properties["floating_subnet"], "ip_address": properties["floating_ip_address"]}
+            draft = await port_draft(preview, preview.key, properties["floating_network"], [wanted])
+            drafts.append(replace(draft, role="floating"))
+        if properties["port_id"] and has_changed(old, properties, "port_id"):
+            port = await preview.key_of("neutron.port", properties["port_id"], of_attribute=True)
+            drafts.append(LinkDraft(preview.key, port))
+        return drafts
+
     async def read(self, resource: Resource) -> Values | None:
         return await _view(resource, resource.id)
 
@@ -123,6 +137,10 @@ class NovaFloatingIp(FloatingIp):
     async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
         await check_external(preview, settings["pool"] or await self._network(preview), "pool")
 
+    async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
+        draft = await port_draft(preview, preview.key, properties["pool"] or await self._network(preview), None)
+        return [replace(draft, role="floating")]
+
     async def make(self, step: Step, settings: Values) -> None:
         await step.ask(
             requests.CreateFloatingIp("", step.project, settings["pool"] or await self._network(step), id=step.id)
@@ -136,6 +154,14 @@ class Association(_Routed):
     is_link = True
     properties = {"floatingip_id": _FLOATING, "port_id": replace(_PORT, required=True), "fixed_ip_address": _FIXED}
     floating_key, target_key = "floatingip_id", "port_id"
+
+    async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
+        floating = await preview.key_of("neutron.floatingip", properties[self.floating_key])
+        constraint = self.properties[self.target_key].refers_to
+        is_port = self.target_key == "port_id"
+        return [
+            LinkDraft(floating, await preview.key_of(constraint, properties[self.target_key], of_attribute=is_port))
+        ]
 
     async def read(self, resource: Resource) -> Values | None:
         found = await _view(resource, resource.data.get("floating"))

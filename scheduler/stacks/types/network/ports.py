@@ -6,7 +6,7 @@ users, leaves them, and returns to them afterwards.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Set
+from collections.abc import Hashable, Iterable, Sequence, Set
 from dataclasses import replace
 from ipaddress import ip_network
 from typing import Final
@@ -19,12 +19,13 @@ from scheduler.networks.operations import port_security
 from scheduler.networks.operations.errors import NoRouter
 from scheduler.networks.operations.port_security import WantedPair
 from scheduler.networks.ports import ADDRESSES_MAX, NewNic, WantedAddress
+from scheduler.networks.trial.drafts import Draft, PortDraft
 from scheduler.records.networks import PortRecord, Protection
 from scheduler.requests.answers.neutron import INTERFACE, has_addresses, network_view, port_view, subnet_view
 from scheduler.requests.networks import AddCard, ListNetworks, ListSubnets, RemoveCard
 from scheduler.requests.ports import CreatePort, DeletePort, ListPorts, UpdatePort
 from scheduler.requests.routers import ListFloatingIps, UpdateFloatingIp
-from scheduler.stacks.hot.schema import BadProperty, Property, Values
+from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
 from scheduler.stacks.resource_type import Cloud, Preview, Resource, Step
 from scheduler.stacks.types.lookups import ask_patiently, differences, finish, ignoring, or_none
 from scheduler.stacks.types.network.base import (
@@ -36,6 +37,7 @@ from scheduler.stacks.types.network.base import (
     as_tuple,
     blaming,
     first,
+    has_changed,
     notes_of,
     offer_of,
     shown,
@@ -115,6 +117,32 @@ async def check_address(preview: Preview, wanted: WantedAddress) -> None:
         cidr = found.record.cidr
     if cidr and isinstance(cidr, str):
         host_address(wanted.address, ip_network(cidr.strip(), strict=False))
+
+
+async def port_draft(preview: Preview, key: str, network: object, fixed_ips: object) -> PortDraft:
+    """Draft something with these `fixed_ips` on a network. It is not certain if one of them is not known."""
+    draft = PortDraft(key, await preview.key_of("neutron.network", network))
+    if not isinstance(fixed_ips, list | None) or not all(isinstance(each, dict) for each in fixed_ips or ()):
+        return replace(draft, is_certain=False)
+    addresses = []
+    for each in fixed_ips or ():
+        subnet = await preview.key_of("neutron.subnet", each.get("subnet"))
+        address = each.get("ip_address") or ""
+        if first_unknown(address) or (each.get("subnet") and not subnet):
+            return replace(draft, is_certain=False)
+        if subnet or address:
+            addresses.append(WantedAddress(subnet, address and str(parse_address(address))))
+    return replace(draft, addresses=tuple(addresses))
+
+
+def with_extras(draft: PortDraft, properties: Values) -> PortDraft:
+    """Add what a port's `EXTRA_PROPERTIES` say to its draft."""
+    mac = properties.get("mac_address")
+    return replace(
+        draft,
+        mac=parse_mac(mac) if mac and isinstance(mac, str) else "",
+        is_certain=draft.is_certain and not properties.get("no_fixed_ips"),
+    )
 
 
 def _next_addresses(settings: Values, found: Values, subnets: list[Values]) -> tuple[WantedAddress, ...]:
@@ -221,6 +249,12 @@ class Port(NetworkType):
             if len(port.group_ids) > 1:
                 with blaming("security_groups"):
                     check_enforceable(rule for each in port.group_ids for rule in planned_rules(preview, each))
+
+    async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
+        if not has_changed(old, properties, "fixed_ips", "no_fixed_ips"):
+            return ()
+        draft = await port_draft(preview, preview.key, properties["network"], properties["fixed_ips"])
+        return [with_extras(draft, properties)]
 
     async def read(self, resource: Resource) -> Values | None:
         port = await first(resource, ListPorts(resource.project, id=resource.id))

@@ -5,13 +5,14 @@ A link has no id of its own. So it saves what it is about to add, and removes on
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable
+from collections.abc import Collection, Hashable, Iterable, Sequence
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from typing import Final
 
 from scheduler.errors import ErrorKind
 from scheduler.networks.operations.host_routers import parse_routes
+from scheduler.networks.trial.drafts import Draft, InterfaceDraft, PortDraft
 from scheduler.requests import routers as requests
 from scheduler.requests.answers.networks import Gateway
 from scheduler.requests.answers.neutron import router_view
@@ -60,6 +61,10 @@ class RouterGateway(NetworkType):
     async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
         await check_external(preview, settings["network"], "network")
 
+    async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
+        router = await preview.key_of("neutron.router", properties["router"])
+        return [PortDraft(router, await preview.key_of("neutron.network", properties["network"]), role="gateway")]
+
     async def read(self, resource: Resource) -> Values | None:
         router = await router_of(resource, resource.data.get("router"))
         if router is None or router.record.network_id != resource.data["network"]:
@@ -101,6 +106,7 @@ class RouterInterface(NetworkType):
             raise BadProperty("a router interface needs either subnet or port")
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
+        await super().demand(preview, properties, old)
         _, subnet = preview.planned(properties["subnet"]) or (None, {})
         if subnet.get("gateway_ip") == "":
             raise BadProperty("the subnet has no gateway address; give it one, or connect a port", "subnet")
@@ -109,6 +115,14 @@ class RouterInterface(NetworkType):
         if subnet.get("ip_version") == 6 and not (await offer_of(preview)).has_libvirt:
             raise BadProperty("only routers on libvirt hosts have IPv6", "subnet")
         return Demand({"ports": int(bool(properties["subnet"]) and not old)})
+
+    async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
+        router = await preview.key_of("neutron.router", properties["router"])
+        subnet = await preview.key_of("neutron.subnet", properties["subnet"])
+        return [InterfaceDraft(router, subnet, await preview.key_of("neutron.port", properties["port"]))]
+
+    def held_ports(self, resource: Resource) -> Collection[str]:
+        return [resource.data["port"]] if resource.data.get("port") else []
 
     async def read(self, resource: Resource) -> Values | None:
         router_id, port_id = resource.data.get("router"), resource.data.get("port")
@@ -214,7 +228,7 @@ class ExtraRouteSet(NetworkType):
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
         if properties["routes"] and not (await offer_of(preview)).has_libvirt:
             raise BadProperty("only routers on libvirt hosts have static routes", "routes")
-        return Demand()
+        return await super().demand(preview, properties, old)
 
     async def read(self, resource: Resource) -> Values | None:
         router = await router_of(resource, resource.data.get("router"))

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from scheduler.lifecycle.servers.needs import Need
+from scheduler.networks.trial.drafts import Draft, PortDraft
+from scheduler.networks.trial.present import PLANNED
 from scheduler.requests import routers as requests
 from scheduler.requests.answers.networks import Gateway, RouterDetails
 from scheduler.requests.answers.neutron import GATEWAY, has_gateway, router_view
+from scheduler.requests.servers import CheckNeed
 from scheduler.requests.tasks import ListTasks
 from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.resource_type import Cloud, Demand, Preview, Resource, Step
@@ -20,6 +24,7 @@ from scheduler.stacks.types.network.base import (
     TAGS,
     NetworkType,
     first,
+    has_changed,
     notes_of,
     offer_of,
     shown,
@@ -27,7 +32,7 @@ from scheduler.stacks.types.network.base import (
     value_specs,
 )
 from scheduler.stacks.types.network.networks import NETWORK, network_of
-from scheduler.stacks.types.network.ports import FIXED_IP, wanted_addresses
+from scheduler.stacks.types.network.ports import FIXED_IP, port_draft, wanted_addresses
 from scheduler.transactions.operations import InUse
 
 ROUTED: Final = ("router interface", "router gateway")
@@ -71,6 +76,24 @@ async def set_gateway(step: Step, router_id: str, gateway: Gateway) -> None:
         await set_gateway(step, router_id, Gateway())
     for task_id in await ask_patiently(step, requests.UpdateRouter(router_id, step.project, gateway=gateway), InUse):
         await finish(step, task_id)
+
+
+async def _vm_needs(preview: Preview, properties: Values) -> tuple[Need, ...]:
+    """What a new router needs if it is sure to be a VM. Raises ServiceError if its kind can't reach its network."""
+    info = properties[GATEWAY]
+    external = await preview.key_of("neutron.network", info["network"]) if isinstance(info, dict) else ""
+    if external.startswith(PLANNED):
+        external = ""
+    offer = await offer_of(preview)
+    is_mixed = offer.has_libvirt and not offer.is_libvirt_only
+    # Where both kinds can run, the choice depends on the project's networks at that moment, which the plan may add to.
+    if not isinstance(properties["ha"], bool) or (is_mixed and not properties["ha"]):
+        return ()
+    need = await preview.ask(requests.CheckRouter(preview.project, external, properties["ha"] or None))
+    if need is None:
+        return ()
+    await preview.ask(CheckNeed(preview.project, need))
+    return (need,)
 
 
 class Router(NetworkType):
@@ -121,7 +144,17 @@ class Router(NetworkType):
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
         demand = await super().demand(preview, properties, old)
         gets_port = bool(properties[GATEWAY]) and not (old and old.properties[GATEWAY])
-        return replace(demand, counts={**demand.counts, "ports": int(gets_port)})
+        needs = () if old else await _vm_needs(preview, properties)
+        return Demand({**demand.counts, "ports": int(gets_port)}, needs)
+
+    async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
+        info = properties[GATEWAY]
+        if not has_changed(old, properties, GATEWAY) or not (info or old):
+            return ()
+        if not isinstance(info, dict):
+            return [PortDraft(preview.key, role="gateway", is_certain=False)]
+        draft = await port_draft(preview, preview.key, info["network"], info["external_fixed_ips"])
+        return [replace(draft, role="gateway")]
 
     async def read(self, resource: Resource) -> Values | None:
         return router_view(found) if (found := await router_of(resource, resource.id)) else None

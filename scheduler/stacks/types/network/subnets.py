@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from ipaddress import ip_network
@@ -11,12 +11,14 @@ from typing import Any, Final
 from scheduler.networks.addresses import parse_cidr
 from scheduler.networks.operations import dhcp, subnets
 from scheduler.networks.operations.subnets import NewSubnet, SubnetChange, with_ranges
+from scheduler.networks.trial.drafts import Draft, SubnetDraft
+from scheduler.records.networks import Protection
 from scheduler.requests import networks as requests
 from scheduler.requests.answers.neutron import (
     allocation_pools,
     subnet_view,
 )
-from scheduler.stacks.hot.schema import BadProperty, Property, Values
+from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
 from scheduler.stacks.resource_type import Preview, Resource, Step
 from scheduler.stacks.types.lookups import differences, or_none
 from scheduler.stacks.types.network.base import (
@@ -28,6 +30,7 @@ from scheduler.stacks.types.network.base import (
     as_tuple,
     blaming,
     first,
+    has_changed,
     notes_of,
     offer_of,
     route_of,
@@ -36,6 +39,8 @@ from scheduler.stacks.types.network.base import (
     value_specs,
 )
 from scheduler.stacks.types.network.networks import NETWORK, network_of
+
+_ADDRESSING: Final = ("cidr", "subnetpool", "prefixlen", "gateway_ip", "allocation_pools", "enable_dhcp")
 
 
 def _ranges(pools: Iterable[Values] | None) -> list[tuple[str, str]] | None:
@@ -128,9 +133,24 @@ class Subnet(NetworkType):
         if (settings["ipv6_address_mode"] or settings["ipv6_ra_mode"]) and not has_dhcp:
             raise BadProperty("IPv6 modes need DHCP, which only libvirt hosts serve; leave them out")
         found = await first(preview, requests.ListNetworks(preview.project, network.id)) if network.id else None
-        for each in found.subnets if found else ():  # an unused one may be the one that this replaces
-            if block.overlaps(ip_network(each.record.cidr)) and each.used_count > bool(each.service_address):
+        for each in found.subnets if found else ():  # the one that this replaces makes way only if it is unused
+            is_used = each.used_count > bool(each.service_address)
+            if each.record.id == preview.predecessor_id and is_used and block.overlaps(ip_network(each.record.cidr)):
                 raise BadProperty(f"{block} overlaps {each.record.cidr}, which is in use; choose another block", "cidr")
+
+    async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
+        if not has_changed(old, properties, "gateway_ip", "allocation_pools", "enable_dhcp"):
+            return ()
+        draft = SubnetDraft(preview.key, await preview.key_of("neutron.network", properties["network"]))
+        addressing = {name: properties[name] for name in _ADDRESSING}
+        if old or first_unknown(addressing):
+            return [draft]
+        settings = await self.settings(preview, addressing)
+        network = await network_of(preview, properties["network"])
+        is_served = network is not None and bool(network.vni)
+        if network is not None and network.protection is not Protection.NONE:
+            is_served |= (await offer_of(preview)).is_libvirt_only
+        return [replace(draft, wanted=_new_subnet(settings), has_dhcp=settings["enable_dhcp"] and is_served)]
 
     async def read(self, resource: Resource) -> Values | None:
         found = await first(resource, requests.ListSubnets(resource.project, resource.id))

@@ -14,8 +14,8 @@ from tests.scheduler.stacks.engine.conftest import scaling, template, thing
 
 
 async def test_a_secret_works_for_one_resource_while_it_exists(autojump_clock, stacks, things):
-    """A member with data is removed without consent, and the stack keeps its status."""
-    await stacks.create("s", scaling(thing(has_data=True)))
+    """The stack keeps its status while its group scales."""
+    await stacks.create("s", scaling(thing()))
     own, secret = (await stacks.outputs("s"))["url"].split("/")[-2:]
 
     async def post(*given):

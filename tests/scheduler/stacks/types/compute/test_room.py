@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from scheduler.errors import ServiceError
+from scheduler.lifecycle.self_service import SelfService
 from scheduler.requests.images import CreateFlavor
 from scheduler.requests.projects import SetNetworkQuota, SetQuota
 from scheduler.requests.stack_plans import PlanStack
@@ -81,3 +82,20 @@ async def test_mistakes_are_named_before_anything_changes(cloud: ServedCloud, st
         except ServiceError as error:
             text = str(error)
         assert words in text
+
+
+async def test_spares_and_router_vms_count(cloud: ServedCloud, stacks: Stacks) -> None:
+    def group(label: str, in_service: int) -> dict:
+        sizes = {"min_size": 1, "max_size": 1, "rolling_updates": {"min_in_service": in_service}}
+        return template(g=resource("Heat::AutoScalingGroup", resource=server(metadata={"a": label}), **sizes))
+
+    await cloud.ask(SetQuota("demo", servers=1))
+    await stacks.create("s", group("one", 1))
+    assert await problems(stacks, group("two", 0)) == ()
+    (problem,) = await problems(stacks, group("two", 1))
+    assert "quota for servers is 1" in problem
+    await stacks.update("s", group("two", 1), expect="UPDATE_FAILED")
+    await stacks.delete("s")
+    cloud.controller.self_service = SelfService(router_image="debian", router_flavor="small")
+    router = resource("Neutron::Router")
+    await agree(stacks, copies(1, router), copies(2, router), "quota for servers is 1")

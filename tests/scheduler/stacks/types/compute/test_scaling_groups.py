@@ -8,8 +8,11 @@ from scheduler.records import store
 from scheduler.records.attempts import AttemptRecord
 from scheduler.records.stacks import StackRecord
 from scheduler.requests.servers import DeleteServer, ListServers
+from scheduler.requests.stack_plans import PlanStack
+from scheduler.requests.volumes import ListVolumes
 from scheduler.stacks.engine.healing import LEASE_KEY, Healer
-from tests.scheduler.stacks.types.compute.conftest import resource, server, template, volume
+from tests.scheduler.stacks.types.compute.conftest import delete_all, ref, resource, server, template, volume
+from tests.support.stacks import source_of
 
 pytestmark = pytest.mark.slow
 
@@ -59,3 +62,24 @@ async def test_a_stack_is_held_if_controllers_keep_dying_in_the_check_of_its_gro
     held = await database.transact(lambda connection: store.get(connection, StackRecord, stack.id))
     assert held.status == "FAILED"
     assert held.reason.startswith(HELD)
+
+
+async def test_a_member_leaves_its_volumes_unless_they_go_with_its_server(cloud, stacks):
+    """The plan says which. What is kept is detached, and goes with the stack."""
+    scratch = {"volume_id": ref("scratch"), "delete_on_termination": True, "boot_index": -1}
+    plug = resource("Cinder::VolumeAttachment", instance_uuid=ref("x"), volume_id=ref("disk"))
+    member = template(x=server(block_device_mapping_v2=[scratch]), scratch=volume(), disk=volume(), plug=plug)
+    files = {"m.yaml": member}
+
+    def wanted(size):
+        return template(
+            db=resource("Heat::AutoScalingGroup", resource={"type": "m.yaml"}, min_size=size, max_size=size)
+        )
+
+    await stacks.create("s", wanted(1), files=files)
+    disk = (await stacks.ids("s"))["db/member-1/disk"]
+    plan = await stacks.do(PlanStack, "s", source_of(wanted(0), files=files))
+    assert [each.path for each in plan.resources if each.action == "retain"] == ["db/member-1/disk"]
+    await stacks.update("s", wanted(0), files=files)
+    assert [(each.record.id, each.server) for each in await cloud.ask(ListVolumes())] == [(disk, "")]
+    await delete_all(stacks, cloud)
