@@ -171,6 +171,8 @@ def login_of(token: Token, record: UserRecord, registry: Registry, trustor: User
         return Login(token, record, None)
     if credential is not None:
         user = _delegated(record, record.user, registry, token.project, credential.role_ids)
+        if user is not None and not credential.unrestricted:
+            user = replace(user, by_restricted_credential=True)
     else:
         user = scoped(record, registry, token.project, token.role)
     return None if user is None else Login(token, record, user, credential)

@@ -179,6 +179,8 @@ class User:
     are then never None."""
     repository: RepositoryGrant | None = None
     """Set for the key of a managed database, which is a guest of its project."""
+    by_restricted_credential: bool = False
+    """They have logged in with an application credential that may not obtain further credentials."""
     names: tuple[str, ...] = field(init=False, repr=False, compare=False)
     """What a policy's Principal can call them: the project, the role's ARN if there is one, their own ARN."""
     account: str = field(init=False, repr=False, compare=False)

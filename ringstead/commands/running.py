@@ -26,6 +26,18 @@ def ask_running(
     return None if "error" in answer else answer
 
 
+def has_cloud(data: Path, config: Path | None) -> bool:
+    """Whether the cluster has a controller, running or not. `config` is the settings file of another service."""
+    from ringstead.node.controllers.assignment import Assignment
+    from ringstead.one_machine.layout import DataDirectory, load_shape
+
+    if Assignment.read(config.absolute().parent.parent if config else data).peers:
+        return True
+    if config:
+        return config.with_name("controller.toml").exists()
+    return load_shape(DataDirectory(data.absolute())).xen
+
+
 def _socket(data: Path, config: Path | None, process: str) -> Path:
     if config is None and process == "controller":
         return active_controller_path(data.absolute() / "run")

@@ -36,7 +36,13 @@ class Reader(Caller):
 
 def caller_of(user: User) -> Caller:
     if is_member(user):
-        return Caller(user.full_name, user.project, is_admin(user), created_us=user.created_us)
+        return Caller(
+            user.full_name,
+            user.project,
+            is_admin(user),
+            created_us=user.created_us,
+            is_restricted=user.by_restricted_credential,
+        )
     return Reader(user.full_name, user.project if is_reader(user) else "")
 
 

@@ -43,7 +43,8 @@ async def preview_creation(call: Call) -> Json:
     for one, shown in await _resources(call, stack, plan):
         lists[one.path.rpartition("/")[0]].append(lists[one.path] if one.is_nested else shown)
     details = StackDetails(stack, {**plan.parameters, "OS::stack_id": _NO_ID})
-    return {"stack": shown_stack(call, details) | {"resources": lists[""]} | _own(problems=plan.problems)}
+    findings = _own(problems=plan.problems, warnings=plan.warnings)
+    return {"stack": shown_stack(call, details) | {"resources": lists[""]} | findings}
 
 
 @routes.put(f"{STACK}/preview", Rule.MEMBER)
@@ -58,7 +59,7 @@ async def preview_update(call: Call) -> Json:
         if show_nested or "/" not in one.path:
             changes[_CHANGES[one.action]].append(shown | _own(reason=one.reason, changes=one.changes))
     at_risk = {one.path: one.data_at_risk for one in plan.resources if one.data_at_risk}
-    return {"resource_changes": changes | _own(problems=plan.problems, data_at_risk=at_risk)}
+    return {"resource_changes": changes | _own(problems=plan.problems, warnings=plan.warnings, data_at_risk=at_risk)}
 
 
 def _own(**fields: object) -> Json:

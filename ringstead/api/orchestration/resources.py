@@ -41,6 +41,8 @@ def _shown(call: Call, one: StackResource, *, detailed: bool) -> Json:
             nested=one.nested_id and stack_url(call, one.nested_name, one.nested_id),
         ),
     }
+    if one.is_kept:
+        shown["ringstead:kept"] = True
     if one.parent_resource:
         shown["parent_resource"] = one.parent_resource
     return shown | {"description": "", "attributes": one.attributes or {}} if detailed else shown

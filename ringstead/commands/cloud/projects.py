@@ -15,6 +15,7 @@ from ringstead.commands.groups import Group
 from ringstead.commands.identities import with_identity
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import print_table
+from ringstead.commands.running import has_cloud
 from ringstead.errors import UsageError
 from scheduler.requests.projects import ClearProject
 
@@ -83,15 +84,11 @@ def remove(name: str, data: Path, config: Path | None) -> None:
 
     from proxy.identity.projects import Projects
     from proxy.sites.registry import close_remotes
-    from ringstead.node.controllers.assignment import Assignment
-    from ringstead.one_machine.layout import DataDirectory, load_shape
 
     with_identity(data, config, lambda identity: Projects(identity).check_deletable(name))
     beside = config.with_name(f"{CONTROLLER}.toml") if config else None
-    has_cloud = beside.exists() if beside else load_shape(DataDirectory(data.absolute())).xen
-    has_cloud |= bool(Assignment.read(config.absolute().parent.parent if config else data).peers)
     clear_cloud = None
-    if has_cloud:
+    if has_cloud(data, config):
         clear = partial(Controller(data, beside).send, ClearProject(name))
         clear()  # refuses a project that has resources, before its deletion begins
         clear_cloud = partial(trio.to_thread.run_sync, clear)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringstead.commands.cluster.stack_warnings import naming_stopped_stacks
 from ringstead.commands.groups import Group
 from ringstead.commands.identities import ROLES, user_id, with_identity
 from ringstead.commands.options import config_option, data_option, json_option
@@ -50,7 +51,8 @@ def add(name: str, project: str, data: Path, config: Path | None, **holder: Any)
 @_assignment_options
 def remove(name: str, project: str, data: Path, config: Path | None, **holder: Any) -> None:
     """Take a role away. Tokens and access keys that exist lose it too."""
-    who = with_identity(data, config, lambda identity: _assign(identity, name, project, False, **holder))
+    with naming_stopped_stacks(data, config):
+        who = with_identity(data, config, lambda identity: _assign(identity, name, project, False, **holder))
     click.echo(f"removed the role {name} in {project} from {who}; proxies notice within seconds")
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import os
+from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -16,6 +17,7 @@ import click
 
 from proxy.identity.descriptions import describe as describe
 from proxy.identity.descriptions import describe_all, describe_with_roles
+from ringstead.commands.cluster.stack_warnings import naming_stopped_stacks
 from ringstead.commands.cluster.user_keys import keys, split_name
 from ringstead.commands.cluster.user_openrc import openrc
 from ringstead.commands.groups import Group
@@ -153,7 +155,7 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
 @data_option
 @config_option
 def remove(name: str, project: str | None, data: Path, config: Path | None) -> None:
-    """Remove a user. The project's data stays."""
+    """Remove a user. The project's data stays. It names the stacks that stop scaling and healing."""
     from proxy.identity.members import Members
 
     full_name = ":".join(split_name(name, project))
@@ -162,7 +164,8 @@ def remove(name: str, project: str | None, data: Path, config: Path | None) -> N
         async with naming_namesakes(identity, full_name):
             await Members(identity).delete_user(full_name)
 
-    with_identity(data, config, delete)
+    with naming_stopped_stacks(data, config):
+        with_identity(data, config, delete)
     click.echo(f"removed {full_name}; proxies notice within seconds")
 
 
@@ -189,7 +192,9 @@ def set_(name: str, new_password: bool, data: Path, config: Path | None, **given
     async def change(identity: Identity) -> UserRecord:
         return await Members(identity).update_user(await user_id(identity, name), **changes)
 
-    click.echo(f"changed {with_identity(data, config, change).user.full_name}; proxies notice within seconds")
+    with naming_stopped_stacks(data, config) if changes.get("enabled") is False else nullcontext():
+        changed = with_identity(data, config, change)
+    click.echo(f"changed {changed.user.full_name}; proxies notice within seconds")
 
 
 @user.command("reset-second-factor")

@@ -25,7 +25,23 @@ async def present_rights(identity: Identity, caller: Caller) -> Caller:
         except ServiceError:  # the user or role may be newer than the cache
             return await _look_up(identity, caller, fresh=True)
     except (Unavailable, CorruptRecord) as error:
-        raise ServiceError(ErrorKind.UNAVAILABLE, f"the rights of user {caller.user} can't be read now") from error
+        raise _unreadable(caller) from error
+
+
+async def has_rights(identity: Identity, caller: Caller) -> bool:
+    """Whether `present_rights` passes, by the newest records. Raises ServiceError if they can't be read."""
+    try:
+        if caller.user != OPERATOR.user:
+            await _look_up(identity, caller, fresh=True)
+    except ServiceError:
+        return False
+    except (Unavailable, CorruptRecord) as error:
+        raise _unreadable(caller) from error
+    return True
+
+
+def _unreadable(caller: Caller) -> ServiceError:
+    return ServiceError(ErrorKind.UNAVAILABLE, f"the rights of user {caller.user} can't be read now")
 
 
 async def _look_up(identity: Identity, caller: Caller, *, fresh: bool) -> Caller:

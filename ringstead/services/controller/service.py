@@ -58,7 +58,7 @@ from ringstead.services.controller.images import StoreImages
 from ringstead.services.controller.machines import ClusterSite
 from ringstead.services.controller.metric_store import StoreMetrics
 from ringstead.services.controller.own_hosts import HostList, add_pool
-from ringstead.services.controller.present_rights import present_rights
+from ringstead.services.controller.present_rights import has_rights, present_rights
 from ringstead.services.controller.relayed import relay_server
 from ringstead.services.controller.replica_buckets import open_for_recovery
 from ringstead.services.controller.repositories.wiring import LateRepositories, run_replication
@@ -275,7 +275,9 @@ async def _control(
             await controller.add_default_flavors()
         nursery.start_soon(controller.monitor.run, cloud.tools.jobs)
         nursery.start_soon(keep_small, cloud.tools)
-        cloud.present_rights = partial(present_rights, Identity(objects, key, clock=cloud.tools.now_s))
+        identity = Identity(objects, key, clock=cloud.tools.now_s)
+        cloud.present_rights = partial(present_rights, identity)
+        cloud.has_rights = partial(has_rights, identity)
         cloud.stacks.api_url = lambda: f"{_api_url(config)}/orchestration"
         nursery.start_soon(cloud.stacks.run)
         cloud.databases.repositories = LateRepositories(buckets)

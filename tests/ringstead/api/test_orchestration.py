@@ -211,3 +211,74 @@ async def test_an_output_that_does_not_fit_beside_the_others_can_be_read_alone(a
     assert {len(each["output_value"]) for each in shown} == {4_000_000}
     assert "ask for this output alone" in last["output_error"]
     assert len((await get(alice, f"{url}/outputs/o8"))["output"]["output_value"]) == 4_000_000
+
+
+SECRETS = """
+heat_template_version: 2021-04-16
+parameters:
+  password: {type: string, hidden: true}
+resources:
+  random: {type: OS::Heat::RandomString}
+  keys: {type: OS::Nova::KeyPair, properties: {name: keys, save_private_key: true}}
+  handle: {type: OS::Heat::WaitConditionHandle}
+  value: {type: OS::Heat::Value, properties: {value: {get_param: password}}, metadata: {a: {get_param: password}}}
+  group:
+    type: OS::Heat::AutoScalingGroup
+    properties: {min_size: 1, max_size: 2, resource: {type: OS::Heat::RandomString}}
+  grow:
+    type: OS::Heat::ScalingPolicy
+    properties: {auto_scaling_group_id: {get_resource: group}, adjustment_type: exact_capacity, scaling_adjustment: 2}
+  alarm:
+    type: OS::Aodh::EventAlarm
+    properties: {alarm_actions: [{get_attr: [grow, signal_url]}]}
+outputs:
+  random: {value: {get_attr: [random, value]}}
+  member: {value: {get_attr: [group, resource.0.value]}}
+  key: {value: {get_attr: [keys, private_key]}}
+  handle: {value: {get_attr: [handle, endpoint]}}
+  grow: {value: {get_attr: [grow, signal_url]}}
+  password: {value: {get_attr: [value, value]}}
+  size: {value: {get_attr: [group, current_size]}}
+"""
+
+
+async def credential_client(api, alice, *, unrestricted):
+    wanted = {"application_credential": {"name": f"reader-{unrestricted}", "unrestricted": unrestricted}}
+    made = (await alice.post("/identity/v3/users/demo:alice/application_credentials", json=wanted)).json()
+    login = {"application_credential": {key: made["application_credential"][key] for key in ("id", "secret")}}
+    token = await alice.post("/identity/v3/auth/tokens", json={"auth": {"identity": {"methods": [*login], **login}}})
+    return await api.client(token.headers["x-subject-token"])
+
+
+async def test_a_restricted_credential_reads_no_secret_by_any_route(api):
+    """An unrestricted one reads them all. An alarm that is sent back as it was shown keeps its signal URL."""
+    alice = await api.user()
+    url = await create(alice, template=SECRETS, parameters={"password": "correct-horse"})
+    outputs = {each["output_key"]: each["output_value"] for each in (await get(alice, url))["stack"]["outputs"]}
+    assert outputs.pop("size") == 1
+    # Of a URL its secret, and of a key a line from its middle, because JSON writes line breaks otherwise.
+    secrets = [each.splitlines()[3] if "\n" in each else each.rpartition("/")[2] for each in outputs.values()]
+    resources = (await get(alice, f"{url}/resources?nested_depth=2"))["resources"]
+    paths = ["", "/outputs", "/events?nested_depth=2", "/resources?nested_depth=2&with_detail=true"]
+    paths += ["/template", "/environment", "/files", *(f"/outputs/{key}" for key in outputs)]
+    urls = [url + path for path in paths] + [f"{V1}/stacks/detail", "/alarming/v2/alarms"]
+    for each in resources:
+        own = each["links"][0]["href"]
+        urls += [f"{own}?with_attr=show&with_attr=value&with_attr=members", f"{own}/metadata", f"{own}/events"]
+    revealing = {"template": SECRETS.replace(", hidden: true", "")}
+
+    async def readable(client):
+        answers = [await client.get(each) for each in urls] + [await client.patch(f"{url}/preview", json=revealing)]
+        assert {each.status_code for each in answers} <= {200, 403}
+        return [secret for secret in secrets if any(secret in each.text for each in answers)]
+
+    restricted = await credential_client(api, alice, unrestricted=False)
+    assert await readable(await credential_client(api, alice, unrestricted=True)) == secrets
+    assert await readable(restricted) == []
+    assert (await get(restricted, f"{url}/outputs/size"))["output"]["output_value"] == 1
+    (alarm,) = await get(restricted, "/alarming/v2/alarms")
+    (
+        await restricted.put(f"/alarming/v2/alarms/{alarm['alarm_id']}", json=alarm | {"description": "x"})
+    ).raise_for_status()
+    (alarm,) = await get(alice, "/alarming/v2/alarms")
+    assert (alarm["description"], alarm["alarm_actions"]) == ("x", [outputs["grow"]])

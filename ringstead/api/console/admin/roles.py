@@ -8,6 +8,7 @@ from typing import Final
 from proxy.identity.members import Grant, Members
 from proxy.identity.profiles import ProjectRole
 from proxy.identity.projects import Projects
+from ringstead.api.console.admin.stack_warnings import naming_stopped_stacks
 from ringstead.api.console.frame.routes import ADMIN, Routes
 from ringstead.api.console.frame.view import Badge, Button, Done, Field, Form, Link, Query, Refused, Table
 from ringstead.api.console.frame.visit import Visit
@@ -84,6 +85,7 @@ async def add(visit: Visit) -> Done:
 @routes.action(
     "/roles/remove", "Remove role", ADMIN, form=Form(intro="It ends within seconds."), danger=True, bulk=True
 )
+@naming_stopped_stacks
 async def remove(visit: Visit) -> Done:
     held = (visit.text("user", ""), visit.exact("project"), role_of(visit))
     if held == (visit.user.full_name, visit.project, ProjectRole.ADMIN):

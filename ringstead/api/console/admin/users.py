@@ -13,6 +13,7 @@ from proxy.identity.profiles import Assignment, Profile
 from proxy.identity.users import UserRecord
 from ringstead.api.console.admin.access_keys import key_table
 from ringstead.api.console.admin.roles import ROLE, project_field, role_of, role_table, user_field
+from ringstead.api.console.admin.stack_warnings import naming_stopped_stacks, stacks_of
 from ringstead.api.console.frame.routes import ADMIN, Menu, Routes
 from ringstead.api.console.frame.view import (
     Badge,
@@ -171,7 +172,12 @@ async def enable(visit: Visit) -> Done:
     return Done(f"Enabled {_other(visit)}")
 
 
-@routes.action("/users/disable", "Disable", ADMIN, form=Form(intro="Password and keys stop working."), bulk=True)
+async def _disable_form(visit: Visit) -> Form:
+    return Form(intro="Password and keys stop working.", blocks=await stacks_of(visit, visit.text("user", "")))
+
+
+@routes.action("/users/disable", "Disable", ADMIN, form=_disable_form, bulk=True)
+@naming_stopped_stacks
 async def disable(visit: Visit) -> Done:
     await _members(visit).update_user(_other(visit), enabled=False)
     return Done(f"Disabled {_other(visit)}")
@@ -188,10 +194,13 @@ async def reset_factors(visit: Visit) -> Done:
     return Done(f"Removed the second factors of {_other(visit)}")
 
 
-_DELETE_FORM: Final = Form(intro="Their keys are deleted too. Buckets and servers stay with their project.")
+async def _delete_form(visit: Visit) -> Form:
+    intro = "Their keys are deleted too. Buckets and servers stay with their project."
+    return Form(intro=intro, blocks=await stacks_of(visit, visit.text("user", "")))
 
 
-@routes.action("/users/delete", "Delete", ADMIN, form=_DELETE_FORM, danger=True, bulk=True)
+@routes.action("/users/delete", "Delete", ADMIN, form=_delete_form, danger=True, bulk=True)
+@naming_stopped_stacks
 async def delete(visit: Visit) -> Done:
     await _members(visit).delete_user(_other(visit))
     return Done(f"Deleted {_other(visit)}", go=url("/users"))
@@ -246,6 +255,7 @@ async def _group_name(visit: Visit) -> str:
 
 
 @routes.action("/users/delete-group", "Delete", ADMIN, danger=True, bulk=True)
+@naming_stopped_stacks
 async def delete_group(visit: Visit) -> Done:
     name = await _group_name(visit)
     await _members(visit).delete_group(visit.exact("group"))
@@ -263,6 +273,7 @@ async def join(visit: Visit) -> Done:
 
 
 @routes.action("/users/leave", "Remove from group", ADMIN, bulk=True)
+@naming_stopped_stacks
 async def leave(visit: Visit) -> Done:
     await _members(visit).set_membership(visit.text("user"), visit.exact("group"), present=False)
     return Done(f"Removed {visit.text('user')} from the group {await _group_name(visit)}")

@@ -74,6 +74,8 @@ def _question(visit: Visit, request: PlanStack, plan: StackPlan) -> Done | None:
         notices.append(Notice("This plan cannot be applied", "bad", plan.problems))
     elif seen:
         notices.append(Notice("Something has changed since the last plan. Review this one.", "warn"))
+    if plan.warnings:
+        notices.append(Notice("Before you apply this plan", "warn", plan.warnings))
     if at_risk and not plan.problems:
         fields.append(Field("destroy_data", "Destroy this data", "checkboxes", choices=at_risk))
     blocks = [*notices, _plan_block(plan), Custom("fields.html", {"fields": fields})]

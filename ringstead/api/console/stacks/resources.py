@@ -53,6 +53,8 @@ def state_badge(thing: StackSummary | StackResource | stacks.StackEventRecord) -
         return Badge("a resource failed", "bad")
     if thing.status == stacks.FAILED:
         return Badge(f"{thing.action.lower()} failed", "bad")
+    if isinstance(thing, StackResource) and thing.is_kept and thing.status == stacks.COMPLETE:
+        return Badge("kept", "warn")
     if thing.action not in _WORDS:
         return Badge("not created")
     during, after = _WORDS[thing.action]
@@ -121,7 +123,7 @@ def _table(stack: StackSummary, resources: Sequence[StackResource], title: str) 
         {
             "Name": lambda one: _link(one, stack.project),
             "Type": lambda one: one.type,
-            "State": lambda one: (state_badge(one), one.reason if one.status == stacks.FAILED else ""),
+            "State": lambda one: (state_badge(one), one.reason if one.status == stacks.FAILED or one.is_kept else ""),
             "Depends on": required,
         },
         title=title,

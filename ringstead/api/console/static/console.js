@@ -262,6 +262,7 @@ async function runAll(title, targets, values) {
   const shown = toast(title, "busy");
   const tasks = [];
   const failures = [];
+  const warnings = [];
   const warn = (event) => event.preventDefault();
   addEventListener("beforeunload", warn);
   for (const [index, { address, subject, box }] of targets.entries()) {
@@ -270,6 +271,7 @@ async function runAll(title, targets, values) {
       if (!address) throw new Error("This action does not apply to it.");
       const done = await perform(address, values, (text) => (shown.firstChild.textContent = text));
       if (done.task_id !== null) tasks.push({ id: done.task_id, subject });
+      if (done.warning) warnings.push(element("p", {}, `${subject}: ${done.warning}.`));
       box.checked = false;
     } catch (error) {
       failures.push(element("p", { className: "error" }, `${subject}: ${error.message}`));
@@ -277,7 +279,8 @@ async function runAll(title, targets, values) {
   }
   removeEventListener("beforeunload", warn);
   shown.remove();
-  if (failures.length) showResult(`${title}: ${failures.length} of ${targets.length} failed`, ...failures);
+  if (failures.length) showResult(`${title}: ${failures.length} of ${targets.length} failed`, ...failures, ...warnings);
+  else if (warnings.length) showResult(title, ...warnings);
   const count = targets.length - failures.length;
   if (count) await conclude(`${title}: ${count} of ${targets.length}`, tasks);
 }

@@ -38,6 +38,8 @@ def state_text(thing: Fields) -> str:
     """The state of a stack, resource or event, such as `created` or `update in progress`."""
     if failed := thing.get("failed_resource"):
         return f"resource {failed} failed"
+    if thing["status"] == "COMPLETE" and thing.get("is_kept"):
+        return "kept"
     if thing["status"] == "COMPLETE":
         return _DONE[thing["action"]]
     return f"{thing['action']} {thing['status']}".lower().replace("_", " ")

@@ -39,5 +39,7 @@ def print_plan(plan: Fields, *, err: bool = False) -> None:
     counts = Counter(each["action"] for each in plan["resources"])
     summary = ", ".join(f"{counts[action]} to {action}" for action in (*_SIGNS, "keep") if counts[action])
     click.echo(f"\nPlan: {summary}." if changing else "No resource changes.", err=err)
+    for warning in plan.get("warnings", ()):
+        line(f"Warning: {warning}", "yellow")
     for problem in plan["problems"]:
         line(f"Problem: {problem}", "red")

@@ -226,6 +226,9 @@ def show(session: Session, name: str, project: str | None) -> None:
     parents = {each["path"].rpartition("/")[0] for each in failed}
     for each in (each for each in failed if each["path"] not in parents):
         click.echo(safe_text(f"{each['path']}: {reason_text(each)}", "red"))
+    for each in resources:
+        if each.get("is_kept") and each["status"] == "COMPLETE":
+            click.echo(safe_text(f"{each['path']}: {each['reason']}", "yellow"))
 
 
 def _shown_id(resource: Fields) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,8 @@ import pytest
 from ringstead.api.console.frame.inputs import Inputs
 from ringstead.api.console.frame.view import Refused
 from ringstead.api.console.stacks.source import read_source
+from ringstead.api.core.rights import caller_of
+from ringstead.services.controller.present_rights import has_rights
 from scheduler.requests.stacks import ListStacks
 from tests.ringstead.api.console.user import FormDefaults
 from tests.ringstead.api.console.visitor import new_visitor
@@ -88,3 +91,25 @@ async def test_only_the_plan_that_was_shown_is_applied(tmp_path: Path) -> None:
             for tab in ("show", "events", "outputs", "parameters"):
                 assert (await member.get(f"/stacks/{tab}", name=stack.id)).status_code == 200
                 assert (await stranger.get(f"/stacks/{tab}", name=stack.id)).status_code == 404
+
+
+@pytest.mark.slow
+async def test_taking_a_users_rights_names_the_stacks_that_stop(tmp_path: Path) -> None:
+    """Only those that scale, and only once."""
+    group = {"min_size": 0, "max_size": 1, "resource": {"type": "OS::Heat::RandomString"}}
+    scaling = {"resources": {"group": {"type": "OS::Heat::AutoScalingGroup", "properties": group}}}
+    async with served_api(tmp_path) as api:
+        identity = api.backend.identity
+        api.cloud.service.has_rights = partial(has_rights, identity)
+        admin = await new_visitor(api, "ops", "root", admin=True)
+        for name in ("ann", "bob", "cid"):
+            user = (await identity.add_user("demo", name)).user
+            stacks = Stacks(api.cloud.service, None, caller_of(user))
+            await stacks.create(f"web-{name}", scaling)
+            await stacks.create(f"plain-{name}", {})
+        assert "web-ann in demo." in (await admin.get("/users/delete", user="demo:ann")).text
+        assert "rights: web-ann in demo." in (await admin.do("/users/delete", user="demo:ann"))["html"]
+        assert "rights: web-bob in demo." in (await admin.do("/users/disable", user="demo:bob"))["warning"]
+        assert "warning" not in await admin.do("/users/delete", user="demo:bob")
+        removed = await admin.do("/roles/remove", user="demo:cid", project="demo", role="member")
+        assert "rights: web-cid in demo." in removed["warning"]
