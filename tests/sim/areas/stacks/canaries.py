@@ -10,7 +10,7 @@ from scheduler.leases import attempts, lease
 from scheduler.records import store
 from scheduler.service.service import CloudService
 from scheduler.stacks.catalog import resource_types
-from scheduler.stacks.engine import run, runner
+from scheduler.stacks.engine import removal, run, runner
 from scheduler.stacks.hot.schema import Unknown
 from scheduler.stacks.state import Node
 from scheduler.stacks.types.compute.volumes import Volume
@@ -60,6 +60,10 @@ def _only_own(kind, connection, key, taker, *times, own_too=False, take=lease.Le
     return is_own and take(kind, connection, key, taker, *times, own_too=own_too)
 
 
+async def _dooming(running, member):
+    running.doomed |= {each.id for each in running.tree.deleted_with(member)}
+
+
 def _only_known(kind, old, new, changed):
     return {key for key in changed & {"network", "mac_address"} if not isinstance(new[key], Unknown)}
 
@@ -81,6 +85,13 @@ CANARIES = (
         retained=True,
     ),
     _canary("a volume's data needs no consent", 1, (Volume, "data_at_risk", _nothing), volume=("empty", "debian")),
+    _canary(
+        "a shrinking group deletes its members' volumes",
+        1,
+        (removal, "keep_data", _dooming),
+        scaling=1,
+        **{"scaled type": "kept.yaml", "desired": None},
+    ),
     _canary("errors are not redacted", 1, (run, "_text", _unredacted), broken=True),
     _canary(
         "a plan takes unknown values as harmless",

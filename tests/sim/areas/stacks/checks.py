@@ -8,7 +8,7 @@ from scheduler.records.stacks import StackRecord
 from scheduler.requests.answers.stack_plans import StackPlan
 from scheduler.stacks.state import Node, Tree
 from tests.sim.areas.stacks.cloud import SECRETS, Cloud
-from tests.sim.areas.stacks.designs import SECRET, Design, names_of
+from tests.sim.areas.stacks.designs import SCALED_DATA, SCRATCH, SECRET, Design, names_of
 from tests.sim.world import Violation
 
 UNTOUCHABLE = ("foreign", "kept")
@@ -32,6 +32,9 @@ class Checks:
         self.cloud, self.has_consent = cloud, False
         self.untouchable: set[str] = set()
         self.with_data: set[str] = set()
+        self.kept: set[str] = set()
+        """The volumes that have outlived their members. No consent to an update covers them."""
+        self.is_deleting = False
         self.last_task_id: int | None = None
         """While it is set, the stack may start no further task."""
         self._event_row = 0
@@ -60,14 +63,22 @@ class Checks:
         self.untouchable |= {key for key, name in found.items() if name in UNTOUCHABLE}
         _none("no row has", (found[key] for key in found.keys() - rows - self.untouchable))
         _none("foreign or retained, and deleted", self.untouchable - found.keys())
+        deleted = {*self.values("SELECT subject FROM tasks WHERE kind = 'volume-delete'")}
         if self.has_consent:
-            self.with_data -= {*self.values("SELECT subject FROM tasks WHERE kind = 'volume-delete'")}
+            self.with_data -= deleted
+        self.kept |= self._kept_rows()
+        if not self.is_deleting:
+            _none("kept, and deleted without the stack", self.kept & deleted)
+            _none("kept, and no longer listed", self.kept & found.keys() - rows)
         _none("destroyed without consent", self.with_data - {each.disk_id for each in self.cloud.pool.disks.values()})
         if self.last_task_id is not None:
             _none(
                 "the stack had to stop, but began",
                 self.values(f"SELECT kind FROM tasks WHERE id > {self.last_task_id}"),
             )
+
+    def _kept_rows(self) -> set[str]:
+        return {*self.values("SELECT id FROM stack_resources WHERE stack_id = root_id AND name LIKE 'scaling.%'")}
 
     def _trace_events(self) -> None:
         query = "SELECT rowid, resource_name, action, status, physical_id, reason FROM stack_events WHERE rowid > ?"
@@ -77,10 +88,11 @@ class Checks:
 
     def at_rest(self) -> None:
         """No operation is under way. Guests now write to their volumes."""
-        self.has_consent = False
-        self.with_data |= {each.disk_id for each in self.cloud.pool.disks.values()} & {
-            *self.values("SELECT id FROM volumes WHERE state IN ('available', 'in-use')")
-        }
+        self.has_consent = self.is_deleting = False
+        scratch = {key for key, name in self.resources().items() if name == SCRATCH}
+        usable = {*self.values("SELECT id FROM volumes WHERE state IN ('available', 'in-use')")} - scratch
+        self.with_data |= {each.disk_id for each in self.cloud.pool.disks.values()} & usable
+        _none("kept, although the template gives them up", scratch & self._kept_rows())
         if SECRET.encode() in self.cloud.sql.serialize():
             raise Violation("the hidden parameter is in an event, or elsewhere unsealed in the database")
 
@@ -88,6 +100,13 @@ class Checks:
         """The cloud is what the design describes: nothing is missing, and nothing is there twice."""
         found = Counter(name for name in self.resources().values() if name not in UNTOUCHABLE)
         scaled, has_server = found.pop("scaled", 0), bool(design["server"])
+        of_members = {
+            name: found.pop(name, 0) - sum(self.resources().get(key) == name for key in self._kept_rows())
+            for name in (SCALED_DATA, SCRATCH)
+        }
+        wanted = {SCALED_DATA: "kept.yaml", SCRATCH: "given up.yaml"}
+        for name, count in of_members.items():
+            _equal(f"the members' volumes {name!r}", count, scaled if design["scaled type"] == wanted[name] else 0)
         _equal("the resources", found, names_of(design))
         _equal("the group's size", scaled, design["scaling"] and min(3, max(scaled, design["scaling"])))
         port = "(SELECT id FROM ports WHERE name = 'port')"

@@ -12,6 +12,8 @@ from scheduler.records.stack_source import StackSource
 Design = dict[str, Any]
 
 SECRET = "correct-horse-battery"
+SCALED_DATA, SCRATCH = "scaled data", "scratch"
+"""The volumes of a scaling group's members. The template gives up the second."""
 KNOBS = {
     "filtered": (True, False),  # replaces the network
     "address": (None, 50, 51),
@@ -27,6 +29,8 @@ KNOBS = {
     "members": (0, 0, 0, 1, 2),
     "member type": ("port.yaml", "volume.yaml"),
     "scaling": (0, 0, 1, 2),  # the least size
+    "scaled type": ("port", "kept.yaml", "kept.yaml", "given up.yaml"),  # the templates add a volume to the port
+    "desired": (None, 0, 1),  # members above the least size, so that an update can shrink the group
     "broken": (False, False, False, True),
 }
 
@@ -109,9 +113,11 @@ def _groups(design: Design) -> Design:
         resources["group"] = _resource("Heat::ResourceGroup", count=design["members"], resource_def=member) | after
     if design["scaling"]:
         member = _resource("Neutron::Port", name="scaled", network=_ref("net"))
-        resources["scaling"] = (
-            _resource("Heat::AutoScalingGroup", min_size=design["scaling"], max_size=3, resource=member) | after
-        )
+        if design["scaled type"] != "port":
+            member = {"type": design["scaled type"], "properties": {"net": _ref("net")}}
+        desired = None if design["desired"] is None else design["scaling"] + design["desired"]
+        sizes = {"min_size": design["scaling"], "max_size": 3, "desired_capacity": desired}
+        resources["scaling"] = _resource("Heat::AutoScalingGroup", resource=member, **sizes) | after
         policy = {"auto_scaling_group_id": _ref("scaling"), "adjustment_type": "change_in_capacity"}
         for name, change in (("grow", 1), ("shrink", -1)):
             resources[name] = _resource("Heat::ScalingPolicy", scaling_adjustment=change, **policy)
@@ -135,5 +141,13 @@ _FILES = {
     for name, inner in (
         ("port.yaml", _resource("Neutron::Port", name="member", network={"get_param": "net"})),
         ("volume.yaml", _resource("Cinder::Volume", name="member", size=1)),
+    )
+}
+_SCALED_PORT = _resource("Neutron::Port", name="scaled", network={"get_param": "net"})
+_FILES |= {
+    name: _template({"port": _SCALED_PORT, "disk": disk}, net={"type": "string"})
+    for name, disk in (
+        ("kept.yaml", _resource("Cinder::Volume", name=SCALED_DATA, size=1)),
+        ("given up.yaml", _resource("Cinder::Volume", name=SCRATCH, size=1) | {"deletion_policy": "Delete"}),
     )
 }

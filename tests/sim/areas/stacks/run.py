@@ -28,7 +28,7 @@ from tests.sim.deadly import TASK_VERBS, DeadlyStep
 from tests.sim.world import Violation, World
 
 STACK = ("app", "demo")
-ALL_DATA = ("data", "group")
+ALL_DATA = ("data", "group", "scaling")
 POOL_FAILURE = "made to fail"
 REST_S_MAX = 400.0
 """And as much again for each controller that a step kills: suspects wait for their turns."""
@@ -93,6 +93,15 @@ class Story:
             if stack.action != "ROLLBACK":
                 self.good = self.design
                 self.checks.matches(self.good)
+
+    async def scaling_round(self) -> None:
+        """Grow the group and shrink it again, as alarms do. Each is disturbed by crashes, if the run has faults."""
+        for policy in ("grow", "shrink"):
+            if self.kinds:
+                self._disturb(self.random.choice((CRASH, FAILOVER, STALL)), steps_max=8)
+            await self._ask(stacks.SignalStackResource(*STACK, policy))
+            await self._rest()
+        self.checks.matches(self.good)
 
     async def finish(self) -> None:
         is_restored = RESTORE in self.seen  # what the pool has gained or lost since then is for `reconcile`
@@ -185,7 +194,7 @@ class Story:
         return await self._apply(self.random.choice(((), ALL_DATA)), rolls_back=self.random.random() < 0.5)
 
     async def _delete(self) -> None:
-        self.checks.has_consent = True
+        self.checks.has_consent = self.checks.is_deleting = True
         await self._ask(stacks.DeleteStack(*STACK))
 
     async def _cancel(self) -> None:
@@ -277,6 +286,7 @@ class Story:
             each.scope.cancel()
         self.cloud.database.go_back(held_tasks.with_tasks_held(image, held_tasks.RESTORED))
         self.checks.untouchable &= self.checks.resources().keys()
+        self.checks.kept = set()
         self._forbid_tasks()
         self.cloud.start(self.cloud.active.name)
 
@@ -316,4 +326,6 @@ async def run(world: World, busy_s: float, kinds: tuple[str, ...] | None, heal_s
             else:
                 story.vary()
                 await story.quiet_round()
+        if story.good and story.good["scaling"] and RESTORE not in story.seen:
+            await story.scaling_round()
         await story.finish()
