@@ -54,6 +54,21 @@ class CreateProjectNetwork(InProject["NetworkDetails"], action="network.allocate
     id: str = field(default="", kw_only=True)
 
 
+class CheckNetwork(Request[None], action="network.check-new", reads=True):
+    """Refuse a new network if the pools can't have it, as `CreateProjectNetwork` would. It books nothing.
+
+    With `provided`, it stands for a `CreateNetwork` that wants this.
+    """
+
+    project: str
+    protected: bool = True
+    kind: Literal["", "overlay", "vlan"] = ""
+    mtu: int = 0
+    shared: bool = False
+    external: bool = False
+    provided: NewNetwork | None = None
+
+
 class ExtendNetwork(InProject["NetworkDetails"], action="network.extend"):
     """Create a network's VLAN in the pools and on the hosts that lack it."""
 

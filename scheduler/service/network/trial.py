@@ -1,12 +1,14 @@
-"""Whether many changes of networks would work together. Nothing is written."""
+"""Whether a new network would work, or many changes of networks together. Nothing is written."""
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from sqlalchemy import Connection
 
+from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.errors import RequestError
 from scheduler.networks.addresses import parse_address
 from scheduler.networks.operations.fabric import cluster_fabric, is_libvirt_only
@@ -14,12 +16,27 @@ from scheduler.networks.trial.addresses import AddressTrial
 from scheduler.networks.trial.drafts import Finding, Wiring
 from scheduler.networks.trial.present import Present, read_present
 from scheduler.networks.trial.routing import RoutingTrial
-from scheduler.requests.networks import CheckWiring
+from scheduler.requests.networks import CheckNetwork, CheckWiring, CreateNetwork, CreateProjectNetwork
+from scheduler.service.network.networks import prepare_network, prepare_project_network
 from scheduler.service.service import Context, handles
 from scheduler.transactions.operations import check_name
 
 DRAFTS_MAX: Final = 100_000
 """More than the largest stack has, with seven NICs for each server."""
+
+
+@handles(CheckNetwork)
+async def check_network(request: CheckNetwork, context: Context) -> None:
+    project = check_name("project", request.project)
+    if not context.pools.links:
+        raise RequestError("this cloud has no hosts yet; an administrator adds them with `ringstead pool add`")
+    with suppress(HypervisorError):  # a pool that does not answer now may do so in time
+        if request.provided:
+            provided = CreateNetwork("planned", project, request.provided, usual_protection=request.protected)
+            await prepare_network(provided, context)
+        else:
+            settings = {name: getattr(request, name) for name in ("protected", "kind", "mtu", "shared", "external")}
+            await prepare_project_network(CreateProjectNetwork("planned", project, **settings), context)
 
 
 @handles(CheckWiring)

@@ -398,3 +398,17 @@ async def test_the_spares_of_a_rolling_update_need_room(stacks, autojump_clock):
     assert not plan.problems
     assert [each.reason for each in plan.resources if each.path == "g0"] == ["it has 1 spare member meanwhile"]
     await stacks.update("web", wanted(1, "two", 3))
+
+
+async def test_a_network_needs_a_pool_that_can_have_it(xcp, autojump_clock):
+    controller = xcp.service._parts[0]
+    controller.self_service = replace(controller.self_service, vlans=range(100, 102))
+    flat = {"provider:network_type": "flat", "provider:physical_network": "nowhere"}
+    wrong = template("net", net={"value_specs": flat})
+    plain = template("net", net={"value_specs": {}})
+    assert not await problems(xcp, plain)
+    xcp.caller = replace(xcp.caller, admin=True)
+    assert "no pool has a network 'nowhere'" in await problems(xcp, wrong)
+    await xcp.create("wrong", wrong, expect="CREATE_FAILED")
+    controller.tools.pools.links.clear()
+    assert "no hosts yet" in await problems(xcp, plain)

@@ -74,7 +74,7 @@ def _plan_request(
 def plan(session: Session, **options: Any) -> None:
     """Show what applying the template FILE would do, and why.
 
-    It also checks quotas, room and what the pools can enforce, and exits with 1 if it finds a problem.
+    It also checks quotas, room, networks and what the pools can enforce, and exits with 1 if it finds a problem.
     """
     found = session.send(_plan_request(**options))["answer"]
     if session.as_json:
@@ -182,7 +182,10 @@ _action("resume", stacks.ResumeStack, "Resume a suspended stack.")
 @click.option("--rollback/--no-rollback", default=True, help="Undo what it has done.  [default: rollback]")
 @combined(_name, _wait, owner_command)
 def cancel(session: Session, name: str, project: str, rollback: bool) -> None:
-    """Stop a stack's operation."""
+    """Stop a stack's operation.
+
+    With --no-rollback, its running steps finish. A second such command stops them too.
+    """
     _run(session, stacks.CancelStack(name, project, rollback))
 
 

@@ -56,6 +56,19 @@ def _new_network(settings: Values) -> NewNetwork:
     return replace(wanted, vlan=segment or 0, device=physical)
 
 
+def _kind_of(settings: Values) -> Any:
+    """The `kind` of a project's network."""
+    return "overlay" if settings[TYPE] == "vxlan" else settings[TYPE] or ""
+
+
+def _check_of(settings: Values, project: str) -> requests.CheckNetwork:
+    wanted = _new_network(settings)
+    check = requests.CheckNetwork(project, settings["port_security_enabled"])
+    if _is_provided(settings):
+        return replace(check, provided=wanted)
+    return replace(check, kind=_kind_of(settings), mtu=wanted.mtu, shared=wanted.shared, external=wanted.external)
+
+
 def _draft(settings: Values, project: str, offer: NetworkOffer) -> NetworkRecord:
     """The record that a network would have, apart from its id and tag. Raises RequestError."""
     wanted = _new_network(settings)
@@ -124,6 +137,8 @@ class Net(NetworkType):
         for feature, is_asked in asked.items():
             if is_asked and not (offer.has_libvirt if draft.vni or _is_provided(settings) else offer.is_libvirt_only):
                 raise BadProperty(f"only libvirt hosts can have a network with {feature}; leave it out")
+        if old is None:
+            await preview.ask(_check_of(settings, preview.project))
 
     async def read(self, resource: Resource) -> Values | None:
         found = await first(resource, requests.ListNetworks(resource.project, resource.id))
@@ -137,8 +152,7 @@ class Net(NetworkType):
             made = await step.ask(requests.CreateNetwork(wanted=wanted, usual_protection=protected, **common))
         else:
             common |= {"shared": wanted.shared, "external": wanted.external, "mtu": wanted.mtu}
-            kind: Any = "overlay" if wanted.overlay else settings[TYPE] or ""
-            made = await step.ask(requests.CreateProjectNetwork(protected=protected, kind=kind, **common))
+            made = await step.ask(requests.CreateProjectNetwork(protected=protected, kind=_kind_of(settings), **common))
         await finish(step, made.task_id)
 
     async def change(self, step: Step, settings: Values, changes: Values) -> None:
