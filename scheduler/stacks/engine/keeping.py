@@ -32,12 +32,16 @@ async def keep_data(run: Run, member: Node) -> None:
     departure = await run.attempt(member, decide)
     run.doomed |= departure.doomed
     kept = [run.tree.nodes[key] for key in departure.kept]
-    outermost = run.tree.lineage(member.id)[0]
+    around = run.tree.lineage(member.record.stack_id)
+    outermost = around[0]
+    is_retained = any(each.state.deletion_policy == "Retain" for each in around)
     for node in kept:
         below = [each.id for each in kept if is_on(node, each)]
         needs = sorted({outermost.id, *outermost.state.needs, *below})
         reason = f"Kept when {run.tree.path(member)} left its group: {departure.kept[node.id]}"
         _move_to_root(run, node, needs, reason)
+        if is_retained:  # it must outlive the stack, as its group does
+            run.journal.set_state(node, deletion_policy="Retain")
 
 
 def _move_to_root(run: Run, node: Node, needs: list[str], reason: str) -> None:

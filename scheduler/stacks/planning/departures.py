@@ -71,17 +71,28 @@ def is_told_to_delete(tree: Tree, member: Node, node: Node) -> bool:
         return False
     lineage = tree.lineage(node.id)
     from_group = lineage[lineage.index(member) - 1 :]
-    return node.type.destroys_only_on_request or any(each.state.has_deletion_policy for each in from_group)
+    named = [each.state.deletion_policy for each in from_group if each.state.has_deletion_policy]
+    return node.type.destroys_only_on_request or any(policy != "Retain" for policy in named)
 
 
 def risks_data(scope: Scope[ResourceType], name: str) -> bool:
-    """Whether a template's resource is, or has in it, one that can hold data and has no deletion policy."""
+    """Whether a template's group has members with data, of which the template does not say what becomes of it."""
+    definition = scope.resources[name]
+    is_given_up = definition.has_deletion_policy and definition.deletion_policy != "Retain"
+    return not is_given_up and _has_data_inside(scope, name)
+
+
+def _has_data_inside(scope: Scope[ResourceType], name: str) -> bool:
+    sample = scope.sample(name)
+    return sample is not None and any(_is_unprotected(sample[0], each) for each in paced(sample[0].resources))
+
+
+def _is_unprotected(scope: Scope[ResourceType], name: str) -> bool:
     definition = scope.resources[name]
     if definition.has_deletion_policy or definition.external_id:
         return False
-    if sample := scope.sample(name):
-        inner = sample[0]
-        return any(risks_data(inner, each) for each in paced(inner.resources))
+    if _has_data_inside(scope, name):
+        return True
     kind = definition.type
     if kind is None or kind.destroys_only_on_request:
         return False

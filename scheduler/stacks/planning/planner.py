@@ -124,7 +124,8 @@ class Planner:
 
     async def check_kept(self) -> None:
         """Refuse to delete a subnet that a kept database is on. Call it after the root stack's plan."""
-        deleted = {each.physical_id: each.path for each in self.resources if each.action in ("delete", "replace")}
+        certain = [each for each in self.resources if each.is_certain]
+        deleted = {each.physical_id: each.path for each in certain if each.action in ("delete", "replace")}
         subnets = [each for each in self.tree.nodes.values() if each.record.kind == Subnet.name and each.is_own]
         async for kept in in_turns(self.tree.kept()):
             for subnet in subnets:
@@ -378,7 +379,7 @@ class Planner:
         return data and without_secrets(data, node.state.properties, node.state.secret)
 
     async def _data_of(self, node: Node) -> str:
-        return await node.type.data_at_risk(self._resource(node))
+        return await self._data_at_risk(node, is_certain=False)
 
     def _resource(self, node: Node) -> RecordedResource:
         return RecordedResource(self.tree, node, self.preview.ask)

@@ -44,7 +44,7 @@ _CREATED_BY: Final = {
 
 @dataclass(frozen=True, slots=True)
 class _Checked:
-    """A resource that was checked."""
+    """A resource that the checks of the whole plan may find fault with."""
 
     scope: Scope[ResourceType]
     name: str
@@ -158,6 +158,8 @@ class CloudPreview:
         except (BadProperty, ServiceError, SchedulerError) as error:  # `demand` or the engine words it
             _raise_if_passing(error)
             self.wiring.is_complete = False
+        if not (self.wiring.drafts.get(path) or path in self._missing):
+            del self._checked[path]
         given = properties.get("name")
         if given and not (old and old.properties.get("name") == given):
             self._names.add((kind.name, given if isinstance(given, str) else None))

@@ -75,6 +75,13 @@ async def test_the_template_can_say_to_delete_it(autojump_clock, stacks, things,
     assert (len(things.alive), await kept(stacks)) == (2, [])
 
 
+async def test_a_retained_group_gives_nothing_up(autojump_clock, stacks, things):
+    await stacks.create("s", group(2, policy={"deletion_policy": "Retain"}), files=files())
+    await shrink(stacks)
+    await stacks.delete("s")
+    assert len(things.alive) == 3
+
+
 async def test_a_group_from_before_format_5_deletes_and_its_plan_warns(autojump_clock, stacks, things):
     tools = stacks.service.tools
     object.__setattr__(tools, "has_format_5", lambda: False)
