@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from scheduler.networks.operations.notes import Notes
     from scheduler.networks.operations.subnet_pools import PoolSettings
     from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
+    from scheduler.networks.trial.drafts import Finding, Wiring
     from scheduler.records.networks import NetworkRecord, SubnetPoolRecord, SubnetRecord
     from scheduler.requests.answers.networks import NetworkDetails, NetworkOffer, NicWork, SubnetDetails
 
@@ -51,6 +52,21 @@ class CreateProjectNetwork(InProject["NetworkDetails"], action="network.allocate
     mtu: int = 0
     up: bool = True
     id: str = field(default="", kw_only=True)
+
+
+class CheckNetwork(Request[None], action="network.check-new", reads=True):
+    """Refuse a new network if the pools can't have it, as `CreateProjectNetwork` would. It books nothing.
+
+    With `provided`, it stands for a `CreateNetwork` that wants this.
+    """
+
+    project: str
+    protected: bool = True
+    kind: Literal["", "overlay", "vlan"] = ""
+    mtu: int = 0
+    shared: bool = False
+    external: bool = False
+    provided: NewNetwork | None = None
 
 
 class ExtendNetwork(InProject["NetworkDetails"], action="network.extend"):
@@ -168,3 +184,10 @@ class UpdateSubnetPool(InProject["SubnetPoolRecord"], action="subnet-pool.update
 
 class DeleteSubnetPool(InProject["SubnetPoolRecord"], action="subnet-pool.delete"):
     """Delete a subnet pool that has no subnets."""
+
+
+class CheckWiring(Request["tuple[Finding, ...]"], action="network.check-wiring", reads=True):
+    """Find why these changes of networks would be refused if they were made together. It books nothing."""
+
+    project: str
+    wiring: Wiring

@@ -74,7 +74,7 @@ def _plan_request(
 def plan(session: Session, **options: Any) -> None:
     """Show what applying the template FILE would do, and why.
 
-    It also checks quotas, room and what the pools can enforce, and exits with 1 if it finds a problem.
+    It also checks quotas, room, networks and what the pools can enforce, and exits with 1 if it finds a problem.
     """
     found = _plan_of(session, _plan_request(**options))
     if session.as_json:
@@ -195,7 +195,10 @@ _action("resume", stacks.ResumeStack, "Resume a suspended stack.")
 @click.option("--rollback/--no-rollback", default=True, help="Undo what it has done.  [default: rollback]")
 @combined(_name, _wait, owner_command)
 def cancel(session: Session, name: str, project: str, rollback: bool) -> None:
-    """Stop a stack's operation."""
+    """Stop a stack's operation.
+
+    With --no-rollback, its running steps finish. A second such command stops them too.
+    """
     _run(session, stacks.CancelStack(name, project, rollback))
 
 
@@ -239,6 +242,9 @@ def show(session: Session, name: str, project: str | None) -> None:
     parents = {each["path"].rpartition("/")[0] for each in failed}
     for each in (each for each in failed if each["path"] not in parents):
         click.echo(safe_text(f"{each['path']}: {reason_text(each)}", "red"))
+    for each in resources:
+        if each.get("is_kept") and each["status"] == "COMPLETE":
+            click.echo(safe_text(f"{each['path']}: {each['reason']}", "yellow"))
 
 
 def _shown_id(resource: Fields) -> str:
