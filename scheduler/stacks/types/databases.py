@@ -7,7 +7,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Collection, Hashable, Iterable, Mapping, Set
+from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence, Set
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -16,6 +16,7 @@ from urllib.parse import quote
 from scheduler.lifecycle.servers.needs import Need
 from scheduler.lifecycle.servers.new_server import BlockDevice
 from scheduler.managed_databases.instances import ROOT_BYTES
+from scheduler.networks.trial.drafts import Draft, PortDraft
 from scheduler.records.databases import DatabaseRecord, DatabaseState
 from scheduler.requests import database_contents as contents
 from scheduler.requests.answers.databases import DatabaseDetails, LogicalDatabase, NewUser
@@ -33,6 +34,7 @@ from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unk
 from scheduler.stacks.resource_type import Demand, Outcome, Preview, Resource, ResourceFailed, ResourceType, Step
 from scheduler.stacks.types.compute.steps import GIB, checked, entries, known
 from scheduler.stacks.types.lookups import TASK_WAIT_S, differences, or_none, resolve, shown_name
+from scheduler.stacks.types.network.ports import port_draft
 
 _setting = partial(Property, on_change="update")
 _NETWORK: Final = {
@@ -144,6 +146,15 @@ class Instance(ResourceType):
         )
         counts = dict.fromkeys(("databases", "ports", "security_groups"), 1)
         return Demand(counts, await checked(preview, need) if need.flavor else ())
+
+    async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
+        if old is not None:  # another network replaces it
+            return ()
+        drafts = [
+            await port_draft(preview, preview.key, each["network"], [{"ip_address": each["fixed_ip"]}])
+            for _, each in entries(properties, "networks")
+        ]
+        return drafts or [PortDraft(preview.key, is_certain=False)]
 
     async def data_at_risk(self, resource: Resource) -> str:
         details = await _details(resource)

@@ -159,3 +159,12 @@ async def test_a_plan_says_what_cannot_work(both):
         except ServiceError as error:
             found = str(error)
         assert words in found
+
+
+async def test_a_plan_finds_a_taken_address(both):
+    cloud, stacks = both
+    await cloud.create("other", address="10.0.0.77")
+    for address, problem_count in (("10.0.0.77", 1), ("10.0.0.78", 0)):
+        wanted = template(networks=[{"network": "app", "fixed_ip": address}])
+        plan = await stacks.do(PlanStack, "s", source_of(wanted))
+        assert [address in each for each in plan.problems] == [True] * problem_count
