@@ -273,7 +273,8 @@ class Evaluator:
         servers = (each.record for each in self._controller.servers.read(connection))
         watched = {each.id: each for each in servers if each.project in alarms}
         since_s = min((each.watching_s for own in alarms.values() for each in own), default=transaction.now_s)
-        for event in take_events(connection, watched, since_s, transaction.now_s):
+        image_projects = list(alarms) if self._tools.has_format_5() else []
+        for event in take_events(connection, watched, since_s, transaction.now_s, image_projects):
             events[event.project].append(event)
         for project, own in events.items():
             self._fire_events(transaction, alarms[project], own)

@@ -1,4 +1,4 @@
-"""The cloud's events, under the names of Nova's and Cinder's notifications, and the rules that match them. Pure."""
+"""The cloud's events, under the names of OpenStack's notifications, and the rules that match them. Pure."""
 
 from __future__ import annotations
 
@@ -39,8 +39,10 @@ OPERATIONS: Final = {
 }
 """By a task's kind, or by the action of a task `power`."""
 STATE_CHANGE: Final = "compute.instance.update"
+IMAGE_CHANGE: Final = "image.update"
+_PHASES: Final = ("start", "end", "error")
 EVENT_TYPES: Final = frozenset(
-    {STATE_CHANGE, *(f"{name}.{phase}" for name in OPERATIONS.values() for phase in ("start", "end", "error"))}
+    {STATE_CHANGE, IMAGE_CHANGE, *(f"{name}.{phase}" for name in OPERATIONS.values() for phase in _PHASES)}
 )
 TRAITS: Final = (
     *("resource_id", "instance_id", "name", "display_name", "state", "old_state", "server_group", "instance_type"),
@@ -86,6 +88,11 @@ class Event(NamedTuple):
 def covers(pattern: str, event_type: str) -> bool:
     """An operation's name without a phase means its end."""
     return fnmatchcase(event_type, pattern) or event_type == f"{pattern}.end"
+
+
+def needs_format_5(pattern: str) -> bool:
+    """Tell whether a pattern covers only events that release 0.4 lacks."""
+    return not any(covers(pattern, each) for each in EVENT_TYPES - {IMAGE_CHANGE})
 
 
 def matches(rule: AlarmRule, event: Event) -> bool:

@@ -1,4 +1,4 @@
-"""Derives events from what the database records anyway: tasks, and the states of servers.
+"""Derives events from what the database records anyway: tasks, the states of servers, and when images changed.
 
 Problem: event alarms need each event once, also across a restart. Other work should not pay for them.
 
@@ -8,22 +8,23 @@ looking at the latest numbers.
 
 Rejected: a table of events. Every operation would have to write to it, and controllers of the previous release would not.
 
-Limit: a state that comes and goes between two rounds is not seen. The task that caused it is.
+Limit: a state that comes and goes between two rounds is not seen. The task that caused it is. Several changes of an
+image between two rounds are one event.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final
 
 from sqlalchemy import Connection, func, select
 
-from scheduler.alarms.event_types import OPERATIONS, STATE_CHANGE, Event
+from scheduler.alarms.event_types import IMAGE_CHANGE, OPERATIONS, STATE_CHANGE, Event
 from scheduler.alarms.resources import GROUP_KEY
 from scheduler.lifecycle.backups.operations import queue_of
 from scheduler.records import store
 from scheduler.records.alarms import AlarmCursorRecord
-from scheduler.records.tables import TASKS
+from scheduler.records.tables import IMAGES, TASKS
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState
 from scheduler.tasks.task_data.common import Uses
 from scheduler.tasks.task_data.servers import UNSHELVE, PowerData, ResizeData
@@ -37,9 +38,16 @@ _ROW: Final = "events"
 
 
 def take_events(
-    connection: Connection, servers: Mapping[str, ServerRecord], since_s: float, now_s: float
+    connection: Connection,
+    servers: Mapping[str, ServerRecord],
+    since_s: float,
+    now_s: float,
+    image_projects: Collection[str] = (),
 ) -> list[Event]:
-    """The events that were not taken before, oldest first. Tasks that ended before `since_s` are skipped."""
+    """The events that were not taken before, oldest first. Tasks that ended before `since_s` are skipped.
+
+    Images are watched only in `image_projects`.
+    """
     stored = store.find(connection, AlarmCursorRecord, _ROW)
     cursor = stored or AlarmCursorRecord(_ROW)
     floor, ended = _task_states(connection, cursor, since_s)
@@ -54,6 +62,10 @@ def take_events(
         if (old := cursor.server_states.get(key, "building")) != states[key]:
             events.append(Event(STATE_CHANGE, server.project, now_s, _traits(server) | {"old_state": old}))
 
+    image_events, image_marks = _image_changes(connection, image_projects, cursor.server_states)
+    events += image_events
+    states |= image_marks
+
     tasks = {key: has_ended for key, has_ended in ended.items() if int(key) > floor or not has_ended}
     if (moved := AlarmCursorRecord(_ROW, floor, tasks, states)) != stored:
         store.remove(connection, AlarmCursorRecord, _ROW)
@@ -66,7 +78,37 @@ def watch_project(connection: Connection, project: str) -> None:
     if (cursor := store.find(connection, AlarmCursorRecord, _ROW)) is None:
         store.add(connection, cursor := AlarmCursorRecord(_ROW))
     states = {each.id: each.state.value for each in store.all_of(connection, ServerRecord, project=project)}
+    _, image_marks = _image_changes(connection, [project], {})
+    states |= image_marks
     store.change(connection, AlarmCursorRecord, _ROW, server_states={**cursor.server_states, **states})
+
+
+def _image_changes(
+    connection: Connection, projects: Collection[str], seen: Mapping[str, str]
+) -> tuple[list[Event], dict[str, str]]:
+    """Return the changes of the projects' images since the marks in `seen`, and the new marks.
+
+    A project without a mark of its own was not watched, so its earlier changes are no events.
+    """
+    marks = {f"images of {project}": "watched" for project in projects}
+    events = []
+    query = select(*IMAGES.c["id", "name", "display_name", "project", "updated_s"])
+    query = query.where(IMAGES.c.project.in_(list(projects)), IMAGES.c.updated_s > 0).order_by(IMAGES.c.id)
+    for image in connection.execute(query):
+        key = f"image {image.id}"
+        marks[key] = repr(image.updated_s)
+        was_watched = f"images of {image.project}" in seen
+        if was_watched and seen.get(key) != marks[key]:
+            name = image.name if image.display_name is None else image.display_name
+            traits = {
+                "resource_id": image.id,
+                "name": name,
+                "display_name": name,
+                "project_id": image.project,
+                "tenant_id": image.project,
+            }
+            events.append(Event(IMAGE_CHANGE, image.project, image.updated_s, traits))
+    return events, marks
 
 
 def _task_states(connection: Connection, cursor: AlarmCursorRecord, since_s: float) -> tuple[int, dict[str, bool]]:

@@ -127,7 +127,7 @@ class AlarmCursorRecord:
 
     task_floor      up to this number, all tasks but those in `tasks` were seen to end
     tasks           by number: whether it was seen to end, or only to start
-    server_states   by id, in the projects that have event alarms
+    server_states   by id, in the projects that have event alarms. Keys with a space say when their images last changed
     """
 
     id: str

@@ -16,6 +16,7 @@ from scheduler import references
 from scheduler.alarms import actions, events, history, resources
 from scheduler.alarms.evaluator import LOCK, Evaluator
 from scheduler.alarms.event_alarms import FIRINGS_MAX
+from scheduler.alarms.event_types import needs_format_5
 from scheduler.alarms.filters import parse_filter, passing
 from scheduler.alarms.firing import Firing
 from scheduler.alarms.observer import Observer
@@ -137,6 +138,9 @@ def _admitted(context: Context, connection: Connection, request: CreateAlarm | U
         raise RequestError(f"there is no state {short(request.state)!r}; use one of {', '.join(ACTION_LISTS)}")
     settings = checked_settings({**old, **request.settings})
     rule = settings["rule"]
+    is_new_event = settings["type"] == EVENT and needs_format_5(rule["event_type"])
+    if is_new_event and not context.tools.has_format_5():
+        raise RequestError("images can be watched once an operator has run `ringstead upgrade finish`")
     if rule.get("resource_id") not in (None, old.get("rule", {}).get("resource_id")):
         rule["resource_id"] = references.mentioned(connection, ServerRecord, rule["resource_id"], request.project).id
     for key in ACTION_LISTS.values():

@@ -13,8 +13,17 @@ from scheduler.leases.lease import ALARMS
 from scheduler.records import store
 from scheduler.records.alarms import ALARM, MEMBER_HEALTH, NO_DATA, OK, SERVER_THRESHOLD
 from scheduler.records.balancers import BalancerRecord, MemberPoolRecord, MemberRecord
-from scheduler.records.types import ServerRecord, ServerState, TaskRecord, TaskState
+from scheduler.records.types import (
+    ImageRecord,
+    ImageState,
+    ServerRecord,
+    ServerState,
+    TaskRecord,
+    TaskState,
+    Visibility,
+)
 from scheduler.requests.alarms import DeleteAlarm, ShowAlarm, UpdateAlarm
+from scheduler.requests.images import UpdateImage
 from scheduler.requests.projects import ClearProject
 from scheduler.service.service import Caller
 from scheduler.sql.metadata import METADATA
@@ -258,3 +267,46 @@ async def test_secrets_reach_no_reader_and_no_table(rig, mock_clock):
         await rig.service.ask(Caller("root", admin=True), ClearProject("demo"))
     await rig.ask(DeleteAlarm("it", "demo"))
     assert alarm.id not in rig.write(everything)
+
+
+async def _tag_image(rig, project, tag):
+    """Change the project's image, as `openstack image set` does. It is made first if need be."""
+    if not rig.write(store.count_of, ImageRecord, project=project):
+        image = ImageRecord(f"id-{project}", "base", ImageState.READY, "raw", 1, 1, project, "", 0.0, project=project)
+        rig.write(store.add, replace(image, visibility=Visibility.PRIVATE))
+    rig.clock.jump(1)
+    change = UpdateImage(f"id-{project}", project, lambda settings: replace(settings, tags=(tag,)))
+    await rig.service.ask(Caller(f"{project}:user", project), change)
+    rig.clock.jump(1)
+
+
+async def test_a_change_of_an_image_is_one_event(rig, mock_clock):
+    """Also across a restart. Earlier changes and those of other projects are none."""
+    await _tag_image(rig, "demo", "before")
+    query = [{"field": "traits.resource_id", "value": "id-demo"}]
+    await rig.create(type="event", rule={"event_type": "image.update", "query": query}, repeat_actions=True)
+    await rig.create(name="all", type="event", rule={"event_type": "image.*"}, alarm_actions=[])
+    await _tag_image(rig, "other", "foreign")
+    await rig.run(30)
+    assert (rig.signals, await rig.state("all")) == ([], NO_DATA)
+    for tag in ("first", "second"):
+        await _tag_image(rig, "demo", tag)
+        rig = rig.another()
+        await rig.run(45)
+    assert [each["reason"] for each in rig.signals] == ["Event image.update of base"] * 2
+
+
+async def test_images_are_watched_from_the_end_of_an_upgrade(rig, mock_clock):
+    """An alarm on all events does not then fire for the changes before it."""
+    vars(rig.controller.tools)["has_format_5"] = lambda: False
+    with pytest.raises(ServiceError, match="ringstead upgrade finish"):
+        await rig.create(type="event", rule={"event_type": "image.update"})
+    await rig.create(type="event", rule={}, repeat_actions=True)
+    await _tag_image(rig, "demo", "before")
+    await rig.run(15)
+    vars(rig.controller.tools)["has_format_5"] = lambda: True
+    await rig.run(15)
+    assert rig.signals == []
+    await _tag_image(rig, "demo", "after")
+    await rig.run(15)
+    assert len(rig.signals) == 1
