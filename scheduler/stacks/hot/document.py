@@ -284,6 +284,10 @@ class Reader:
         """Return the value of a scalar that is written without quotes."""
         return plain_value(event.value)
 
+    def string(self, event: Any) -> Any:
+        """Return the value of a key, or of a scalar that is in quotes or a block."""
+        return event.value
+
     def alias(self, event: Any, value: Any) -> Any:
         """Return what stands in the place of an alias whose anchor has this value."""
         return value
@@ -304,7 +308,7 @@ class Reader:
             raise BadProperty("YAML tags are not supported; write `{function: ...}`, or quote a string with `!`")
         if kind is yaml.ScalarEvent:
             is_text = is_key or (event.tag in _TEXT_TAGS if event.tag else event.style)
-            value = event.value if is_text else self.scalar(event)
+            value = self.string(event) if is_text else self.scalar(event)
         elif depth >= DEPTH_MAX:
             raise BadProperty(TOO_DEEP)
         elif kind is yaml.MappingStartEvent:

@@ -12,6 +12,7 @@ a stack would change its passwords. A source that carries its quotes means the s
 
 from __future__ import annotations
 
+import copy
 import json
 import re
 from collections.abc import Collection, Iterator, Mapping
@@ -45,6 +46,10 @@ _TEXTS: Final = Property("list", items=Property("string"))
 _NO_TEXT: Final = Property("any")
 _PARAMETERS: Final = {"string": Property("string"), "comma_delimited_list": _TEXTS}
 _JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"|(-?[0-9]++(?:[.eE][-+.eE0-9]*+)?)')
+_JSON_TEMPLATE: Final = re.compile(r'"template"\s*+:\s*+("(?:[^"\\]++|\\.)*+")')
+_ONLY_ESCAPED: Final = re.compile("[\x7f-\x9f\u2028\u2029\ud800-\udfff\ufeff\ufffe\uffff]")
+"""What `json.dumps` leaves as it is, but YAML takes only as an escape."""
+_VERSION_KEY: Final = "heat_template_version"
 _COMPARES_AS_HEAT: Final = re.compile(r"""["'](True|False)["']|=\s*(True|False)\b""")
 
 
@@ -69,6 +74,14 @@ class _Bare:
     aliases: list[_Bare] = field(default_factory=list)
 
 
+class _Span(NamedTuple):
+    """The place of a string in its file. A literal block, which begins with `|`, has its lines unescaped."""
+
+    start: int
+    end: int
+    is_literal_block: bool = False
+
+
 class _File(Reader):
     """A file whose `data` has a `_Bare` for each such value. One that can't be read has no data: binding reports it."""
 
@@ -77,6 +90,10 @@ class _File(Reader):
         self.text = text
         self.bare: list[_Bare] = []
         self.data: dict[str, Any] = {}
+        self._spans: dict[str, list[_Span]] = {}
+        """The places of the strings that may be templates, by their values."""
+        self._embedded: dict[str, _File] = {}
+        self._last_string = ""
         self._offset = len(text) - len(text.removeprefix("\ufeff"))
         pace(len(text))
         with suppress(ValueError, RecursionError, yaml.YAMLError):
@@ -100,7 +117,33 @@ class _File(Reader):
 
         data = metered_json(text, json.JSONDecoder(parse_float=fraction), Meter(meter.limit_bytes))
         meter.weigh(data)
+        for each in paced(_JSON_TEMPLATE.finditer(text)):
+            if _VERSION_KEY in each[1]:
+                span = _Span(self._offset + each.start(1), self._offset + each.end(1))
+                self._spans.setdefault(json.loads(each[1]), []).append(span)
         return data
+
+    def string(self, event: Any) -> Any:
+        follows_key = self._last_string == "template"
+        self._last_string = event.value
+        is_block = event.style == "|"
+        # Any other style is written anew, which would drop its anchor.
+        if follows_key and _VERSION_KEY in event.value and (is_block or not event.anchor):
+            span = _Span(self._offset + event.start_mark.index, self._offset + event.end_mark.index, is_block)
+            self._spans.setdefault(event.value, []).append(span)
+        return event.value
+
+    def embedded(self, template: object, meter: Meter) -> _File | None:
+        """Return the template that this file has as a text or a map. None if the value is anything else."""
+        if isinstance(template, dict) and _VERSION_KEY in template:
+            part = copy.copy(self)
+            part.data = template
+            return part
+        if not isinstance(template, str):
+            return None
+        if template not in self._embedded:
+            self._embedded[template] = _File(self.name, template, meter)
+        return self._embedded[template]
 
     def scalar(self, event: Any) -> Any:
         value = plain_value(event.value)
@@ -129,13 +172,40 @@ class _File(Reader):
         edited = [each for each in self.bare if each.is_text]
         for anchor in paced(self.bare):
             edited += [each for each in anchor.aliases if each.is_text != anchor.is_text]
+        edits = [(each.start, each.end, f'"{each.text}"' if each.is_text else each.text) for each in edited]
+        for old, inner in paced(self._embedded.items()):
+            new = inner.with_quotes()
+            for span in self._spans.get(old, ()) if new != old else ():
+                written = self.text[span.start : span.end]
+                rewritten = _edited_block(written, old, new) if span.is_literal_block else _as_string(written, new)
+                edits.append((span.start, span.end, rewritten))
         pieces = []
         position = 0
-        for each in paced(sorted(edited, key=lambda each: each.start)):
-            pieces.append(self.text[position : each.start])
-            pieces.append(f'"{each.text}"' if each.is_text else each.text)
-            position = each.end
+        for start, end, replacement in paced(sorted(edits)):
+            pieces.append(self.text[position:start])
+            pieces.append(replacement)
+            position = end
         return "".join([*pieces, self.text[position:]])
+
+
+def _edited_block(written: str, old: str, new: str) -> str:
+    """Change the value of a literal block from `old` to `new`, which has as many lines."""
+    position = written.find("\n") + 1
+    pieces = [written[:position]]
+    for old_line, new_line in paced(zip(old.split("\n"), new.split("\n"), strict=True)):
+        start = written.find(old_line, position)
+        if start < 0:
+            return written
+        pieces += [written[position:start], new_line]
+        position = start + len(old_line)
+    return "".join([*pieces, written[position:]])
+
+
+def _as_string(written: str, value: str) -> str:
+    """Write a value in double quotes, for JSON and YAML alike. It takes as many lines as `written` did."""
+    quoted = json.dumps(value, ensure_ascii=False)
+    escaped = _ONLY_ESCAPED.sub(lambda found: f"\\u{ord(found[0]):04x}", quoted)
+    return escaped + "\n" * written.count("\n")
 
 
 def with_quotes(source: StackSource, types: Mapping[str, Schema], stored: Collection[str] = ()) -> Quoted:
@@ -259,8 +329,12 @@ class _Search:
             return
         reference = target
         if target == INLINE_TYPE:
-            reference = str(_map(written.get("template")).get("get_file"))
+            template = written.get("template")
             written = _map(written.get("parameters"))
+            if inner := file.embedded(template, self._parsing):
+                self._fields(self._template(inner, registry.below(name, "", self._work), depth + 1), written)
+                return
+            reference = str(_map(template).get("get_file"))
             mapped_by = ""
         elif schema := self._types.get(target):
             self._fields(schema.declared_fields(written) or {}, written)

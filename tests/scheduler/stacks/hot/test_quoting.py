@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import textwrap
 
 import pytest
 
@@ -155,3 +156,36 @@ async def test_a_stored_stack_keeps_its_values_until_its_files_are_sent_again(tm
         assert "12345" not in json.dumps(plan.warnings)
         await stacks.update("s", SCALED)
         assert await stacks.outputs("s") == {"pins": ["012345", "012345"]}
+
+
+_EMBEDDED = HEAD + "description: é😀\nparameters:\n  p: {type: string}\n\n  q: {type: string, default: 012}\n"
+_EMBEDDED += "  n: {type: number, default: 1.10}\n"
+
+
+@pytest.mark.parametrize("line_end", ["\n", "\r\n"])
+@pytest.mark.parametrize(
+    "written",
+    [
+        "|\n" + textwrap.indent(_EMBEDDED, "        "),
+        "\n" + textwrap.indent(_EMBEDDED, "        "),
+        json.dumps(_EMBEDDED, ensure_ascii=False) + "\n",
+    ],
+    ids=["block", "map", "string"],
+)
+def test_a_template_within_a_template_declares_the_type(written, line_end):
+    """Its arguments and its defaults keep their spelling, and lines keep their numbers."""
+    text = HEAD + "resources:\n  r:\n    type: OS::Heat::Stack\n    properties:\n"
+    text += f"      template: {written}      parameters: {{p: 1.10}}\n"
+    text = text.replace("\n", line_end)
+    assert bound(text, "").sample("r")[0].parameters == {"p": "1.10", "q": "012", "n": 1.1}
+    assert with_quotes(StackSource(text), resource_types()).source.template.count("\n") == text.count("\n")
+
+
+def test_a_template_within_json_declares_the_type():
+    """As OpenStack's client sends it. The same text in another property stays."""
+    inner = {"type": "OS::Heat::Stack", "properties": {"template": _EMBEDDED, "parameters": {"p": "x"}}}
+    other = {"type": "OS::Heat::Value", "properties": {"value": _EMBEDDED}}
+    text = json.dumps({"heat_template_version": "2021-04-16", "resources": {"r": inner, "other": other}})
+    assert bound(text, "").sample("r")[0].parameters["q"] == "012"
+    quoted = with_quotes(StackSource(text), resource_types()).source.template
+    assert json.loads(quoted)["resources"]["other"] == other
