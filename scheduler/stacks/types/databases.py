@@ -32,7 +32,7 @@ from scheduler.stacks.hot.environment import MASK
 from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
 from scheduler.stacks.resource_type import Demand, Outcome, Preview, Resource, ResourceFailed, ResourceType, Step
 from scheduler.stacks.types.compute.steps import GIB, checked, entries, known
-from scheduler.stacks.types.lookups import TASK_WAIT_S, differences, or_none, resolve, shown_name
+from scheduler.stacks.types.lookups import ANY_ZONE, TASK_WAIT_S, differences, or_none, resolve, shown_name
 
 _setting = partial(Property, on_change="update")
 _NETWORK: Final = {
@@ -74,7 +74,7 @@ class Instance(ResourceType):
             "list", "Its databases. Removing one needs consent.", default=[], items=Property("map", fields=_DATABASE)
         ),
         "users": _setting("list", "Its users.", default=[], items=Property("map", fields=_USER)),
-        "availability_zone": Property("string", "Its zone."),
+        "availability_zone": Property("string", "Its zone.", synonyms=ANY_ZONE),
         "restore_point": Property("string", "The named backup to restore."),
         "replica_of": Property("string", "Not supported: there are no replicas."),
         "replica_count": Property("integer", "Not supported: there are no replicas."),
