@@ -1,4 +1,4 @@
-"""Requests about TLS certificates."""
+"""Requests about TLS certificates, and about the other secrets of the key manager."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from scheduler.requests.base import InProject, Request
 
 if TYPE_CHECKING:
     from scheduler.records.balancers import CertificateRecord
-    from scheduler.requests.answers.networks import CertificateDetails
+    from scheduler.requests.answers.networks import CertificateDetails, SecretContainer, StackSecret
 
 
 class CreateCertificate(InProject["CertificateRecord"], action="certificate.create"):
@@ -33,3 +33,18 @@ class ListCertificates(Request["tuple[CertificateDetails, ...]"], action="certif
 
 class DeleteCertificate(InProject["CertificateRecord"], action="certificate.delete"):
     """Remove a certificate that no listener uses, with its key."""
+
+
+class ListSecretContainers(Request["tuple[SecretContainer, ...]"], action="certificate.container-list"):
+    """List the generic containers that the stacks of a project have made."""
+
+    project: str = ""
+    id: str = ""
+
+
+class ShowStackSecret(InProject["StackSecret"], action="certificate.secret-show"):
+    """Describe a secret that a stack holds. `name` is its id. One that has expired is not found."""
+
+
+class ReadStackSecret(InProject[bytes], action="certificate.secret-payload", reads=True):
+    """Return the payload of such a secret, unless it is a private key. Readers of the project may not."""

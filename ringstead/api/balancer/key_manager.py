@@ -1,7 +1,9 @@
-"""The Key Manager API, for certificates only.
+"""The Key Manager API, for certificates and for what stacks hold.
 
 Octavia's listeners name certificates by Barbican's URLs, and cloud-provider-openstack asks Barbican whether one exists. So a
 secret here is a certificate with its key. It is stored in one request, and its payload can't be read back.
+
+Other secrets and generic containers are made and deleted by stacks, and are only read here.
 """
 
 from __future__ import annotations
@@ -18,8 +20,16 @@ from ringstead.api.core.routes import Api, Routes, Rule
 from ringstead.api.network.collection import scope
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.records.balancers import CertificateRecord
+from scheduler.requests.answers.networks import SecretContainer, StackSecret
 from scheduler.requests.answers.octavia import time_text
-from scheduler.requests.certificates import CreateCertificate, DeleteCertificate, ListCertificates
+from scheduler.requests.certificates import (
+    CreateCertificate,
+    DeleteCertificate,
+    ListCertificates,
+    ListSecretContainers,
+    ReadStackSecret,
+    ShowStackSecret,
+)
 from scheduler.transactions.display_names import displayed
 
 _LABELS: Final = ("algorithm", "bit_length", "mode", "secret_type", "payload_content_type")
@@ -47,7 +57,7 @@ async def versions(call: Call) -> Json:
     return {"versions": {"values": [(await version(call))["version"]]}}
 
 
-def _secret(call: Call, record: CertificateRecord) -> Json:
+def _secret(call: Call, record: CertificateRecord | StackSecret) -> Json:
     labels = record.labels
     return {
         **{name: labels.get(name) for name in ("algorithm", "mode")},
@@ -55,18 +65,18 @@ def _secret(call: Call, record: CertificateRecord) -> Json:
         "creator_id": None,
         **dict.fromkeys(("created", "updated"), time_text(record.created_s)),
         "secret_ref": f"{call.url}/keymanager/v1/secrets/{record.id}",
-        "name": displayed(record),
+        "name": record.name if isinstance(record, StackSecret) else displayed(record),
         "status": "ACTIVE",
         "secret_type": labels.get("secret_type", "opaque"),
         "content_types": {"default": labels.get("payload_content_type", "application/octet-stream")},
-        "expiration": time_text(record.expires_s),
+        "expiration": time_text(record.expires_s) if record.expires_s else None,
     }
 
 
-async def _find(call: Call) -> CertificateRecord:
+async def _find(call: Call) -> CertificateRecord | StackSecret:
     for each in await call.ask(ListCertificates(scope(call), call.path("secret"), with_balancers=False)):
         return each.record
-    raise ApiError(404, f"there is no secret {call.path('secret')}")
+    return await call.ask(ShowStackSecret(call.path("secret"), call.project))
 
 
 @routes.get("/v1/secrets", Rule.READER)
@@ -113,23 +123,59 @@ async def show_secret(call: Call) -> Json:
 
 
 @routes.get("/v1/secrets/{secret}/payload", Rule.READER)
-async def refuse_payload(call: Call) -> None:
-    """Nobody may read a payload."""
-    await _find(call)
-    raise ApiError(403, "a certificate's private key can't be read back")
+async def read_payload(call: Call) -> Response:
+    """Members may read a stack's secret. Nobody may read a certificate."""
+    found = await _find(call)
+    if not isinstance(found, StackSecret):
+        raise ApiError(403, "a certificate's private key can't be read back")
+    content = await call.ask(ReadStackSecret(found.id, call.project))
+    is_text = found.labels.get("payload_content_type", "").startswith("text/plain")
+    media_type = "text/plain" if is_text else "application/octet-stream"
+    headers = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
+    return Response(content, media_type=media_type, headers=headers)
 
 
 @routes.delete("/v1/secrets/{secret}", Rule.MEMBER, 204)
 async def delete_secret(call: Call) -> None:
     """Delete a secret that no listener uses."""
     record = await _find(call)
+    if isinstance(record, StackSecret):
+        raise ApiError(409, "this secret belongs to a stack; remove it from the template, or delete the stack")
     await call.ask(DeleteCertificate(record.id, record.project))
+
+
+def _container(call: Call, container: SecretContainer) -> Json:
+    root = f"{call.url}/keymanager/v1"
+    secrets = [{"name": name, "secret_ref": f"{root}/secrets/{each}"} for name, each in container.secrets.items()]
+    return {
+        "container_ref": f"{root}/containers/{container.id}",
+        "name": container.name,
+        "type": "generic",
+        "status": "ACTIVE",
+        "creator_id": None,
+        **dict.fromkeys(("created", "updated"), time_text(container.created_s)),
+        "secret_refs": secrets,
+        "consumers": [],
+    }
 
 
 @routes.get("/v1/containers", Rule.READER)
 async def list_containers(call: Call) -> Json:
-    """There are none. After a 404, `openstack project cleanup` would skip the secrets too."""
-    return {"containers": [], "total": 0}
+    """List the generic containers of the project's stacks."""
+    listed = await call.ask(ListSecretContainers(call.project))
+    items = [{"id": each.id, **_container(call, each)} for each in listed]
+    matching = ordered(call, filtered(call, items, "name", "type"))
+    found = page(call, matching)
+    containers = [{name: value for name, value in each.items() if name != "id"} for each in found.items]
+    return {"containers": containers, "total": len(matching), **({"next": call.url + found.next} if found.next else {})}
+
+
+@routes.get("/v1/containers/{container}", Rule.READER)
+async def show_container(call: Call) -> Json:
+    """Show a generic container of one of the project's stacks."""
+    for each in await call.ask(ListSecretContainers(call.project, call.path("container"))):
+        return _container(call, each)
+    raise ApiError(404, f"there is no container {call.path('container')}")
 
 
 API: Final = Api("keymanager", [routes], barbican_body)

@@ -246,3 +246,24 @@ class CertificateDetails:
 
     record: CertificateRecord
     balancers: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class StackSecret:
+    """A secret that a stack holds, without its payload. `expires_s` is 0 if it never expires."""
+
+    id: str
+    name: str
+    created_s: float
+    expires_s: float
+    labels: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class SecretContainer:
+    """A named set of secrets. `secrets` has their ids, by their names in the container."""
+
+    id: str
+    name: str
+    created_s: float
+    secrets: Mapping[str, str]

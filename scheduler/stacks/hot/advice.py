@@ -39,8 +39,8 @@ _TYPES: Final = {
     "OS::Neutron::(AddressScope|FloatingIPPortForward|RBACPolicy|Segment|Trunk|NetworkGateway|L2Gateway.*|Metering.*)": "",
     "OS::Neutron::(FlowClassifier|PortChain|PortPair(Group)?|TaaS::.*|VPNService|IKEPolicy|IPsec.*)": "",
     "OS::Glance::Image": "use OS::Glance::WebImage",
-    "OS::Barbican::(GenericContainer|RSAContainer|Order)": (
-        "the key manager holds only certificates; use OS::Barbican::CertificateContainer, or OS::Heat::RandomString"
+    "OS::Barbican::(RSAContainer|Order)": (
+        "use OS::Barbican::GenericContainer for a set of secrets, and OS::Heat::RandomString to make one"
     ),
     "OS::Nova::Flavor": _OUTSIDE.format("flavor create"),
     "OS::Cinder::EncryptedVolumeType": "volume types have no encryption; remove it",
@@ -86,7 +86,6 @@ _PROPERTIES: Final = {
     "OS::Aodh::Alarm": _QUEUES,
     "OS::Aodh::EventAlarm": _QUEUES,
     "OS::Aodh::LBMemberHealthAlarm": _QUEUES,
-    "OS::Barbican::Secret": {"expiration": "a secret ends with its stack; remove it"},
     "OS::Glance::WebImage": dict.fromkeys(("id", "owner", "members", "active", "kernel_id", "ramdisk_id"), _REMOVE),
     "OS::Heat::TestResource": dict.fromkeys(("constraint_prop_secs", "attr_wait_secs"), _REMOVE),
     "OS::Nova::KeyPair": {"user": "a key pair belongs to the project; remove it"},
