@@ -49,28 +49,28 @@ async def _resources(context: Context, kind: str, project: str, resource_id: str
 
 def _unsealed(sealed: _Sealed) -> _Opened:
     """Open the data, and leave out the resources whose creation has saved none yet."""
-    return [(record, data) for record, open_data in sealed if (data := open_data())]
+    return [(record, saved) for record, open_data in sealed if (saved := open_data())]
 
 
 async def _secret(context: Context, request: ShowStackSecret | ReadStackSecret) -> tuple[StackResourceRecord, Values]:
     found = await _resources(context, _SECRET, request.project, request.name) if request.name else []
-    for record, data in found:
-        has_expired = 0 < data["expires_s"] <= context.tools.now_s()
-        if not has_expired and not data["is_certificate"]:
-            return record, data
+    for record, saved in found:
+        has_expired = 0 < saved["expires_s"] <= context.tools.now_s()
+        if not has_expired and not saved["is_certificate"]:
+            return record, saved
     raise ServiceError(ErrorKind.NOT_FOUND, f"there is no secret {request.name[:80]}")
 
 
 @handles(ShowStackSecret)
 async def show_stack_secret(request: ShowStackSecret, context: Context) -> StackSecret:
-    record, data = await _secret(context, request)
-    return StackSecret(record.id, data["name"], record.created_s, data["expires_s"], data["labels"])
+    record, saved = await _secret(context, request)
+    return StackSecret(record.id, saved["name"], record.created_s, saved["expires_s"], saved["labels"])
 
 
 @handles(ReadStackSecret)
 async def read_stack_secret(request: ReadStackSecret, context: Context) -> bytes:
-    _, data = await _secret(context, request)
-    content = base64.b64decode(data["content"])
+    _, saved = await _secret(context, request)
+    content = base64.b64decode(saved["content"])
     if b"PRIVATE KEY-----" in content:
         raise ServiceError(ErrorKind.FORBIDDEN, "a private key can't be read back")
     return content
@@ -79,4 +79,4 @@ async def read_stack_secret(request: ReadStackSecret, context: Context) -> bytes
 @handles(ListSecretContainers)
 async def list_secret_containers(request: ListSecretContainers, context: Context) -> tuple[SecretContainer, ...]:
     found = await _resources(context, _CONTAINER, context.searched(request.project), request.id)
-    return tuple(SecretContainer(each.id, data["name"], each.created_s, data["secrets"]) for each, data in found)
+    return tuple(SecretContainer(each.id, saved["name"], each.created_s, saved["secrets"]) for each, saved in found)

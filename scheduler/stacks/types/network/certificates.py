@@ -232,10 +232,11 @@ def _check_name(name: object, *path: str | int) -> None:
 async def _secret_id(step: Step, entry: Values) -> str:
     """Return the id of the project's secret that an entry of a container refers to. Raises ResourceFailed."""
     wanted: str = entry["ref"].rpartition("/")[2]
-    if wanted and await or_none(step.ask(ShowStackSecret(wanted, step.project))):
-        return wanted
-    if wanted and await step.ask(ListCertificates(step.project, wanted, with_balancers=False)):
-        return wanted
+    if wanted:
+        held = await or_none(step.ask(ShowStackSecret(wanted, step.project)))
+        certificates = await step.ask(ListCertificates(step.project, wanted, with_balancers=False))
+        if held or certificates:
+            return wanted
     raise ResourceFailed(
         f"a ref names no secret of this project, or an expired one; use an {Secret.name}'s get_resource"
     )
