@@ -191,6 +191,13 @@ class Tree:
         """The resources that have outlived their members of scaling groups."""
         return [each for each in self.children(self.stack.id) if each.state.is_kept]
 
+    def adopted(self) -> list[Node]:
+        """The kept resources that the stack also has as external ones. It must not delete them."""
+        external = [each.state for each in self.nodes.values() if each.is_usable and each.state.external_id]
+        # An `external_id` may be a name, or the beginning of an id.
+        ids = {each.external_id for each in external} | {str(each.attributes.get("id")) for each in external}
+        return [each for each in self.kept() if each.state.physical_id in ids]
+
     def deleted_with(self, node: Node) -> Iterator[Node]:
         """What taking it out of its stack would delete."""
         if node.is_own:

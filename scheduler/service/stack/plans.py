@@ -83,7 +83,8 @@ async def _plan(request: PlanStack, context: Context, tree: Tree) -> StackPlan:
 async def plan_stack_deletion(request: PlanStackDeletion, context: Context) -> StackPlan:
     async with reading_tree(context, await _root(context, request.name, request.project)) as tree:
         planner = _planner(context, tree)
-        await planner.remove(tree.children(tree.stack.id))
+        adopted = {each.id for each in tree.adopted()}
+        await planner.remove(each for each in tree.children(tree.stack.id) if each.id not in adopted)
     return StackPlan(tree.stack.id, tree.stack.version, tuple(planner.resources), await planner.preview.problems())
 
 

@@ -54,10 +54,16 @@ def _move_to_root(run: Run, node: Node, needs: list[str], reason: str) -> None:
 
 async def forget_kept(run: Run) -> None:
     """Drop the rows of the kept resources that users have deleted, or that the template now has as external ones."""
-    external_ids = {each.state.external_id for each in run.tree.nodes.values() if each.is_usable} - {""}
+    forget_adopted(run)
     async for node in in_turns(run.tree.kept()):
-        if node.state.physical_id in external_ids or await is_gone(run.resource(node)):
+        if await is_gone(run.resource(node)):
             run.journal.remove(node)
+
+
+def forget_adopted(run: Run) -> None:
+    """Drop the rows of the kept resources that the stack has as external ones. A failed update may have left both."""
+    for node in run.tree.adopted():
+        run.journal.remove(node)
 
 
 async def is_gone(resource: RecordedResource) -> bool:

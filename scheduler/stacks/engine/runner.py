@@ -30,7 +30,7 @@ from scheduler.stacks.engine.actions import act
 from scheduler.stacks.engine.converge import converge
 from scheduler.stacks.engine.healing import Healer
 from scheduler.stacks.engine.journal import Journal, renew_lease
-from scheduler.stacks.engine.keeping import forget_kept
+from scheduler.stacks.engine.keeping import forget_adopted, forget_kept
 from scheduler.stacks.engine.operations import Operations, forget_expired
 from scheduler.stacks.engine.removal import clean_up, protect_new_data
 from scheduler.stacks.engine.run import DATABASE_ERRORS, Run, cause_of, describe, log
@@ -242,6 +242,7 @@ async def _operate(run: Run, work: _Work) -> str:
     try:
         with trio.move_on_after(timeout_s):
             if stack.action == DELETE or (stack.action == ROLLBACK and not stack.good_source_id):
+                forget_adopted(run)
                 await clean_up(run, stack.id)
             elif stack.action in (CREATE, UPDATE, ROLLBACK):
                 scope = await run.root_scope(stack.source_id)

@@ -143,3 +143,16 @@ async def test_a_resource_group_needs_consent_instead(autojump_clock, stacks):
     await stacks.create("s", wanted(2), files=files())
     with pytest.raises(ServiceError, match="--destroy-data group/1/disk"):
         await stacks.update("s", wanted(1), files=files())
+
+
+async def test_what_a_failed_update_has_adopted_outlives_the_stack(autojump_clock, stacks, things):
+    await stacks.create("s", group(2), files=files())
+    await shrink(stacks)
+    (adopted,) = await kept(stacks)
+    wanted = group(1)
+    wanted["resources"]["mine"] = thing() | {"external_id": adopted.physical_id}
+    wanted["resources"]["bad"] = thing(fails=True) | {"depends_on": "mine"}
+    await stacks.update("s", wanted, files=files(), expect="UPDATE_FAILED")
+    assert adopted.path not in [each.path for each in (await stacks.do(PlanStackDeletion, "s")).resources]
+    await stacks.delete("s")
+    assert list(things.alive) == [adopted.physical_id]

@@ -83,3 +83,15 @@ async def test_a_member_leaves_its_volumes_unless_they_go_with_its_server(cloud,
     await stacks.update("s", wanted(0), files=files)
     assert [(each.record.id, each.server) for each in await cloud.ask(ListVolumes())] == [(disk, "")]
     await delete_all(stacks, cloud)
+
+
+async def test_a_kept_volume_that_is_adopted_by_its_name_outlives_the_stack(cloud, stacks):
+    def group(size):
+        return resource("Heat::AutoScalingGroup", resource=volume(), min_size=size, max_size=size)
+
+    await stacks.create("s", template(g=group(1)))
+    await stacks.update("s", template(g=group(0)))
+    (kept,) = await cloud.ask(ListVolumes())
+    await stacks.update("s", template(g=group(0), mine=volume() | {"external_id": kept.record.name}))
+    await stacks.delete("s")
+    assert [each.record.id for each in await cloud.ask(ListVolumes())] == [kept.record.id]
