@@ -46,7 +46,7 @@ def template_files(text: str, name: str) -> list[Reference]:
     """Raises TemplateError."""
     document = Document(name, text)
     return [
-        Reference(file_key(value, name), path[-1] != "get_file" or _is_inline(path), document, path)
+        Reference(file_key(value, name), path[-1] != "get_file" or _is_inline(document.data, path), document, path)
         for path, value in _strings(document.data, ())
         if path[-1] == "get_file" or (_is_type(path) and value.endswith(TEMPLATE_ENDINGS))
     ]
@@ -74,9 +74,13 @@ def _is_type(path: Path) -> bool:
     return bool(path[0] == "resources" and (path[-1] == "type" or path[2:-1] == ("properties", "resources")))
 
 
-def _is_inline(path: Path) -> bool:
-    """Whether a file is the `template` of a resource, as of an OS::Heat::Stack."""
-    return path[0] == "resources" and path[-3:] == ("properties", "template", "get_file")
+def _is_inline(data: Any, path: Path) -> bool:
+    """Whether a file is the `template` of an OS::Heat::Stack. A nested template's parameter may be called so too."""
+    if path[0] != "resources" or path[-3:] != ("properties", "template", "get_file"):
+        return False
+    for key in path[:-3]:
+        data = data[key]
+    return bool(data.get("type") == "OS::Heat::Stack")
 
 
 def _strings(value: Any, path: Path) -> Iterator[tuple[Path, str]]:

@@ -181,3 +181,17 @@ def test_the_manuals_examples():
     template, environment = re.findall(r"```yaml\n(.*?)```", manual, re.DOTALL)
     assert bound(template, "", environments=(environment,)).evaluate("uploads", CLOUD).properties["versioning"]
     assert mistake(template.replace("lifecycle", "lifecyle"), "") in manual
+
+
+@pytest.mark.parametrize(
+    ("body", "is_template"),
+    [
+        ("{type: web.yaml, properties: {template: {get_file: x}}}", False),
+        ("{type: OS::Heat::Stack, properties: {template: {get_file: x}}}", True),
+        ("{properties: {resource_def: {type: OS::Heat::Stack, properties: {template: {get_file: x}}}}}", True),
+    ],
+)
+def test_a_parameter_that_is_called_template_may_get_any_file(body, is_template):
+    """A client parses the files that are templates, and refuses those that are not YAML."""
+    (found,) = (each for each in template_files(f"resources: {{a: {body}}}", "top.yaml") if each.key == "x")
+    assert found.is_template is is_template
