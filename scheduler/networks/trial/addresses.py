@@ -30,9 +30,14 @@ def is_ipv4(subnet: SubnetRecord) -> bool:
 
 
 class AddressTrial:
-    """The networks as the drafts would leave them. A subnet whose addresses are not known has an empty `cidr`."""
+    """The networks as the drafts would leave them. A subnet whose addresses are not known has an empty `cidr`.
 
-    def __init__(self, present: Present, wiring: Wiring) -> None:
+    `pace` is called before each draft is judged. It may pause the trial, or end it by an exception.
+    """
+
+    def __init__(self, present: Present, wiring: Wiring, pace: Callable[[], None]) -> None:
+        self._pace = pace
+        self._drawn = {key: list(each) for key, each in present.drawn.items()}
         self.present = present
         self.wiring = wiring
         self.findings: list[Finding] = []
@@ -58,6 +63,7 @@ class AddressTrial:
     @contextmanager
     def judging(self, draft: Draft) -> Iterator[None]:
         """Note a refusal as the draft's finding."""
+        self._pace()
         try:
             yield
         except SchedulerError as error:
@@ -108,9 +114,9 @@ class AddressTrial:
         beside = [each for each in self.on_network[subnet.network_id].values() if each.cidr and subnet.network_id]
         staying = [each for each in beside if not self.is_leaving([each.id])]
         if pool := self.present.pools.get(wanted.subnet_pool):
-            drawn = [each for each in self.present.drawn[pool.id] if not self.is_leaving([each.id])]
+            drawn = [each for each in self._drawn[pool.id] if not self.is_leaving([each.id])]
             block = subnet_pools.choose_block(pool, subnet.project, drawn, staying, wanted.cidr, wanted.prefix_length)
-            self.present.drawn[pool.id].append(replace(subnet, cidr=str(block)))
+            self._drawn[pool.id].append(replace(subnet, cidr=str(block)))
         if not wanted.cidr:
             return subnet
         block = subnets.usable_block(wanted.cidr)

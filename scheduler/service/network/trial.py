@@ -19,6 +19,7 @@ from scheduler.networks.trial.routing import RoutingTrial
 from scheduler.requests.networks import CheckNetwork, CheckWiring, CreateNetwork, CreateProjectNetwork
 from scheduler.service.network.networks import prepare_network, prepare_project_network
 from scheduler.service.service import Context, handles
+from scheduler.stacks.hot.pacing import pace
 from scheduler.transactions.operations import check_name
 
 DRAFTS_MAX: Final = 100_000
@@ -55,7 +56,8 @@ async def check_wiring(request: CheckWiring, context: Context) -> tuple[Finding,
         on_hosts = False
     elif is_libvirt_only(context.pools):
         on_hosts = True
-    findings += await context.tools.database.block(partial(_tried, present, wiring, on_hosts=on_hosts))
+    compute = context.service.stacks.scopes.computing.of(project)
+    findings += await compute(partial(_tried, present, wiring, on_hosts=on_hosts))
     return tuple(findings)
 
 
@@ -76,7 +78,7 @@ def _not_offered(context: Context, connection: Connection, present: Present, wir
 
 
 def _tried(present: Present, wiring: Wiring, *, on_hosts: bool | None) -> list[Finding]:
-    addresses = AddressTrial(present, wiring)
+    addresses = AddressTrial(present, wiring, pace)
     addresses.run()
     RoutingTrial(addresses, on_hosts=on_hosts).run()
     return addresses.findings

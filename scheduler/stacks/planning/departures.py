@@ -60,7 +60,7 @@ async def departure_of(
     for kind, noun in ((Subnet, "subnet"), (Net, "network")):
         staying = [tree.nodes[key] for key in departure.kept]
         async for node in in_turns(nodes):
-            if node.record.kind == kind.name and any(is_on(each, node) for each in staying):
+            if isinstance(node.type, kind) and any(is_on(each, node) for each in staying):
                 departure.kept[node.id] = f"the {noun} of a kept database"
     return departure
 
@@ -101,7 +101,7 @@ def _is_unprotected(scope: Scope[ResourceType], name: str) -> bool:
 
 def is_on(user: Node, other: Node) -> bool:
     """Whether `other` is a network or subnet that can't be deleted while `user` exists."""
-    if other.record.kind == Net.name:
+    if isinstance(other.type, Net):
         return user.state.properties.get("network") == other.id
     if other.record.kind == Subnet.name:
         return ("subnet on", other.state.properties.get("network")) in user.type.waits_for(user.properties)

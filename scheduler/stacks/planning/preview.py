@@ -22,6 +22,7 @@ from scheduler.stacks.planning.wiring import PlannedWiring
 from scheduler.stacks.redaction import without_secrets
 from scheduler.stacks.resource_type import Cloud, Demand, Resource, ResourceType
 from scheduler.stacks.types.lookups import UUID, resolve
+from scheduler.stacks.types.network.networks import Net
 
 T = TypeVar("T")
 PROBLEMS_MAX: Final = 50
@@ -162,7 +163,8 @@ class CloudPreview:
             del self._checked[path]
         given = properties.get("name")
         if given and not (old and old.properties.get("name") == given):
-            self._names.add((kind.name, given if isinstance(given, str) else None))
+            kind_name = Net.name if isinstance(kind, Net) else kind.name  # a provider network is one too
+            self._names.add((kind_name, given if isinstance(given, str) else None))
 
     def refuse(self, error: TemplateError | str) -> None:
         """The members of a group share their mistakes, and each is named once."""

@@ -17,9 +17,12 @@ from scheduler.errors import ServiceError
 from scheduler.networks.operations.subnet_pools import PoolSettings
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.rules import NewRule
+from scheduler.networks.trial.drafts import SubnetDraft, Wiring
 from scheduler.requests import balancers, networks, ports, routers, security_groups
 from scheduler.requests.certificates import ListCertificates
 from scheduler.requests.stack_plans import PlanStack
+from scheduler.stacks.engine import computing
+from scheduler.stacks.hot import pacing
 from scheduler.stacks.types import lookups
 from scheduler.stacks.types.network import members
 from tests.scheduler.lifecycle.world import World
@@ -466,3 +469,22 @@ async def test_a_network_needs_a_pool_that_can_have_it(xcp, autojump_clock):
     await xcp.create("wrong", wrong, expect="CREATE_FAILED")
     controller.tools.pools.links.clear()
     assert "no hosts yet" in await problems(xcp, plain)
+
+
+async def test_a_plan_finds_a_new_provider_network_by_its_name(stacks, autojump_clock):
+    stacks.caller = replace(stacks.caller, admin=True)
+    provided = ["Neutron::ProviderNet", {"name": "lab", "network_type": "vxlan"}]
+    wanted = also({"resources": {}}, net=provided, subnet=subnet_of("10.1.0.0/24", "lab"))
+    wanted["resources"]["subnet"]["depends_on"] = "net"
+    assert await problems(stacks, wanted) == ""
+    await stacks.create("s", wanted)
+
+
+async def test_a_trial_of_networks_has_a_limit_of_time(stacks, autojump_clock, monkeypatch):
+    """Its cost can grow with the square of the drafts, and any member can ask for one."""
+    monkeypatch.setattr(computing, "has_parser_pool", lambda: True)
+    for name in ("BRIEF_S", "SLICE_S", "CPU_S_MAX"):
+        monkeypatch.setattr(pacing, name, 0.0)
+    drafts = tuple(SubnetDraft(f"planned:{index}", "planned:net", NewSubnet("10.0.0.0/24")) for index in range(200))
+    with pytest.raises(ServiceError, match="split the stack"):
+        await stacks.ask(networks.CheckWiring("demo", Wiring(drafts)))
