@@ -61,14 +61,15 @@ class _Batch:
     is_committed: trio.Event = field(default_factory=trio.Event)
 
 
-def renew_lease(tools: Tools, held: StackRecord, connection: Connection) -> bool:
-    """Lock the stack and renew its lease. False if another controller or another operation has taken over.
+def renew_lease(tools: Tools, held: StackRecord, connection: Connection) -> StackRecord | None:
+    """Lock the stack, renew its lease, and return it. None if another controller or another operation has taken over.
 
     A new operation does not take the lease away: its holder first waits for the requests that it has in flight.
     """
     if not STACK.of(held).renew(connection, tools.lease_now_s(connection) + STACK.length_s):
-        return False
-    return store.get(connection, StackRecord, held.id).version == held.version
+        return None
+    stack = store.get(connection, StackRecord, held.id)
+    return stack if stack.version == held.version else None
 
 
 class Journal:
@@ -77,6 +78,8 @@ class Journal:
         self.accepting = trio.CancelScope()
         """For all steps. It is cancelled when their changes take too much room, and `refusal` says why."""
         self.refusal = ""
+        self.has_seen_cancel = False
+        """Whether a commit has come after a cancel without rollback."""
         self.on_progress: Callable[[], None] = lambda: None
         """Called when a resource is done that no earlier run of this operation has finished."""
         complete = (each.record for each in tree.nodes.values() if each.record.status == COMPLETE)
@@ -196,8 +199,9 @@ class Journal:
         return self._batch
 
     def _store(self, batch: _Batch, connection: Connection) -> bool:
-        if not renew_lease(self._tools, self._tree.stack, connection):
+        if (stack := renew_lease(self._tools, self._tree.stack, connection)) is None:
             return False
+        self.has_seen_cancel = stack.status != self._tree.stack.status
         with within_quota(connection, self._tree.stack.project) if batch.needs_quota else nullcontext():
             self._write(batch, connection)
         return True

@@ -18,6 +18,7 @@ from scheduler.stacks.engine.graph import backwards, combined, walk
 from scheduler.stacks.engine.keeping import keep_data
 from scheduler.stacks.engine.run import Run
 from scheduler.stacks.engine.step import RunningStep
+from scheduler.stacks.resource_type import ResourceFailed
 from scheduler.stacks.state import Node
 
 
@@ -71,9 +72,7 @@ async def remove(run: Run, node: Node) -> None:
         await run.pause_at(node, "pre-delete")
         await run.require_consent(node)
         await run.attempt(node, run.access.log_in)
-        journal.set_state(node, phase="deleting")
-        journal.report(node, DELETE, IN_PROGRESS)
-        await journal.commit()
+        await _begin_deletion(run, node)
         if node.is_nested:
             run.wanted.pop(node.id, None)
             await clean_up(run, node.id)
@@ -83,6 +82,19 @@ async def remove(run: Run, node: Node) -> None:
     elif node.state.phase != "new":
         journal.report(node, DELETE, COMPLETE, "It has left the stack, and was not deleted")
     journal.remove(node)
+
+
+async def _begin_deletion(run: Run, node: Node) -> None:
+    """Record that a deletion begins. Raises ResourceFailed, and leaves the resource usable, if a cancel came first."""
+    phase = node.state.phase
+    run.journal.set_state(node, phase="deleting")
+    run.journal.report(node, DELETE, IN_PROGRESS)
+    await run.journal.commit()
+    try:
+        run.stop_if_cancelled()
+    except ResourceFailed:
+        run.journal.set_state(node, phase=phase)
+        raise
 
 
 async def _delete(run: Run, node: Node) -> None:

@@ -178,6 +178,8 @@ class Run:
 
     def stop_if_cancelled(self) -> None:
         """Raises ResourceFailed if no further step may begin."""
+        if self.journal.has_seen_cancel:  # the engine's next look at the stack may be a second away
+            self.cancelled.set()
         if self.cancelled.is_set():
             raise ResourceFailed("the operation was cancelled")
 

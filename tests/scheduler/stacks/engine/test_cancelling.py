@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import trio
 
 from scheduler.requests.stacks import CancelStack, FindStack
@@ -68,3 +70,18 @@ async def test_a_step_at_a_hook_does_not_go_on(autojump_clock, stacks, things):
 async def test_an_event_does_not_repeat_its_resource(autojump_clock, stacks):
     await stacks.create("s", template(a=thing(fails=True, label="x")), expect="CREATE_FAILED")
     assert "a CREATE_FAILED no luck with x" in await stacks.events("s")
+
+
+async def test_no_deletion_begins_after_a_cancel_that_another_controller_took(autojump_clock, stacks, things):
+    """That one can't wake the engine, whose next look comes after the running step has ended."""
+    brief = {"type": "OS::Heat::TestResource", "properties": {"action_wait_secs": {"delete": 0.4}}}
+    wanted = template(disk=thing(has_data=True), brief=brief | {"depends_on": "disk"})
+    await stacks.create("s", wanted)
+    disk = (await stacks.ids("s"))["disk"]
+    await stacks.delete("s", expect=None)
+    await trio.sleep(0.2)
+    with mock.patch.object(stacks.service.stacks, "wake"):
+        await stacks.do(CancelStack, "s", roll_back=False)
+    await stacks.settled("s", "DELETE_FAILED")
+    await stacks.update("s", wanted)
+    assert (list(things.alive), things.log) == ([disk], ["create disk"])
