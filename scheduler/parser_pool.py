@@ -109,10 +109,10 @@ class FairTurns:
         self._running: set[str] = set()
         self._used_s: dict[str, float] = {}
 
-    @property
-    def is_contended(self) -> bool:
-        """Whether anyone waits for a place."""
-        return bool(self._waiting)
+    def is_awaited(self, project: str) -> bool:
+        """Tell whether a waiter could take this project's place. One whose own project holds another place can't."""
+        others = self._running - {project}
+        return any(waiter.project not in others for waiter in self._waiting)
 
     @asynccontextmanager
     async def turn(self, project: str) -> AsyncIterator[None]:

@@ -83,7 +83,7 @@ class Feed:
 
     async def _await_sender(self) -> None:
         with trio.move_on_after(RESUME_S):
-            while not (self._resumed.is_set() or self._turns.is_contended):
+            while not (self._resumed.is_set() or self._turns.is_awaited(self.call.project)):
                 with trio.move_on_after(_LOOK_S):
                     await self._resumed.wait()
         self._resumed = trio.Event()

@@ -99,3 +99,16 @@ async def test_imports_take_turns_and_a_broken_one_gives_its_place_up(autojump_c
     first.put_eof()
     await trio.testing.wait_all_tasks_blocked()
     assert others[-1].data == FILE[:4]
+
+
+async def test_a_broken_import_keeps_a_place_that_nobody_could_use(autojump_clock, nursery):
+    """The import that waits is behind another one of its own project. A third project's would get the place."""
+    feeds = Feeds()
+    broken = await start(nursery, feeds, CALL, sender(FILE[:4], breaks=True))
+    for name in ("first", "second"):
+        await start(nursery, feeds, replace(CALL, server_id=name, project="other"), sender(FILE[:4]))
+    await trio.sleep(SILENCE_S / 2)
+    assert not broken.is_closed
+    third = await start(nursery, feeds, replace(CALL, server_id="third", project="third"), sender(FILE))
+    await trio.sleep(2)
+    assert (broken.is_closed, third.data) == (True, FILE)
