@@ -188,10 +188,14 @@ async def _spared_disk_bytes(job: Job, server: ServerRecord, wanted: ServerRecor
     if FlavorDisk.EPHEMERAL not in wanted.flavor_disks.keys() - server.flavor_disks.keys():
         return 0
     disk_id, claimed_bytes = FlavorDisk.EPHEMERAL.of(server.disk_id), wanted.options.ephemeral_bytes
+    pools = job.tools.pools
     try:
-        pool = await job.tools.pools.poll(server.pool_id, fresh=True)
+        pool = await pools.poll(server.pool_id, fresh=True)
     except HypervisorError:  # the rollback must end; only a task that was held spares a disk of its own
-        return claimed_bytes if job.task.data.was_held else 0
+        link = pools.links.get(server.pool_id)
+        if not job.task.data.was_held or link is None or link.inventory is None:
+            return 0
+        pool = link.inventory
     for disk in pool.disks:
         if disk.disk_id == disk_id and not disk.unfinished:
             return min(disk.size_bytes, claimed_bytes)

@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 import pytest
 
-from scheduler.drivers.hypervisor import NextSr, Refused
+from scheduler.drivers.hypervisor import NextSr, Refused, Unreachable
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.clones.request import NewClone
 from scheduler.lifecycle.servers.change_operations import resize_server
@@ -212,15 +212,31 @@ def ephemeral_bytes(site: Site) -> tuple[int, int]:
     return server.options.ephemeral_bytes, claimed_bytes
 
 
+def submit_as_held(transaction) -> int:
+    _, task = resize_server(transaction, *WEB, "roomy", 0)
+    store.change(transaction.connection, TaskRecord, task.id, data=replace(task.data, was_held=True))
+    return task.id
+
+
+async def test_a_held_resize_that_cannot_reach_its_pool_invents_no_disk(site: Site) -> None:
+    """It fails before it has made one. A recorded ephemeral disk could never be given back."""
+
+    async def unreachable(*_arguments, **_options):
+        raise Unreachable("the pool does not answer")
+
+    async def refuse(*_arguments):
+        raise Refused("the guest does not shut down")
+
+    await site.server("web")
+    with patch.object(Pools, "poll", unreachable), patch("scheduler.lifecycle.actions.resize.switch", refuse):
+        task = await site.controller.await_task(await site.controller.request(submit_as_held), 60)
+    assert task.state is TaskState.FAILED
+    assert (sizes(site), ephemeral_bytes(site)) == ({}, (0, 0))
+
+
 async def test_a_held_resize_that_rolls_back_keeps_its_ephemeral_disk_claimed(site: Site) -> None:
     """The guest may have used that disk, so it stays, and counts."""
     await site.server("web")
-
-    def submit_as_held(transaction) -> int:
-        _, task = resize_server(transaction, *WEB, "roomy", 0)
-        store.change(transaction.connection, TaskRecord, task.id, data=replace(task.data, was_held=True))
-        return task.id
-
     with patch.object(Changes, "make_disk", storage_is_full):
         task = await site.controller.await_task(await site.controller.request(submit_as_held), 60)
     assert task.state is TaskState.FAILED
