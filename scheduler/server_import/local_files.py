@@ -158,7 +158,7 @@ def _archive(
     """Pack an OVA. An empty manifest tells the host that it need not hash. Of certificates, only the names are sent."""
     ova.require_files(descriptor, files)
     checksums = manifests[0] if manifests else b""
-    if len(manifests) > 1:  # hosts of release 0.4 read only one
+    if len(manifests) > 1 or b"\\" in checksums:  # hosts of release 0.4 read only one, and no Windows paths
         checksums = manifest.written(manifest.merged(map(manifest.parse, manifests)))
     members: dict[str, Part] = {"checksums.mf": checksums, first: files[first]}
     members |= {name: b"" for name in files if manifest.is_certificate(name)}

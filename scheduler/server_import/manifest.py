@@ -64,6 +64,11 @@ def merged(manifests: Iterable[Checksums]) -> Checksums:
     return found
 
 
+def unchecked_signature(certificate: str) -> str:
+    """Say that the signature in this file is not verified."""
+    return f"the signature in {printable(certificate)}"
+
+
 def unchecked(checksums: Checksums, descriptor: ovf.Descriptor, name: str, digests: Checksums) -> Iterator[str]:
     """Say what the manifest does not cover. `name` and `digests` are the descriptor's, which may have been renamed."""
     if not checksums:

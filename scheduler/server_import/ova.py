@@ -110,7 +110,7 @@ class Ova:
         else:
             yield from manifest.unchecked(self._manifest, self._descriptor, descriptor_name, self._digests)
         if self._certificate:
-            yield f"the signature in {printable(self._certificate)}"
+            yield manifest.unchecked_signature(self._certificate)
 
     def batches(self) -> Iterator[Batch]:
         done: set[str] = set()

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final, Protocol
 
 from scheduler.images.reader import Piece, Reader
-from scheduler.server_import import ova, ovf, vma
+from scheduler.server_import import manifest, ova, ovf, vma
 from scheduler.server_import.machine import UNCHECKED, BadFile, Machine
 from scheduler.server_import.stream import Batch, has_checksum, uncompressed
 
@@ -53,7 +53,10 @@ def describe_packed(head: bytes, packed: Sequence[str]) -> Machine:
     if packed and ova.is_tar(head):
         file = Reader([head], "the file")
         ova.require_files(ovf.parse(ova.read_small(file, *next(ova.members(file)))), packed)
-    return machine
+    certificates = filter(manifest.is_certificate, packed)  # they may be packed after the disks
+    signatures = [UNCHECKED + manifest.unchecked_signature(name) for name in certificates]
+    unnamed = [note for note in signatures if note not in machine.notes]
+    return replace(machine, notes=(*machine.notes, *unnamed))
 
 
 def fingerprint(head: bytes) -> str:

@@ -16,7 +16,7 @@ from bench.exports import CLUSTER, Content, descriptor, vma, write_manifest, wri
 from scheduler.server_import.describer import describe_confined
 from scheduler.server_import.local_files import chunks, parts_of
 from scheduler.server_import.machine import BadFile, sorted_notes
-from scheduler.server_import.reading import describe, open_export
+from scheduler.server_import.reading import describe, describe_packed, open_export
 from scheduler.zstd import zstd
 
 RAW = random.Random(1).randbytes(70_000).ljust(5 * CLUSTER, b"\0") + (b"x" + bytes(9000)) * 9
@@ -159,6 +159,25 @@ def test_each_check_that_cannot_run_is_named(ovf, vmdk):
     assert everywhere(ovf, listing, second, ovf.with_suffix(".cert"), vmdk) == ["the signature in web.cert"]
     write_manifest(listing, [ovf, vmdk], "MD5")
     refused(ovf, "the manifest uses MD5")
+
+
+@pytest.mark.parametrize("place", [2, 3])
+def test_a_signature_among_the_selected_files_is_named_once(ovf, vmdk, place):
+    """The console packs it in the order of names, which is often after the disks."""
+    files = [ovf, write_manifest(ovf.with_suffix(".mf"), [ovf, vmdk]), vmdk]
+    files.insert(place, ovf.with_suffix(".cert"))
+    files[place].write_text("SHA256(web.mf)= 00")
+    head = write_ova(ovf.with_suffix(".ova"), files).read_bytes()
+    machine = describe_packed(head, [each.name for each in files])
+    assert sorted_notes(machine.notes).get("Not checked") == ["the signature in web.cert"]
+
+
+def test_a_manifest_with_windows_paths_is_sent_with_plain_names(ovf, vmdk):
+    """Hosts of release 0.4 would not find the disk in it, although the plan says that all is checked."""
+    listing = write_manifest(ovf.with_suffix(".mf"), [ovf, vmdk])
+    listing.write_text(listing.read_text().replace("(", "(C:\\export\\"))
+    assert unchecked(ovf) == []
+    assert b"(my disk.vmdk)" in b"".join(chunks(parts_of(ovf)))
 
 
 def test_a_vma_says_when_its_data_has_no_checksum():
