@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from ringstead.commands.running import PROXY, ask_running
-from ringstead.errors import RingsteadError, UsageError
+from ringstead.errors import ClusterDown, RingsteadError, UsageError
 
 if TYPE_CHECKING:
     from proxy.identity.identity import Identity
@@ -19,15 +20,21 @@ LOOKUP_TIMEOUT_S = 3.0
 """Commands for servers work without the object store, so they don't wait long for it."""
 
 
-def with_identity(data: Path, config: Path | None, work: Callable[[Identity], Awaitable[T]]) -> T:
+def with_identity(
+    data: Path, config: Path | None, work: Callable[[Identity], Awaitable[T]], *, timeout_s: float = math.inf
+) -> T:
     """Do something with a running cluster's users. Raises RingsteadError."""
+    import trio
+
     from ringstead.commands.access import Target, open_identity, run_command
 
     settings = Target(data, config).settings()
 
     async def run() -> T:
-        async with open_identity(settings) as identity:
-            return await work(identity)
+        with trio.move_on_after(timeout_s):
+            async with open_identity(settings) as identity:
+                return await work(identity)
+        raise ClusterDown(f"the object store does not answer within {timeout_s:g} s")
 
     return run_command(run)
 

@@ -10,6 +10,7 @@ import click
 from ringstead.commands.cloud.client import OldController
 from ringstead.commands.cloud.session import Session
 from ringstead.commands.output import safe_text
+from ringstead.errors import RingsteadError
 from scheduler.requests.databases import ListDatabaseParts
 
 KINDS: Final = ("server", "volume", "port", "security-group", "floating-ip")
@@ -24,6 +25,9 @@ def note_parts(session: Session, items: Iterable[Mapping[str, Any]]) -> None:
     try:
         parts = [each for each in session.send(ListDatabaseParts())["answer"] if each["id"] in names]
     except OldController:
+        return
+    except RingsteadError as error:  # the command has its result already
+        click.echo(f"warning: cannot tell which of these are parts of databases: {error}", err=True)
         return
     for part in parts[:NOTES_MAX]:
         whose = "a test restore of database" if part["is_test"] else "database"

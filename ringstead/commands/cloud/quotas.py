@@ -73,10 +73,12 @@ def quota(session: Session, project: str, **options: int | None) -> None:
 def _warn_if_unknown(session: Session, project: str) -> None:
     """Warn of a misspelt project. It is not refused, because a quota may be set before its project is added."""
     from proxy.identity.projects import Projects
-    from ringstead.commands.identities import with_identity
+    from ringstead.commands.identities import LOOKUP_TIMEOUT_S, with_identity
 
     try:
-        projects = with_identity(session.data, session.config, lambda identity: Projects(identity).all())
+        projects = with_identity(
+            session.data, session.config, lambda identity: Projects(identity).all(), timeout_s=LOOKUP_TIMEOUT_S
+        )
     except RingsteadError as error:
         click.echo(f"warning: cannot check that project {project} exists: {error}", err=True)
         return
