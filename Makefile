@@ -188,6 +188,7 @@ DATABASE_GUEST = build/demo.qcow2 scheduler/managed_databases/guest_protocol.py 
 build/postgresql.qcow2: $(DATABASE_GUEST)
 	$(PYTHON) -m scheduler.managed_databases.image.build $@
 
+build/postgresql-17.qcow2: # a suite names it; the next rule builds it
 build/postgresql-%.qcow2: $(DATABASE_GUEST)
 	$(PYTHON) -m scheduler.managed_databases.image.build $@ $*
 

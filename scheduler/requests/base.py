@@ -99,11 +99,12 @@ class Request(Generic[A]):
 
     @property
     def is_repeatable(self) -> bool:
-        """Whether it may be sent again after its answer was lost: it reads, or creates something under a chosen id."""
+        """Whether it may be sent again after its answer was lost: it reads, or its client has chosen an id for it."""
         wanted = getattr(self, "wanted", None)
         wanted_id = wanted.get("id") if isinstance(wanted, dict) else getattr(wanted, "id", "")
         has_id = bool(wanted_id or getattr(self, "id", "")) or any(getattr(self, "ids", ()))
-        return self.is_read or (has_id and getattr(self, "exist_ok", True))
+        is_of_transfer = hasattr(self, "transfer")
+        return self.is_read or is_of_transfer or (has_id and getattr(self, "exist_ok", True))
 
     async def perform(self, context: _Context) -> A:
         """Run the request's handler. This is for `CloudService.ask`, which has asked `may`, and for other handlers."""

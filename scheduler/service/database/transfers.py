@@ -20,6 +20,7 @@ from scheduler.records.databases import DatabaseRecord, RepositoryRecord
 from scheduler.records.types import ServerRecord
 from scheduler.requests import database_transfers as requests
 from scheduler.requests.answers.databases import DatabaseTransfer
+from scheduler.requests.base import InProject
 from scheduler.service.database.changes import built_instance
 from scheduler.service.database.checks import repositories_of
 from scheduler.service.service import Context, handles
@@ -42,11 +43,11 @@ class _Transfer:
     repository: RepositoryRecord
 
 
-async def _find(request: requests.TransferRequest[Any], context: Context) -> _Transfer:
+async def _find(request: InProject[Any], transfer_id: str, context: Context) -> _Transfer:
     def read(connection: Connection) -> _Transfer:
         record = built_instance(connection, request.name, request.project)
         try:
-            job_id = f"transfer-{uuid.UUID(request.transfer)}"
+            job_id = f"transfer-{uuid.UUID(transfer_id)}"
         except ValueError:
             raise RequestError("the id of an import or export is a UUID") from None
         repository = store.find(connection, RepositoryRecord, record.id)
@@ -77,7 +78,7 @@ def _path(transfer: _Transfer, index: int) -> str:
 
 @handles(requests.PutDatabaseImportPiece)
 async def put_piece(request: requests.PutDatabaseImportPiece, context: Context) -> None:
-    transfer = await _find(request, context)
+    transfer = await _find(request, request.transfer, context)
     if len(request.content) > guest.PACKED_PIECE_BYTES_MAX:
         raise RequestError(f"a piece of a dump has at most {guest.PACKED_PIECE_BYTES_MAX >> 20} MiB")
     await repositories_of(context).put_piece(transfer.repository, _path(transfer, request.index), request.content)
@@ -85,7 +86,7 @@ async def put_piece(request: requests.PutDatabaseImportPiece, context: Context) 
 
 @handles(requests.StartDatabaseImport)
 async def start_import(request: requests.StartDatabaseImport, context: Context) -> None:
-    transfer = await _find(request, context)
+    transfer = await _find(request, request.transfer, context)
     if request.database:
         ENGINES[transfer.record.engine].check_name("database", request.database)
     if request.locale and not _LOCALE.fullmatch(request.locale):
@@ -97,7 +98,7 @@ async def start_import(request: requests.StartDatabaseImport, context: Context) 
 
 @handles(requests.StartDatabaseExport)
 async def start_export(request: requests.StartDatabaseExport, context: Context) -> None:
-    transfer = await _find(request, context)
+    transfer = await _find(request, request.transfer, context)
     if request.format not in FORMATS:
         raise RequestError(f"an export's format is one of {', '.join(FORMATS)}")
     if request.database:
@@ -109,13 +110,13 @@ async def start_export(request: requests.StartDatabaseExport, context: Context) 
 
 @handles(requests.ReadDatabaseExportPiece)
 async def read_piece(request: requests.ReadDatabaseExportPiece, context: Context) -> bytes:
-    transfer = await _find(request, context)
+    transfer = await _find(request, request.transfer, context)
     return await repositories_of(context).read_piece(transfer.repository, _path(transfer, request.index))
 
 
 @handles(requests.FollowDatabaseTransfer)
 async def follow_transfer(request: requests.FollowDatabaseTransfer, context: Context) -> DatabaseTransfer:
-    transfer = await _find(request, context)
+    transfer = await _find(request, request.transfer, context)
     wait_s = min(request.wait_s, WAIT_S_MAX) if request.wait_s > 0 else 0.0
     job = await _call(context, transfer, guest.AwaitJob(transfer.job_id, wait_s))
     if job.state == "unknown":
@@ -129,7 +130,7 @@ async def follow_transfer(request: requests.FollowDatabaseTransfer, context: Con
 
 @handles(requests.EndDatabaseTransfer)
 async def end_transfer(request: requests.EndDatabaseTransfer, context: Context) -> bool:
-    transfer = await _find(request, context)
+    transfer = await _find(request, request.transfer, context)
     with suppress(ServiceError):  # an import that misses the call fails for lack of its pieces
         await call_guest(context.pools, transfer.server, guest.CancelTransfer(transfer.job_id))
     return await repositories_of(context).delete_pieces(transfer.repository, transfer.job_id)

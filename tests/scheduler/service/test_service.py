@@ -25,7 +25,6 @@ from scheduler.records.types import ServerRecord
 from scheduler.requests import pools, servers, tasks, volumes
 from scheduler.requests.answers.pools import NetworkDetails
 from scheduler.requests.base import InProject, Request, Resource
-from scheduler.requests.database_transfers import TransferRequest
 from scheduler.service.service import Caller, CloudService, handlers, handles
 from scheduler.sql.metadata import METADATA
 from tests.scheduler.lifecycle.world import GIB, World
@@ -37,9 +36,7 @@ ANN, BOB = Caller("ann", "demo"), Caller("bob", "other")
 def requests_in(kind: type[Request[Any]]) -> list[type[Request[Any]]]:
     """Everything that the service can be asked for."""
     return [
-        found
-        for each in kind.__subclasses__()
-        for found in (requests_in(each) if each in (InProject, TransferRequest) else [each])
+        found for each in kind.__subclasses__() for found in ([each] if each is not InProject else requests_in(each))
     ]
 
 

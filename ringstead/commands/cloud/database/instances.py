@@ -34,6 +34,7 @@ _MODULES: Final = ("creation", "changes", "contents", "transfers", "backups", "r
 """The modules of this folder that have further commands, each in its `COMMANDS`. `list` and `show` start without them."""
 _SECTIONS: Final = {
     "Instances": "create list show set restart resize upgrade delete",
+    "Move data in and out": "import export",
     "Inside an instance": "user db root settings certificate log stats",
     "Backups": "restore backup test replicate recover purge",
     "For the operator": "image",

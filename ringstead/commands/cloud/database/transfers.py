@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import sys
+import threading
 import time
 import uuid
 import zlib
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from scheduler.requests.answers.databases import DatabaseTransfer
 
 WAIT_S: Final = 3.0
+RETRY_S: Final = 1.0
 SILENT_S_MAX: Final = 120.0
 """How long a transfer is followed while the controller or the guest does not answer. A failover takes less."""
 AHEAD_BYTES_MAX: Final = 1 << 30
@@ -65,7 +67,7 @@ class _Transfer:
             except RingsteadError as error:
                 if not _is_silence(error) or time.monotonic() > give_up_s:
                     raise _Unknown(str(error)) from None
-                time.sleep(1)
+                threading.Event().wait(RETRY_S)
         if state.state == "failed":
             raise RingsteadError(state.text)
         return state
