@@ -11,7 +11,7 @@ pgbench, the hand-made guest is a second instance whose daemon is stopped, and w
 the same settings. While one guest is measured, the other is paused. A run of pgbench spans a minute, so that it includes
 an archived segment and a restorable moment.
 
-An import is compared with `pg_restore` of the same file into the same instance, in turns, each after the log is archived.
+An import is compared with `pg_restore --create` of the same file into the same instance, in turns. Each follows a backup.
 """
 
 from __future__ import annotations
@@ -47,8 +47,19 @@ from scheduler.drivers.capabilities import GUEST_PROGRAM
 TIME_RATIO_MAX: Final = 1.3
 RATE_RATIO_MIN: Final = 0.9
 IMPORT_RATIO_MIN: Final = 0.8
-IMPORT_SCALES: Final = (1, 10)
-"""pgbench's tables have 100,000 rows for each."""
+APPLICATION: Final = """
+    CREATE EXTENSION citext; CREATE EXTENSION pg_trgm; CREATE EXTENSION pgstattuple; SET ROLE app;
+    CREATE TABLE orders (n serial PRIMARY KEY, customer citext, placed timestamptz, total numeric(10, 2), note text);
+    INSERT INTO orders (customer, placed, total, note)
+        SELECT 'Customer ' || n % 1000, now() - n * interval '1 min', n % 9999 / 7.0, md5(n::text)
+        FROM generate_series(1, 100000) AS n;
+    CREATE INDEX ON orders (customer); CREATE INDEX ON orders (placed); GRANT SELECT ON orders TO report"""
+IMPORTS: Final = {
+    "an application's 100,000 rows": ("psql", "-c", APPLICATION),
+    "pgbench's 100,000 rows": ("pgbench", "-iq", "--foreign-keys", "-s1"),
+    "pgbench's 500,000 rows": ("pgbench", "-iq", "--foreign-keys", "-s5"),
+}
+"""The command that fills each database."""
 SCALE, CLIENTS = 5, 4
 POLL_S: Final = 0.25
 WAIT_S_MAX: Final = 900.0
@@ -145,25 +156,31 @@ class Bench:
         return self.domain(made["record"]["server_id"]), lambda *words: _run(*enter, *words, url)
 
     def import_dumps(self, rounds: int, folder: Path) -> None:
-        """Load dumps of pgbench's tables, with the command and by hand."""
-        _, client = self.instance("moved")
-        for scale in IMPORT_SCALES:
-            rows, dump = f"{scale * 100_000:,} rows", folder / f"{scale}.dump"
-            client("pgbench", "-iq", "--foreign-keys", f"-s{scale}")
-            client("pg_dump", "--format=custom", f"--file={dump}")
+        """Load each of IMPORTS with the command, and by hand as the superuser."""
+        made = self.ringstead(f"database create moved {self._options} --empty --wait")
+        password = self.ringstead("database root enable moved")["password"]
+        server = f"host={made['public_address']} user=postgres password={password} sslmode=require dbname="
+        enter = ("nsenter", f"--target={noted_pid(self._hosts.switch)}", "--net")
+        dump = str(folder / "store.dump")
+        _run(*enter, "psql", f"{server}postgres", "-c", "CREATE ROLE app LOGIN; CREATE ROLE report LOGIN")
+        for name, fill in IMPORTS.items():
+            creation = "CREATE DATABASE store OWNER app TEMPLATE template0 LOCALE 'en_US.UTF-8'"
+            _run(*enter, "psql", f"{server}postgres", "-c", creation)
+            _run(*enter, *fill, f"{server}store")
+            _run(*enter, "pg_dump", "--format=custom", f"--file={dump}", f"{server}store")
             for _ in range(rounds):
-                self._empty_and_archive("moved")
-                with self.timed(f"database import of {rows}"):
+                self._drop_and_archive()
+                with self.timed(f"database import of {name}"):
                     self.ringstead(f"database import moved {dump}")
-                self._empty_and_archive("moved")
-                with self.timed(f"pg_restore of {rows} by hand"):
-                    client("pg_restore", "--exit-on-error", "--no-owner", "--no-acl", str(dump), "--dbname")
+                self._drop_and_archive()
+                with self.timed(f"pg_restore of {name} by hand"):
+                    _run(*enter, "pg_restore", "--exit-on-error", "--create", f"--dbname={server}postgres", dump)
+            self._drop_and_archive()
         self.ringstead("database delete moved --force --wait")
 
-    def _empty_and_archive(self, name: str) -> None:
-        for line in (f"db delete {name} {name} --yes", f"db add {name} {name}", f"user grant {name} {name} {name}"):
-            self.ringstead(f"database {line}")
-        self.ringstead(f"database backup create {name} --name b{time.time_ns()} --wait")
+    def _drop_and_archive(self) -> None:
+        self.ringstead("database db delete moved store --yes")
+        self.ringstead(f"database backup create moved --name b{time.time_ns()} --wait")
 
     def restore_and_load(self, rounds: int, seconds: int) -> None:
         """Each restore has a full backup of pgbench's tables, and the log of 1,000 of its transactions."""
@@ -257,7 +274,7 @@ def report(figures: dict[str, list[float]]) -> bool:
     for name, each in figures.items():
         print(f"{name}: {median[name]:.1f} ({min(each):.1f} to {max(each):.1f}) {'tps' if 'pgbench' in name else 's'}")
     is_import_fast = True
-    for rows in (f"{scale * 100_000:,} rows" for scale in IMPORT_SCALES):
+    for rows in IMPORTS:
         ratio = median[f"pg_restore of {rows} by hand"] / median[f"database import of {rows}"]
         print(f"an import of {rows} runs at {ratio:.0%} of pg_restore")
         is_import_fast &= ratio >= IMPORT_RATIO_MIN

@@ -59,3 +59,4 @@ class EndDatabaseTransfer(InProject[bool], action="database.transfer-end"):
     """Cancel the transfer if it runs, and delete some of its pieces. The answer tells whether none is left."""
 
     transfer: str
+    may_run: bool = True

@@ -131,6 +131,7 @@ async def follow_transfer(request: requests.FollowDatabaseTransfer, context: Con
 @handles(requests.EndDatabaseTransfer)
 async def end_transfer(request: requests.EndDatabaseTransfer, context: Context) -> bool:
     transfer = await _find(request, request.transfer, context)
-    with suppress(ServiceError):  # an import that misses the call fails for lack of its pieces
-        await call_guest(context.pools, transfer.server, guest.CancelTransfer(transfer.job_id))
+    if request.may_run:
+        with suppress(ServiceError):  # an import that misses the call fails for lack of its pieces
+            await call_guest(context.pools, transfer.server, guest.CancelTransfer(transfer.job_id))
     return await repositories_of(context).delete_pieces(transfer.repository, transfer.job_id)

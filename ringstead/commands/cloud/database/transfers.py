@@ -51,6 +51,7 @@ class _Transfer:
         self.session = session
         self.key = (instance, project, str(uuid.uuid4()))
         self._progress = Progress()
+        self._may_run = True
 
     def show(self, text: str) -> None:
         if not self.session.as_json:
@@ -68,6 +69,7 @@ class _Transfer:
                 if not _is_silence(error) or time.monotonic() > give_up_s:
                     raise _Unknown(str(error)) from None
                 threading.Event().wait(RETRY_S)
+        self._may_run = state.state == "running"
         if state.state == "failed":
             raise RingsteadError(state.text)
         return state
@@ -76,7 +78,7 @@ class _Transfer:
         """Cancel it if it still runs, and delete its pieces. The store deletes those that stay after three days."""
         self._progress.clear()
         with suppress(RingsteadError):
-            while not self.session.send(requests.EndDatabaseTransfer(*self.key), typed=True):
+            while not self.session.send(requests.EndDatabaseTransfer(*self.key, self._may_run), typed=True):
                 pass
 
 

@@ -135,7 +135,12 @@ def install_trigger(inside: Connection) -> None:
     """Hand over what is made or altered in this database from now on. A superuser may have dropped PL/pgSQL."""
     if not inside.query("SELECT FROM pg_extension WHERE extname = 'plpgsql'"):
         return
-    statements = [_TRIGGER_FUNCTION]
+    # Neither check the function nor fire the trigger now: compiling it takes most of the time.
+    statements = [
+        "SET LOCAL check_function_bodies = off",
+        "SET LOCAL session_replication_role = replica",
+        _TRIGGER_FUNCTION,
+    ]
     if not inside.query(f"SELECT FROM pg_event_trigger WHERE evtname = '{TRIGGER}'"):
         statements += [
             f"ALTER EXTENSION plpgsql ADD FUNCTION pg_catalog.{TRIGGER}()",

@@ -32,6 +32,8 @@ from scheduler.managed_databases.daemon.postgresql.loading.script import Script,
 
 LOADER: Final = f"{sharing.OWNER_PREFIX}loader"
 DATABASE_ROLE: Final = re.compile(rf"{sharing.OWNER_PREFIX}[0-9a-f]{{12}}")
+_LOCK_COUNT_MAX: Final = 100
+"""More objects get their owner in several transactions, because one can hold only so many locks."""
 _DENIED: Final = "42501"
 _UNKNOWN_OBJECT: Final = "42704"
 _NOT_SUPPORTED: Final = "0A000"
@@ -471,7 +473,10 @@ class Loader:
     def _drop_loader(self) -> None:
         admin = self._admin
         heir = self.plan.heir or self._ordinary_owner()
-        sharing.hand_over_objects_of(admin, LOADER, heir, math.inf)
+        if admin.query(
+            f"SELECT FROM pg_shdepend WHERE refobjid = '{LOADER}'::regrole OFFSET {_LOCK_COUNT_MAX} LIMIT 1"
+        ):
+            sharing.hand_over_objects_of(admin, LOADER, heir, math.inf)
         admin.query(f"REASSIGN OWNED BY {LOADER} TO {identifier(heir)}; DROP OWNED BY {LOADER}; DROP ROLE {LOADER}")
 
     def _ordinary_owner(self) -> str:

@@ -47,7 +47,11 @@ _IN_USE: Final = "55006"
 _COMMIT_TRY_COUNT: Final = 5
 _MARKED: Final = f"SELECT roleid FROM pg_auth_members WHERE member = to_regrole('{MARK}')"
 _HAS_CONTENTS: Final = f"""
-    SELECT FROM {sharing.OBJECTS} WHERE (kind, identity) <> ('SCHEMA', 'public')
+    SELECT FROM pg_namespace n WHERE nspname !~ '^pg_' AND nspname <> 'information_schema' AND (
+        nspname <> 'public' OR EXISTS (SELECT FROM pg_depend WHERE (refclassid, refobjid) = (n.tableoid, n.oid)))
+    UNION ALL SELECT FROM pg_largeobject_metadata
+    UNION ALL SELECT FROM pg_foreign_data_wrapper
+    UNION ALL SELECT FROM pg_publication
     UNION ALL SELECT FROM pg_extension WHERE extname <> 'plpgsql' LIMIT 1"""
 
 
@@ -292,7 +296,10 @@ class _Import:
             for user in (*made.users, *newcomers):
                 inside.query(sharing.membership(made.role, user))
             sharing.install_trigger(inside)
-            owners = inside.column(f"SELECT DISTINCT pg_get_userbyid(owner) FROM {sharing.OBJECTS} WHERE hold = 'free'")
+        owners = self._admin.column(
+            "SELECT DISTINCT pg_get_userbyid(refobjid) FROM pg_shdepend JOIN pg_database d ON d.oid = dbid"
+            f" WHERE datname = '{made.hidden_name}' AND deptype = 'o' AND classid <> 'pg_default_acl'::regclass"
+        )
         other_owners = [name for name in owners if name != made.role and name not in self._roles.superusers]
         if set(other_owners) - set(newcomers) and newcomers:
             self._notes.append(
