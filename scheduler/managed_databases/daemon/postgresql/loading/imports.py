@@ -46,7 +46,7 @@ _LOCALE_OPTIONS: Final = (
 _IN_USE: Final = "55006"
 _COMMIT_TRY_COUNT: Final = 5
 _MARKED: Final = f"SELECT roleid FROM pg_auth_members WHERE member = to_regrole('{MARK}')"
-_HAS_CONTENTS: Final = f"""
+_HAS_CONTENTS: Final = """
     SELECT FROM pg_namespace n WHERE nspname !~ '^pg_' AND nspname <> 'information_schema' AND (
         nspname <> 'public' OR EXISTS (SELECT FROM pg_depend WHERE (refclassid, refobjid) = (n.tableoid, n.oid)))
     UNION ALL SELECT FROM pg_largeobject_metadata
