@@ -4,6 +4,7 @@ Problem: checksums and decompressors can't begin in the middle of a file, and th
 
 Idea: after a break the import's process stays, and waits. The next sender asks how much has arrived, compares a hash of
 that with its own file, and sends the rest. A waiting import gives up as soon as another one needs its place.
+So does one whose sender is very slow.
 
 Invariant: a process gets the bytes of one file, each once and in order.
 """
@@ -20,7 +21,7 @@ import xxhash
 
 from scheduler.drivers.hypervisor import HypervisorError, TryAgain
 from scheduler.libvirt.calls.imports import Arrived, ImportDisks, PauseImport
-from scheduler.libvirt.wire import BROKEN, PIECE_BYTES
+from scheduler.libvirt.wire import BROKEN, PIECE_BYTES, first_error
 from scheduler.parser_pool import FairTurns
 
 RUNNING_MAX: Final = 2
@@ -29,8 +30,42 @@ SILENCE_S: Final = 300.0
 """After this long, a connection counts as broken."""
 RESUME_S: Final = 3600.0
 """How long an import waits for its next sender, which first reads all that has been sent."""
+SLOW_S: Final = 300.0
+SLOW_BYTES: Final = 30 << 20
+"""A sender is slow once it has been awaited SLOW_S for this much. That is 100 KiB/s, or three hours for a GiB."""
+_TOO_SLOW: Final = (
+    f"less than {SLOW_BYTES >> 20} MiB arrived in {SLOW_S / 60:.0f} minutes while another import waited; "
+    "import the file over a faster connection"
+)
 _LOOK_S: Final = 1.0
 _GONE: Final = "the import can no longer go on from where it broke off"
+
+
+class _Pace:
+    """Measures one sender. Only the time that is spent waiting for it counts, because the disks may be slow."""
+
+    def __init__(self) -> None:
+        self._received_bytes = 0
+        self._waited_s = 0.0
+        self._since_s: float | None = None
+
+    async def receive(self, source: trio.abc.Stream, bytes_max: int) -> memoryview:
+        """Read from the sender. The measurement begins anew after each SLOW_BYTES."""
+        self._since_s = trio.current_time()
+        data = memoryview(await source.receive_some(bytes_max))
+        self._waited_s += trio.current_time() - self._since_s
+        self._since_s = None
+        self._received_bytes += len(data)
+        if self._received_bytes >= SLOW_BYTES:
+            self._received_bytes = 0
+            self._waited_s = 0.0
+        return data
+
+    def is_slow(self) -> bool:
+        """Tell whether the sender is being awaited, and has used up its time."""
+        if self._since_s is None:
+            return False
+        return self._waited_s + trio.current_time() - self._since_s >= SLOW_S
 
 
 class Feed:
@@ -56,22 +91,39 @@ class Feed:
         return Arrived(self._offset, self._hash.hexdigest())
 
     async def run(self, target: trio.socket.SocketType) -> None:
-        """Copy the file from one sender after the other. Closing `target` tells the process that no more will come."""
+        """Copy the file from one sender after the other. Closing `target` tells the process that no more will come.
+
+        Raises TryAgain if the sender is slow, and another import could use its place.
+        """
         with target:
             while self._source is not None:
                 try:
-                    await self._copy(self._source, target)
+                    await self._copy_unless_slow(self._source, target)
                 finally:
                     self._source = None
                     self._paused.set()
                 if self.call.can_resume and self._offset < self.call.size_bytes:
                     await self._await_sender()
 
-    async def _copy(self, source: trio.abc.Stream, target: trio.socket.SocketType) -> None:
+    async def _copy_unless_slow(self, source: trio.abc.Stream, target: trio.socket.SocketType) -> None:
+        pace = _Pace()
+        with first_error():
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._refuse_slow, pace)
+                await self._copy(source, target, pace)
+                nursery.cancel_scope.cancel()
+
+    async def _refuse_slow(self, pace: _Pace) -> None:
+        while True:
+            await trio.sleep(_LOOK_S)
+            if pace.is_slow() and self._turns.is_awaited(self.call.project):
+                raise TryAgain(_TOO_SLOW)
+
+    async def _copy(self, source: trio.abc.Stream, target: trio.socket.SocketType, pace: _Pace) -> None:
         with suppress(*BROKEN), self._copying:
             while left_bytes := self.call.size_bytes - self._offset:
                 self._copying.deadline = trio.current_time() + SILENCE_S
-                data = memoryview(await source.receive_some(min(PIECE_BYTES, left_bytes)))
+                data = await pace.receive(source, min(PIECE_BYTES, left_bytes))
                 self._copying.deadline = math.inf  # the disks may be slow
                 if not data:
                     return

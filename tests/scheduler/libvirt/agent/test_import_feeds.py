@@ -112,3 +112,44 @@ async def test_a_broken_import_keeps_a_place_that_nobody_could_use(autojump_cloc
     third = await start(nursery, feeds, replace(CALL, server_id="third", project="third"), sender(FILE))
     await trio.sleep(2)
     assert (broken.is_closed, third.data) == (True, FILE)
+
+
+@pytest.mark.parametrize(
+    ("piece_bytes", "disk_s", "waiting", "gives_way"),
+    [(1, 0, "third", True), (1, 0, "other", False), (8 << 20, 0, "third", False), (1, 600, "third", False)],
+)
+async def test_a_slow_sender_gives_its_place_up(autojump_clock, nursery, piece_bytes, disk_s, waiting, gives_way):
+    """Only to an import that can use it, and not because the host's own disks are slow. A piece comes each minute."""
+    feeds, source, failures = Feeds(), sender(b""), []
+    call = replace(CALL, size_bytes=1 << 40)
+
+    class Disks(Process):
+        async def send(self, data):
+            await trio.sleep(disk_s)
+            return len(data)
+
+    async def run():
+        try:
+            with feeds.feeding(call, source) as feed:
+                async with feeds.turns.turn(call.project):
+                    await feed.run(Disks())
+        except TryAgain as error:
+            failures.append(str(error))
+
+    async def hold(project):
+        async with feeds.turns.turn(project):
+            await trio.sleep_forever()
+
+    async def send_for(minutes):
+        for _ in range(minutes):
+            source.put_data(bytes(piece_bytes))
+            await trio.sleep(60)
+
+    nursery.start_soon(run)
+    nursery.start_soon(hold, "other")
+    await send_for(6)
+    assert not failures
+    process = await start(nursery, feeds, replace(CALL, server_id="next", project=waiting), sender(FILE))
+    await send_for(6)
+    line = "less than 30 MiB arrived in 5 minutes while another import waited; import the file over a faster connection"
+    assert (failures, process.data) == (([line], FILE) if gives_way else ([], b""))
