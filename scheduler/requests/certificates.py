@@ -47,4 +47,4 @@ class ShowStackSecret(InProject["StackSecret"], action="certificate.secret-show"
 
 
 class ReadStackSecret(InProject[bytes], action="certificate.secret-payload", reads=True):
-    """Return the payload of such a secret, unless it is a private key. Readers of the project may not."""
+    """Return the payload of such a secret, unless it is a private key. Readers and restricted credentials may not."""

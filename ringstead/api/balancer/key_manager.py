@@ -124,7 +124,7 @@ async def show_secret(call: Call) -> Json:
 
 @routes.get("/v1/secrets/{secret}/payload", Rule.READER)
 async def read_payload(call: Call) -> Response:
-    """Members may read a stack's secret. Nobody may read a certificate."""
+    """Members may read a stack's secret, but not with a restricted credential. Nobody may read a certificate."""
     found = await _find(call)
     if not isinstance(found, StackSecret):
         raise ApiError(403, "a certificate's private key can't be read back")

@@ -18,6 +18,7 @@ from scheduler.records.stacks import StackRecord, StackResourceRecord
 from scheduler.requests.answers.networks import SecretContainer, StackSecret
 from scheduler.requests.certificates import ListSecretContainers, ReadStackSecret, ShowStackSecret
 from scheduler.service.service import Context, handles
+from scheduler.service.stack.sources import refuse_restricted
 from scheduler.stacks.hot.schema import Values
 from scheduler.stacks.state import data_opener
 
@@ -69,6 +70,7 @@ async def show_stack_secret(request: ShowStackSecret, context: Context) -> Stack
 
 @handles(ReadStackSecret)
 async def read_stack_secret(request: ReadStackSecret, context: Context) -> bytes:
+    refuse_restricted(context, "this is a stack's secret")
     _, saved = await _secret(context, request)
     content = base64.b64decode(saved["content"])
     if b"PRIVATE KEY-----" in content:

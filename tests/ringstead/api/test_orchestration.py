@@ -234,6 +234,8 @@ resources:
   keys: {type: OS::Nova::KeyPair, properties: {name: keys, save_private_key: true}}
   handle: {type: OS::Heat::WaitConditionHandle}
   value: {type: OS::Heat::Value, properties: {value: {get_param: password}}, metadata: {a: {get_param: password}}}
+  stored: {type: OS::Barbican::Secret, properties: {payload: battery-staple}}
+  box: {type: OS::Barbican::GenericContainer, properties: {secrets: [{name: a, ref: {get_resource: stored}}]}}
   group:
     type: OS::Heat::AutoScalingGroup
     properties: {min_size: 1, max_size: 2, resource: {type: OS::Heat::RandomString}}
@@ -250,6 +252,7 @@ outputs:
   handle: {value: {get_attr: [handle, endpoint]}}
   grow: {value: {get_attr: [grow, signal_url]}}
   password: {value: {get_attr: [value, value]}}
+  payload: {value: {get_attr: [stored, decrypted_payload]}}
   size: {value: {get_attr: [group, current_size]}}
 """
 
@@ -277,6 +280,10 @@ async def test_a_restricted_credential_reads_no_secret_by_any_route(api):
     for each in resources:
         own = each["links"][0]["href"]
         urls += [f"{own}?with_attr=show&with_attr=value&with_attr=members", f"{own}/metadata", f"{own}/events"]
+    (box,) = (await get(alice, "/keymanager/v1/containers"))["containers"]
+    stored = box["secret_refs"][0]["secret_ref"]
+    urls += ["/keymanager/v1/secrets", "/keymanager/v1/containers", box["container_ref"], stored, f"{stored}/payload"]
+    assert (await alice.get(f"{stored}/payload")).text == "battery-staple"
     revealing = {"template": SECRETS.replace(", hidden: true", "")}
 
     async def readable(client):
