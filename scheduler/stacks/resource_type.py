@@ -109,6 +109,12 @@ class Preview(Cloud, Protocol):
     async def require(self, constraint: str, name: str, *path: str | int) -> None:
         """Note a problem at this property unless the cloud has what it names, or the plan creates it."""
 
+    async def without_own_names(self, schema: Schema, properties: Values, old: Resource | None) -> Values:
+        """Put `Unknown` in place of the names that the plan may create, and `require` them. Unchanged properties stay."""
+
+    def now_s(self) -> float:
+        """Return the time."""
+
 
 class Resource(Cloud, Protocol):
     """One creation of a resource. A replacement is another one, with another id."""

@@ -105,6 +105,6 @@ async def _root(context: Context, name: str, project: str) -> StackRecord:
 
 
 def _planner(context: Context, tree: Tree, *, checks_cloud: bool = True, with_properties: bool = False) -> Planner:
-    preview = CloudPreview(sources.CallersCloud(context, tree.stack.project))
+    preview = CloudPreview(sources.CallersCloud(context, tree.stack.project), context.tools.now_s)
     compute = context.service.stacks.scopes.computing.of(tree.stack.project)
     return Planner(tree, preview, compute, checks_cloud, with_properties, context.tools.has_format_5())

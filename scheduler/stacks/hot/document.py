@@ -118,7 +118,9 @@ class Document:
         hint = getattr(error, "hint", "")
         if line in self._odd_lines and self._odd_lines[line].lower() not in f"{error} {hint}".lower():
             hint = f"{hint} (in this line, {self._odd_lines[line]})".strip()
-        found = TemplateError(str(error), self.name, line, path, hint)
+        shown = tuple(error.masks.get(key, key) for key in path)
+        found = TemplateError(str(error), self.name, line, shown, hint)
+        found.keys = path
         found.cause = error
         return found
 

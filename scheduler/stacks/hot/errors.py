@@ -20,7 +20,7 @@ _SEARCHED_CHARS_MAX: Final = 1000
 class TemplateError(RequestError):
     """The user's: a mistake in a stack's source. The whole reads `FILE:LINE: PATH: PROBLEM HINT`.
 
-    keys    the path, unshortened
+    keys    the path, unshortened and unmasked
     cause   what was found at that place, if the place is in a document
     """
 

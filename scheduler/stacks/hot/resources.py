@@ -12,6 +12,8 @@ from scheduler.stacks.hot.errors import BadName, Path, TooLarge, UnknownName, as
 from scheduler.stacks.hot.evaluation import Evaluation, Read
 from scheduler.stacks.hot.graph import ordered
 from scheduler.stacks.hot.limits import Meter, check_properties_size
+from scheduler.stacks.hot.names import CONSTRAINT_OF, names_in, with_values
+from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.properties import check_fields
 from scheduler.stacks.hot.schema import UNKNOWN, BadProperty, Member, Schema, Unknown, Values
 from scheduler.stacks.hot.template import NestedSchema, Template
@@ -132,13 +134,17 @@ def _without(placeholder: object, value: Any) -> Any:
 
 
 def dependencies(
-    template: Template, definitions: Mapping[str, Definition[Any]], drafts: Mapping[str, Draft], meter: Meter
+    template: Template, definitions: Mapping[str, Definition[Any]], drafts: Mapping[str, Draft], path: str, meter: Meter
 ) -> dict[str, frozenset[str]]:
-    """By resource, in an order in which they can be created."""
+    """By resource, in an order in which they can be created. `path` is that of their stack."""
     own = {name: each for name, each in drafts.items() if each.is_usable and definitions[name].external_id is None}
     providers: dict[Hashable, list[str]] = {}
+    links = _links_by_name(definitions, own)
+    linked: dict[str, Values] = {}
     for name, draft in own.items():
-        for key in definitions[name].schema.provides(draft.values.properties):
+        as_references = {at: Unknown(path + other, True) for at, other in links.get(name, {}).items()}
+        linked[name] = with_values(draft.values.properties, as_references)
+        for key in definitions[name].schema.provides(linked[name]):
             providers.setdefault(key, []).append(name)
     required, optional = {}, {}
     for name, draft in drafts.items():
@@ -147,13 +153,33 @@ def dependencies(
         certain = named | {read.resource for read in reads if read.is_certain}
         required[name] = certain if definitions[name].is_certain else set()
         optional[name] = named | {read.resource for read in reads}
-        for key in definitions[name].schema.waits_for(draft.values.properties) if name in own else ():
+        optional[name].update(links.get(name, {}).values())
+        for key in definitions[name].schema.waits_for(linked[name]) if name in own else ():
             meter.spend(len(providers.get(key, ())) * 32)
             optional[name].update(providers.get(key, ()))
     order = ordered(required, optional, meter)
     for names in order.values():
         meter.spend(len(names) * _DEPENDENCY_BYTES + sum(map(len, names)))
     return order
+
+
+def _links_by_name(
+    definitions: Mapping[str, Definition[Any]], drafts: Mapping[str, Draft]
+) -> dict[str, dict[Path, str]]:
+    """Find, by resource and place, the other resource whose property `name` is written there."""
+    named: dict[tuple[str, str], str] = {}
+    for name, draft in drafts.items():
+        constraint = CONSTRAINT_OF.get(definitions[name].schema.name)
+        given = draft.values.properties.get("name")
+        if constraint and isinstance(given, str):
+            named.setdefault((constraint, given), name)
+    links: dict[str, dict[Path, str]] = {}
+    for name, draft in paced(drafts.items() if named else ()):
+        for constraint, value, at in names_in(definitions[name].schema, draft.values.properties):
+            other = named.get((constraint, value), name)
+            if other != name:
+                links.setdefault(name, {})[at] = other
+    return links
 
 
 def _depends_on(template: Template, name: str, meter: Meter) -> list[str]:

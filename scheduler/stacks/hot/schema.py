@@ -83,11 +83,15 @@ class Member:
 
 
 class BadProperty(ValueError):
-    """The template's: a value that can't work. `path` leads from the properties to it, which gives the line."""
+    """The template's: a value that can't work. `path` leads from the properties to it, which gives the line.
+
+    masks   what a message shows in place of the path's secret keys
+    """
 
     def __init__(self, message: str, *path: str | int) -> None:
         super().__init__(message)
         self.path = path
+        self.masks: dict[str, str] = {}
 
 
 def follow(value: Any, path: Sequence[Any]) -> Any:

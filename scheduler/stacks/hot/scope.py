@@ -26,7 +26,7 @@ from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.registry import Registry, marks
 from scheduler.stacks.hot.resources import Draft, dependencies, draft_resource, evaluate_resource, sample_members
 from scheduler.stacks.hot.schema import UNKNOWN, BadProperty, Member, Schema, Unknown, Values, first_unknown
-from scheduler.stacks.hot.secrets import Secrets, below, redact
+from scheduler.stacks.hot.secrets import Secrets, below, redact, secret_keys
 from scheduler.stacks.hot.template import NestedSchema, Template
 
 
@@ -180,7 +180,7 @@ class Scope(Generic[S]):
             scope, group, _ = self._parent
             key, places = scope.resources[group].schema.member_property, scope.secrets.places[group]
             inherited = below(places, "properties", key) if key else {() for _ in places}
-        order = dependencies(self.template, self.resources, self.drafts, meter)
+        order = dependencies(self.template, self.resources, self.drafts, self.path, meter)
         meter.spend(len(inherited) * len(order) * NODE_BYTES)
         self.library.work.set((self.path,), meter.spent_bytes)
         for name, depends_on in paced(order.items()):
@@ -327,15 +327,29 @@ class Scope(Generic[S]):
 
     def redact(self, text: str, name: str = "", properties: Values | None = None) -> str:
         """Mask the hidden parameters, and the secrets among these properties of a resource."""
-        secret = self.resources[name].secret if name in self.resources else frozenset()
-        values = [self.parameters.get(key) for key in self.hidden] + [(properties or {}).get(key) for key in secret]
-        text = redact(text, values)
+        text = redact(text, self._secret_values(name, properties or {}))
         return self._parent.scope.redact(text) if self._parent else text
+
+    def _secret_values(self, name: str, properties: Values) -> list[Any]:
+        secret = self.resources[name].secret if name in self.resources else frozenset()
+        return [self.parameters.get(key) for key in self.hidden] + [properties.get(key) for key in secret]
+
+    def _mask_keys(self, error: BadProperty, secrets: list[Any]) -> None:
+        """Mask the keys of a mistake's path that come from these secrets, also in its message."""
+        schema = None
+        if len(error.path) > 1 and error.path[0] == "resources" and error.path[1] in self.resources:
+            schema = self.resources[str(error.path[1])].schema
+        if keys := secret_keys(error.path, self.template.data, schema, secrets):
+            error.masks |= dict.fromkeys(keys, MASK)
+            error.args = (redact(str(error), keys),)
 
     def locate(self, name: str, error: BadProperty, properties: Values | None = None) -> TemplateError:
         """Give a file and line to a mistake in a resource's properties."""
-        problem = self.redact(str(error), name, properties or self.drafts[name].values.properties)
-        return self.error(BadProperty(problem, "resources", name, "properties", *error.path))
+        properties = properties or self.drafts[name].values.properties
+        problem = self.redact(str(error), name, properties)
+        located = BadProperty(problem, "resources", name, "properties", *error.path)
+        self._mask_keys(located, self._secret_values(name, properties))
+        return self.error(located)
 
     def parameter_error(self, name: str, error: BadProperty) -> TemplateError:
         """Report a mistake where the parameter's value was written."""
@@ -352,6 +366,12 @@ class Scope(Generic[S]):
     def error(self, error: BadProperty) -> TemplateError:
         """The path begins at the top of the template. A member's mistake is reported in its group."""
         error.args = (self.redact(str(error)),)
+        name = str(error.path[1]) if len(error.path) > 1 and error.path[0] == "resources" else ""
+        properties = self.drafts[name].values.properties if name in self.drafts else {}
+        secrets = self._secret_values(name, properties)
+        if below(self.secrets.places.get(name, ()), "properties") and not self.resources[name].secret:
+            secrets.append(properties)  # a group's sample is bound before its secret properties are known
+        self._mask_keys(error, secrets)
         if self._parent and not (self.template.version and error.path):
             scope, name, _ = self._parent
             key = scope.resources[name].schema.member_property
@@ -370,5 +390,7 @@ class Scope(Generic[S]):
                 self.library.work.set((self.path, *at), evaluation.meter.spent_bytes)
         except BadProperty as error:
             error.path = error.path or at
-            error.args = (redact(str(error), self.secrets.among(evaluation)),)
+            secrets = self.secrets.among(evaluation)
+            error.args = (redact(str(error), secrets),)
+            self._mask_keys(error, secrets)
             raise self.error(error) from None

@@ -15,6 +15,7 @@ from scheduler.stacks.hot.definition import Definition
 from scheduler.stacks.hot.environment import MASK
 from scheduler.stacks.hot.errors import Path, brief
 from scheduler.stacks.hot.evaluation import Evaluation, Read
+from scheduler.stacks.hot.pacing import pace
 from scheduler.stacks.hot.properties import current_name
 from scheduler.stacks.hot.resources import Draft, member_attribute
 from scheduler.stacks.hot.schema import Property, Schema, Values, first_unknown
@@ -182,6 +183,43 @@ def redact(text: str, secrets: list[Any]) -> str:
         elif secret.strip("* "):
             text = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", MASK, text)
     return text
+
+
+def secret_keys(path: Path, written: Any, schema: Schema | None, secrets: list[Any]) -> list[str]:
+    """Return the keys of a path that come from secrets. Those that the template or the type spells out are public."""
+    depth = 0
+    for key in path:
+        is_key = isinstance(written, dict) and key in written
+        is_index = isinstance(written, list) and isinstance(key, int) and key < len(written)
+        if not (is_key or is_index):
+            break
+        written = written[key]
+        depth += 1
+    made = {key for key in path[depth:] if isinstance(key, str)}
+    if not made or not secrets:
+        return []
+    made.difference_update(_keys(written))
+    if schema:
+        made.difference_update(_field_names(Property("map", fields=schema.properties)))
+    within = made.intersection(_keys(secrets))
+    return sorted(key for key in made if key in within or redact(key, secrets) != key)
+
+
+def _keys(value: Any) -> Iterator[str]:
+    if isinstance(value, dict | list):
+        pace()
+        if isinstance(value, dict):
+            yield from value
+        for each in value.values() if isinstance(value, dict) else value:
+            yield from _keys(each)
+
+
+def _field_names(field: Property) -> Iterator[str]:
+    if field.items:
+        yield from _field_names(field.items)
+    for name, each in (field.fields or {}).items():
+        yield name
+        yield from _field_names(each)
 
 
 def _leaves(value: Any) -> Iterator[str]:

@@ -13,6 +13,7 @@ from scheduler.stacks.hot.environment import MASK
 from scheduler.stacks.hot.errors import BadCall, Path, TemplateError, TooLarge, character_advice, unknown
 from scheduler.stacks.hot.evaluation import Read
 from scheduler.stacks.hot.limits import RESOURCES_MAX, TOO_MANY, WARNINGS_MAX
+from scheduler.stacks.hot.names import names_in, references
 from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.resources import member_attribute
 from scheduler.stacks.hot.schema import BadProperty, Property
@@ -91,8 +92,7 @@ def _visit(scope: Scope[Any], found: list[Lookup]) -> int:
     count = len(scope.resources)
     for name, definition in paced(scope.resources.items()):
         if definition.is_certain and definition.external_id is None:
-            whole = Property("map", fields=definition.schema.properties)
-            for kind, value, path in _references(whole, scope.drafts[name].values.properties, ()):
+            for kind, value, path in names_in(definition.schema, scope.drafts[name].values.properties):
                 found.append(
                     Lookup(kind, value, False, path[0] in definition.secret, partial(scope.locate, name), path)
                 )
@@ -129,17 +129,5 @@ def _parameter_lookups(scope: Scope[Any]) -> Iterator[Lookup]:
     for name, value in scope.parameters.items():
         for constraint in scope.template.parameters[name].constraints:
             if constraint.kind == "custom_constraint":
-                for kind, each, _ in _references(Property(refers_to=constraint.rule), value, ()):
+                for kind, each, _ in references(Property(refers_to=constraint.rule), value, ()):
                     yield Lookup(kind, each, True, name in scope.hidden, partial(scope.parameter_error, name))
-
-
-def _references(field: Property, value: Any, path: Path) -> Iterator[tuple[str, str, Path]]:
-    if isinstance(value, str) and value and field.refers_to:
-        yield field.refers_to, value, path
-    elif isinstance(value, list) and (items := field if field.refers_to else field.items):
-        for index, each in enumerate(paced(value)):
-            yield from _references(items, each, (*path, index))
-    elif isinstance(value, dict) and field.fields:
-        for key, each in value.items():
-            if each and isinstance(each, str | list | dict):
-                yield from _references(field.fields[key], each, (*path, key))

@@ -5,7 +5,7 @@ Each change is checked alone as the plan reaches it. Quotas, room and networks a
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
@@ -14,33 +14,21 @@ from scheduler.loop_turns import in_turns
 from scheduler.networks.trial.present import PLANNED
 from scheduler.requests.base import Request
 from scheduler.requests.networks import CheckWiring
-from scheduler.stacks.hot.errors import TemplateError
-from scheduler.stacks.hot.schema import BadProperty, Schema, Unknown, Values
+from scheduler.stacks.hot.errors import Path, TemplateError
+from scheduler.stacks.hot.names import CONSTRAINT_OF, names_in, with_values
+from scheduler.stacks.hot.schema import UNKNOWN, BadProperty, Schema, Unknown, Values
 from scheduler.stacks.hot.scope import Scope
 from scheduler.stacks.planning.room import shortages
 from scheduler.stacks.planning.wiring import PlannedWiring
 from scheduler.stacks.redaction import without_secrets
 from scheduler.stacks.resource_type import Cloud, Demand, Resource, ResourceType
 from scheduler.stacks.types.lookups import UUID, resolve
-from scheduler.stacks.types.network.networks import Net
 
 T = TypeVar("T")
 PROBLEMS_MAX: Final = 50
 SPARE_CHECKS_MAX: Final = 10
 """The groups whose spares are checked. Each takes a trial of the whole plan."""
 _PASSING: Final = (ErrorKind.BUSY, ErrorKind.UNAVAILABLE)
-_CREATED_BY: Final = {
-    "neutron.network": "OS::Neutron::Net",
-    "neutron.subnet": "OS::Neutron::Subnet",
-    "neutron.subnetpool": "OS::Neutron::SubnetPool",
-    "neutron.port": "OS::Neutron::Port",
-    "neutron.router": "OS::Neutron::Router",
-    "nova.server": "OS::Nova::Server",
-    "octavia.loadbalancer": "OS::Octavia::LoadBalancer",
-    "octavia.listener": "OS::Octavia::Listener",
-    "octavia.pool": "OS::Octavia::Pool",
-}
-"""By constraint, the type whose resources a template can also refer to by their names."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,8 +49,9 @@ class CloudPreview:
     `spares` has, for each rolling update, the paths of its spare members' resources.
     """
 
-    def __init__(self, cloud: Cloud) -> None:
+    def __init__(self, cloud: Cloud, now_s: Callable[[], float]) -> None:
         self.project, self._cloud = cloud.project, cloud
+        self._now_s = now_s
         self.predecessor_id = ""
         self.key = ""
         self.creations: dict[str, tuple[Schema, Values]] = {}
@@ -72,8 +61,8 @@ class CloudPreview:
         self.spares: dict[str, set[str]] = {}
         self._checked: dict[str, _Checked] = {}
         self._keys: dict[str, str] = {}
-        self._names: set[tuple[str, str | None]] = set()
-        """The types and names of what the plan creates or renames. None is a name that is not known yet."""
+        self._names: dict[tuple[str, str | None], list[str]] = {}
+        """The paths of what the plan creates or renames, by constraint and name. None is a name that is not known yet."""
         self._found: dict[tuple[str, str], str | ServiceError] = {}
         self._missing: dict[str, list[tuple[str, str, BadProperty]]] = {}
         self._path = ""
@@ -93,6 +82,9 @@ class CloudPreview:
             raise answer.with_traceback(None)
         return answer
 
+    def now_s(self) -> float:
+        return self._now_s()
+
     def planned(self, reference: object) -> tuple[Schema, Values] | None:
         return (
             self.creations.get(reference.resource)
@@ -109,8 +101,24 @@ class CloudPreview:
         return found if isinstance(found, str) else ""
 
     async def require(self, constraint: str, name: str, *path: str | int) -> None:
-        if constraint in _CREATED_BY and isinstance(found := await self._look_up(constraint, name), ServiceError):
+        if constraint not in CONSTRAINT_OF.values():
+            return
+        if isinstance(found := await self._look_up(constraint, name), ServiceError):
             self._missing.setdefault(self._path, []).append((constraint, name, BadProperty(str(found), *path)))
+
+    async def without_own_names(self, schema: Schema, properties: Values, old: Resource | None) -> Values:
+        changed = {key: each for key, each in properties.items() if not old or old.properties.get(key) != each}
+        unknowns: dict[Path, Unknown] = {}
+        async for constraint, name, at in in_turns(names_in(schema, changed)):
+            if constraint not in CONSTRAINT_OF.values() or UUID.fullmatch(name):
+                continue
+            if paths := self._names.get((constraint, name)):
+                unknowns[at] = Unknown(paths[0], True)
+            elif isinstance(await self._look_up(constraint, name), ServiceError):
+                # A part of the plan that comes later may create it, so `problems` decides.
+                unknowns[at] = UNKNOWN
+                await self.require(constraint, name, *at)
+        return with_values(properties, unknowns)
 
     async def _look_up(self, constraint: str, name: str) -> str | ServiceError:
         if (constraint, name) not in self._found:
@@ -122,9 +130,12 @@ class CloudPreview:
                 self._found[constraint, name] = error
         return self._found[constraint, name]
 
-    def _may_be_planned(self, constraint: str, name: str) -> bool:
-        kind = _CREATED_BY.get(constraint, "")
-        return not UUID.fullmatch(name) and not self._names.isdisjoint([(kind, name), (kind, None)])
+    def _may_be_planned(self, constraint: str, name: str, for_path: str = "") -> bool:
+        """Tell whether the plan may give this name to a resource. The one at `for_path` does not count."""
+        if UUID.fullmatch(name):
+            return False
+        paths = (path for key in (name, None) for path in self._names.get((constraint, key), ()))
+        return any(path != for_path for path in paths)
 
     async def check(
         self,
@@ -162,9 +173,10 @@ class CloudPreview:
         if not (self.wiring.drafts.get(path) or path in self._missing):
             del self._checked[path]
         given = properties.get("name")
-        if given and not (old and old.properties.get("name") == given):
-            kind_name = Net.name if isinstance(kind, Net) else kind.name  # a provider network is one too
-            self._names.add((kind_name, given if isinstance(given, str) else None))
+        is_renamed = not (old and old.properties.get("name") == given)
+        if given and is_renamed and kind.name in CONSTRAINT_OF:
+            key = CONSTRAINT_OF[kind.name], given if isinstance(given, str) else None
+            self._names.setdefault(key, []).append(path)
 
     def refuse(self, error: TemplateError | str) -> None:
         """The members of a group share their mistakes, and each is named once."""
@@ -174,7 +186,7 @@ class CloudPreview:
         """Make the checks of the whole plan, and return all that was found."""
         async for path, missing in in_turns(self._missing.items() if self.wiring.is_complete else ()):
             for constraint, name, error in missing:
-                if not self._may_be_planned(constraint, name):
+                if not self._may_be_planned(constraint, name, path):
                     self.refuse(self._checked[path].locate(error))
         all_spares = {path for paths in self.spares.values() for path in paths}
         found = await self._check_together(all_spares)

@@ -90,6 +90,7 @@ class Server(ResourceType):
         return "it restarts" if "RESIZE" in policies else ""
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
+        properties = await preview.without_own_names(self, properties, old)
         key = old.id if old else _demand_key(properties)
         if key not in preview.known_demands:
             preview.known_demands[key] = await self._demand(preview, properties, old)

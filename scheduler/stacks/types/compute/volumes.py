@@ -94,6 +94,7 @@ class Volume(ResourceType):
         steps.check_metadata(properties)
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
+        properties = await preview.without_own_names(self, properties, old)
         given = {name: known(each) for name, each in properties.items()}
         size_bytes, kind = (given["size"] or 0) * GIB, await type_name(preview, given["volume_type"])
         if old is None:

@@ -12,7 +12,7 @@ from typing import Final
 
 from scheduler.requests.certificates import CreateCertificate, DeleteCertificate, ListCertificates, ShowStackSecret
 from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
-from scheduler.stacks.resource_type import Outcome, Resource, ResourceFailed, ResourceType, Step
+from scheduler.stacks.resource_type import Demand, Outcome, Preview, Resource, ResourceFailed, ResourceType, Step
 from scheduler.stacks.types.lookups import or_none
 
 _PKCS12_VERSION: Final = b"\x02\x01\x03"
@@ -20,6 +20,7 @@ _PKCS12_VERSION: Final = b"\x02\x01\x03"
 _NOTE: Final = Property("string", "A note, as in Barbican.")
 _PARTS: Final = ("certificate_ref", "intermediates_ref", "private_key_ref")
 _LABELS: Final = ("payload_content_type", "secret_type", "algorithm", "mode", "bit_length")
+_EXPIRED: Final = "its expiration is in the past; give a later time, or none"
 CONTAINED_MAX: Final = 100
 NAME_CHARS_MAX: Final = 255
 """As in Barbican. With CONTAINED_MAX, it bounds what a list of containers must unseal."""
@@ -97,12 +98,19 @@ class Secret(ResourceType):
         if _is_whole_certificate(_content(properties)) and properties["expiration"]:
             raise BadProperty("a certificate has its own expiration; remove this one", "expiration")
 
+    async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
+        if old or first_unknown(properties["expiration"]):
+            return Demand()
+        if 0 < _expires_s(properties) <= preview.now_s():
+            raise BadProperty(_EXPIRED, "expiration")
+        return Demand()
+
     async def create(self, step: Step) -> Outcome:
         content = _content(step.properties)
         is_certificate = _is_whole_certificate(content)
         expires_s = _expires_s(step.properties)
         if 0 < expires_s <= step.now_s():
-            raise ResourceFailed("its expiration is in the past; give a later time, or none")
+            raise ResourceFailed(_EXPIRED)
         await step.save(
             content=base64.b64encode(content).decode(),
             is_certificate=is_certificate,

@@ -9,9 +9,10 @@ import pytest
 from ringstead.api.core.rights import Reader
 from scheduler.errors import ServiceError
 from scheduler.requests.certificates import ListSecretContainers, ReadStackSecret, ShowStackSecret
+from scheduler.requests.stack_plans import PlanStack
 from scheduler.service.service import Caller
 from tests.support.balancers import certificate_pem
-from tests.support.stacks import MEMBER, stack_cloud
+from tests.support.stacks import MEMBER, source_of, stack_cloud
 
 pytestmark = pytest.mark.slow
 
@@ -102,3 +103,17 @@ async def test_mistakes_are_refused_before_a_creation(tmp_path, autojump_clock):
         only_container = {"resources": {"container": {"type": "OS::Barbican::GenericContainer"}}}
         with pytest.raises(ServiceError, match="ringstead upgrade finish"):
             await stacks.create("s", only_container)
+
+
+async def test_a_plan_reports_an_expiration_in_the_past(tmp_path, autojump_clock):
+    """Only of a secret that it would create."""
+    async with stack_cloud(tmp_path) as stacks:
+        now_s = stacks.service.tools.now_s
+        wanted = _template(expiration=datetime.fromtimestamp(now_s() + 600, UTC).isoformat())
+        assert (await stacks.do(PlanStack, "s", source_of(wanted))).problems == ()
+        await stacks.create("s", wanted)
+        vars(stacks.service.tools)["now_s"] = lambda: now_s() + 601
+        (problem,) = (await stacks.do(PlanStack, "late", source_of(wanted))).problems
+        assert "secret.properties.expiration: its expiration is in the past" in problem
+        wanted["resources"]["secret"]["metadata"] = {"note": "changed"}
+        assert (await stacks.do(PlanStack, "s", source_of(wanted))).problems == ()

@@ -13,7 +13,7 @@ from scheduler.requests.hosts import ListAggregates, ListHosts, SetAggregate
 from scheduler.requests.images import ListImages, ShowImage
 from scheduler.requests.stack_plans import PlanStack
 from tests.ringstead.api.test_image_import import mirror
-from tests.scheduler.stacks.types.compute.conftest import resource, server, template, volume
+from tests.scheduler.stacks.types.compute.conftest import ref, resource, server, template, volume
 from tests.support.stacks import source_of
 
 pytestmark = pytest.mark.slow
@@ -73,3 +73,42 @@ async def test_a_server_as_other_clouds_describe_it(stacks):
     wanted["resources"]["web"]["properties"]["admin_user"] = "debian"
     await stacks.update("s", wanted)
     assert (await stacks.ids("s"))["web"] == server_id
+
+
+async def test_what_a_template_creates_can_be_used_by_its_name(stacks, cloud):
+    """The plan is clean, and the users wait for it, wherever they are written."""
+    by_name = {"image": "own", "networks": [{"network": "lan"}], "security_groups": ["open"]}
+    group = resource("Heat::ResourceGroup", count=1, resource_def=server(**by_name))
+    with mirror() as web:
+        allowed = AllowList.parse([f"{web.url}/"])
+        cloud.controller.self_service = SelfService(vlans=range(100, 110), image_imports=allowed)
+        made = image(f"{web.url}/disk")["resources"]["image"]
+        made["properties"] |= {"name": "own", "extra_properties": {}}
+        provided = {
+            "image": made,
+            "net": resource("Neutron::Net", name="lan"),
+            "subnet": resource("Neutron::Subnet", network=ref("net"), cidr="10.9.0.0/24"),
+            "rules": resource("Neutron::SecurityGroup", name="open"),
+        }
+        for members in (group, group | {"depends_on": list(provided)}):
+            wanted = template(a=members, b=server(**by_name), c=volume(image="own"), **provided)
+            plan = await stacks.do(PlanStack, "s", source_of(wanted))
+            assert plan.problems == ()
+        requires = {each.path: each.requires for each in plan.resources}
+        assert (requires["b"], requires["c"]) == (("image", "net", "rules", "subnet"), ("image",))
+        del wanted["resources"]["a"]
+        await stacks.create("s", wanted)
+    assert (await stacks.do(PlanStack, "s", source_of(wanted))).problems == ()
+
+
+async def test_a_name_that_nothing_provides_is_refused(stacks):
+    """Neither a resource of another kind provides it, nor the one that asks for it."""
+    wanted = template(
+        a=server(name="own", image="own"),
+        b=server(networks=[{"network": "own"}]),
+        c=volume(name="own", source_volid="own"),
+    )
+    problems = (await stacks.do(PlanStack, "s", source_of(wanted))).problems
+    assert len(problems) == 3
+    for noun in ("image", "network", "volume"):
+        assert any(f"there is no {noun} 'own'" in each for each in problems)
