@@ -32,8 +32,15 @@ _HEAD_BYTES: Final = 1024
 _UNPACKERS: Final = {b"\x1f\x8b": gzip.open, b"BZh": bz2.open, b"\xfd7zXZ\0": lzma.open}
 _UNPACKING_PROGRAMS: Final = {b"\x28\xb5\x2f\xfd": "zstd", b"\x04\x22\x4d\x18": "lz4"}
 _BYTE_ORDER_MARK: Final = b"\xef\xbb\xbf"
+_STRAY_LINE: Final = re.compile(rb"Password\b|Defaulted container|Unable to use a TTY|pg_dump(all)?:|WARNING:|mesg:")
+"""What a terminal or a container's client has written into the dump's file."""
 _INSTALL: Final = (
     "install PostgreSQL's client programs (Debian: postgresql-client), in the version of the source or a later one"
+)
+
+
+_MANGLED: Final = (
+    "it gave no reason; if the dump came through a terminal, as with `docker exec -t`, make it again without"
 )
 
 
@@ -122,6 +129,10 @@ def _check_text(path: Path, head: bytes) -> None:
         raise UsageError(
             f"{path} is a dump of MySQL, which PostgreSQL can't load; convert it, for example with pgloader"
         )
+    first_line = head.removeprefix(_BYTE_ORDER_MARK).lstrip().partition(b"\n")[0]
+    if _STRAY_LINE.match(first_line):
+        shown = first_line[:40].decode(errors="replace").strip()
+        raise UsageError(f"{path} begins with {shown!r}, which a prompt or a notice has put there; remove that text")
     if b"\0" in head:
         raise UsageError(f"{path} is no dump of pg_dump or pg_dumpall")
 
@@ -220,7 +231,7 @@ def _feed(stdin: IO[bytes], chunks: Iterable[bytes], errors: list[Exception]) ->
 def _reason(messages: str) -> str:
     """Return a program's first error in one line, with the remedy for the usual ones."""
     found = re.search(r"error: +(.+)", messages)
-    reason = found[1] if found else messages.strip().partition("\n")[0] or "it gave no reason"
+    reason = found[1] if found else messages.strip().partition("\n")[0] or _MANGLED
     if "unsupported version" in reason or "version mismatch" in messages:
         return f"{reason}; {_INSTALL}"
     if "no password supplied" in reason:

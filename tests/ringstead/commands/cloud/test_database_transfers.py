@@ -45,6 +45,7 @@ def test_saved_files_give_the_same_script(tmp_path: Path, monkeypatch, chunk_byt
         (b"", "is empty"),
         (SQL.decode().encode("utf-16"), "UTF-16"),
         pytest.param(gzip.compress(SQL)[:-10], "cut off", id="gzip"),
+        (b"Password: \r\n--\r\n", "begins with 'Password:'"),
         (b"PK\3\4", "unpack it"),
         (b"-- MySQL dump 10.13\n", "pgloader"),
         (b"\x7fELF\0\0", "is no dump"),

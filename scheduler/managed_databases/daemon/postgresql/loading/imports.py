@@ -170,7 +170,10 @@ class _Import:
                 if statement is not creation:
                     self._run_about_database(statement)
         elif database is None:
-            raise GuestError("two of the dumps name no database; import them one by one", "invalid")
+            raise GuestError(
+                "two of the dumps name no database; import each database by itself, from one dump of its schema and data",
+                "invalid",
+            )
         made = self._databases[database]
         roles = self._roles
         return Plan(
