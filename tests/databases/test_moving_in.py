@@ -50,8 +50,18 @@ def test_a_database_moves_in_and_on(tmp_path) -> None:
             assert app.column(instance, "SELECT word FROM unnest('{B,a}'::text[]) AS word ORDER BY 1") == ["a", "B"]
             app.column(instance, "ALTER TABLE sales.orders ADD more text; ALTER TABLE sales.orders DROP more")
 
+        def built_by(line: str) -> dict:
+            """It polls, because a restore in two passes can outlast the deadline of one command."""
+            name = json.loads(node(f"database {line} --json"))["record"]["name"]
+
+            def is_built() -> bool:
+                return node.json(f"database show {name}")["record"]["state"] != "building"
+
+            until(is_built, f"the build of {name}", poll_s=15, timeout_s=1500)
+            return json.loads(node(f"database show {name} --wait --json"))
+
         set_up(node)
-        shop = json.loads(node(f"database create shop {SMALL} --empty --wait --json"))
+        shop = built_by(f"create shop {SMALL} --empty")
         until(lambda: node.json("database show shop")["repository"]["latest_s"], "the first backup", poll_s=5)
         printed = node(f"database import shop {tmp_path}/roles.sql {tmp_path}/store")
         assert "imported store: 100,003 rows in 4 tables" in printed
@@ -71,12 +81,12 @@ def test_a_database_moves_in_and_on(tmp_path) -> None:
             poll_s=5,
             timeout_s=600,
         )
-        before = json.loads(node(f"database restore shop --to '{moment}' --as before --public --wait --json"))
+        before = built_by(f"restore shop --to '{moment}' --as before --public")
         check(before)
         node("database delete shop --force --wait")
 
         node(f"database image --file {next_image} --version 17.0")
-        newer = json.loads(node("database upgrade before --version 17 --as newer --wait --json"))
+        newer = built_by("upgrade before --version 17 --as newer")
         assert app.column(newer, "SHOW server_version")[0].startswith("17.")
         assert app.column(newer, "SELECT text FROM last") == ["words"]
         check(newer)
