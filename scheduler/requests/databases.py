@@ -77,6 +77,8 @@ class ListDatabaseParts(Request["tuple[DatabasePart, ...]"], action="database.pa
     """The parts of all instances, or of those of a project. Also those of test restores."""
 
     project: str = ""
+    part_ids: tuple[str, ...] | None = None
+    """Only the parts among these ids."""
 
 
 class ShowDatabase(Request["DatabaseDetails"], action="database.show"):

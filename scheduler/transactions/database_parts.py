@@ -16,6 +16,7 @@ Invariants:
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -67,6 +68,17 @@ def all_parts(connection: Connection) -> tuple[DatabasePart, ...]:
         is_test = tested_id in names
         owner = (tested_id, names[tested_id]) if is_test else (key, name)
         parts += [DatabasePart(part_id, *owner, project, is_test) for part_id in part_ids]
+    return tuple(parts)
+
+
+def parts_among(connection: Connection, ids: Iterable[str]) -> tuple[DatabasePart, ...]:
+    """Return the parts that have these ids. It reads only their instances."""
+    parts = []
+    for part_id in ids:
+        if instance := instance_of(connection, part_id):
+            tested = store.find(connection, DatabaseRecord, instance.tested_id)
+            owner = tested or instance
+            parts.append(DatabasePart(part_id, owner.id, owner.name, instance.project, tested is not None))
     return tuple(parts)
 
 

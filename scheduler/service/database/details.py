@@ -27,9 +27,11 @@ from scheduler.requests.databases import (
 from scheduler.service.disk_safety import SafetyView
 from scheduler.service.server_details import server_details
 from scheduler.service.service import Context, handles
-from scheduler.transactions.database_parts import all_parts, instance_of
+from scheduler.transactions.database_parts import all_parts, instance_of, parts_among
 from scheduler.transactions.display_names import displayed
 
+LOOKED_UP_COUNT_MAX: Final = 50
+"""For more ids, one read of all instances is cheaper."""
 WAIT_S_MAX: Final = 20.0
 WAIT_POLL_S: Final = 0.1
 
@@ -85,7 +87,13 @@ async def list_databases(request: ListDatabases, context: Context) -> tuple[Data
 
 @handles(ListDatabaseParts)
 async def list_parts(request: ListDatabaseParts, context: Context) -> tuple[DatabasePart, ...]:
-    parts = await context.tools.database.read_cached(all_parts)
+    ids = request.part_ids
+    if ids is not None and len(ids) <= LOOKED_UP_COUNT_MAX:
+        parts = await context.read(lambda connection: parts_among(connection, ids))
+    else:
+        parts = await context.tools.database.read_cached(all_parts)
+        wanted = None if ids is None else set(ids)
+        parts = tuple(each for each in parts if wanted is None or each.id in wanted)
     return context.visible("database", (each for each in parts if request.project in ("", each.project)))
 
 

@@ -33,7 +33,7 @@ SAMPLE = Sample(
     "database",
     None,
     parameter="instance",
-    references="instance instance_id CreateDatabase.source ListDatabases.part_id",
+    references="instance instance_id CreateDatabase.source ListDatabases.part_id ListDatabaseParts.part_ids",
     plain="engine version volume_type LogicalDatabase.name encoding"
     " collation NewUser.name NewUser.databases UpdateDatabaseUser.user DeleteDatabaseUser.user new_user granted revoked"
     " DeleteLogicalDatabase.database StartDatabaseImport.database StartDatabaseExport.database locale transfer",

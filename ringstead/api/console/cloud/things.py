@@ -171,11 +171,11 @@ async def history(visit: Visit, record: Owned) -> Block:
     )
 
 
-async def database_parts(visit: Visit) -> dict[str, DatabasePart]:
-    """The parts of the database instances that the visitor sees, by their ids."""
+async def database_parts(visit: Visit, among: tuple[str, ...] | None = None) -> dict[str, DatabasePart]:
+    """Return the parts of the database instances that the visitor sees, by their ids: all, or those among some ids."""
     if not visit.may(ListDatabaseParts.action):
         return {}
-    return {one.id: one for one in await visit.ask(ListDatabaseParts("" if visit.admin else visit.project))}
+    return {one.id: one for one in await visit.ask(ListDatabaseParts("" if visit.admin else visit.project, among))}
 
 
 # ---------------------------------------------------------------------------------------------------------------- forms

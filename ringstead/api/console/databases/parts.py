@@ -29,8 +29,22 @@ async def mark_parts(visit: Visit, routes: Mapping[str, Route], page: Page) -> P
     """Returns the page as it should be shown."""
     if not routes[visit.path].rule.needs_cloud or visit.path.startswith("/databases"):
         return page
-    parts = await database_parts(visit)
+    queries = [each.query for each in page.buttons] + [each.query for each in page.tabs] + _queries_in(page.blocks)
+    parts = await database_parts(visit, tuple({str(query.get("name", "")) for query in queries}))
     return _Marker(parts, routes, visit.admin).page(page) if parts else page
+
+
+def _queries_in(blocks: Sequence[Block]) -> list[Query]:
+    """Return the queries of the blocks' buttons and rows."""
+    queries: list[Query] = []
+    for block in blocks:
+        if isinstance(block, Beside):
+            queries += _queries_in(block.blocks)
+        if isinstance(block, Facts | Notice | Table):
+            queries += [each.query for each in block.buttons]
+        if isinstance(block, Table):
+            queries += [block.key(item) for item in block.items]
+    return queries
 
 
 def instance_link(part: DatabasePart) -> Link:
