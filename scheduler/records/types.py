@@ -502,7 +502,7 @@ class VolumeRecord:
     updated_s: float = field(default=0.0, compare=False)
     """When a request or task last changed it; 0 if none has."""
     attached_s: float = field(default=0.0, compare=False)
-    """When it was last attached; 0 if it came with its server, or an earlier release attached it."""
+    """When it was last attached; 0 if an earlier release attached it."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -39,7 +39,7 @@ def _view(volume: VolumeDetails) -> Json | None:
         "instance": server_id,
         "volume_id": record.id,
         "attach_mode": "ro" if record.read_only else "rw",
-        "attached_at": attached_at(record) if record.server_id else "",
+        "attached_at": (attached_at(record) or "") if record.server_id else "",
         "detached_at": "",
         "connection_info": {},
     }

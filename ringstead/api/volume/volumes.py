@@ -76,9 +76,9 @@ def updated_at(volume: VolumeRecord) -> str:
     return time_us(max(volume.created_s, volume.updated_s, volume.attached_s))
 
 
-def attached_at(volume: VolumeRecord) -> str:
-    """Tell when it was attached. If that was not recorded, the time of its creation stands in."""
-    return time_us(max(volume.created_s, volume.attached_s))
+def attached_at(volume: VolumeRecord) -> str | None:
+    """Tell when it was attached. None if an earlier release did that, which recorded no time."""
+    return time_us(volume.attached_s) if volume.attached_s else None
 
 
 def status_of(volume: VolumeDetails) -> str:

@@ -165,7 +165,14 @@ async def restore_volumes(job: Job) -> Outcome:
                 disk = backup.disks[index]
                 kind = disk.volume_type if disk.volume_type in offered else ""
                 volume = VolumeRecord(
-                    volume_id, name, server.project, VolumeState.CREATING, disk.size_bytes, transaction.now_s, kind
+                    volume_id,
+                    name,
+                    server.project,
+                    VolumeState.CREATING,
+                    disk.size_bytes,
+                    transaction.now_s,
+                    kind,
+                    attached_s=transaction.now_s,
                 )
                 to_new_volume(transaction, backup, index, volume, server.host_id)
 

@@ -104,6 +104,7 @@ def adopt_vm(
                 transaction.now_s,
                 disk_uuid=disk.uuid,
                 **place,
+                attached_s=transaction.now_s,
             ),
         )
     data = AdoptVmData(

@@ -90,7 +90,15 @@ def adopt_volume(
             store.count_of(transaction.connection, kind, id=disk.own_id) for kind in (VolumeRecord, SnapshotRecord)
         )
         volume_id = disk.own_id if disk.own_id and not known else transaction.new_id()
-        volume = VolumeRecord(volume_id, name, project, VolumeState.CREATING, disk.disk_bytes, transaction.now_s)
+        volume = VolumeRecord(
+            volume_id,
+            name,
+            project,
+            VolumeState.CREATING,
+            disk.disk_bytes,
+            transaction.now_s,
+            attached_s=transaction.now_s,
+        )
         store.add(transaction.connection, volume)
     deletion = tasks.open_task(transaction.connection, volume.id)
     if deletion is not None and deletion.kind == "volume-delete" and not volume.disk_uuid and disk.may_be == volume.id:

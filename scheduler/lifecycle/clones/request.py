@@ -180,6 +180,7 @@ def _add_volume(transaction: TransactionContext, original: VolumeRecord, wanted:
         source_volume_id=original.id,
         read_only=original.read_only,
         image_metadata=inherited_metadata(connection, original),
+        attached_s=transaction.now_s,
     )
     store.add(connection, volume)
     return volume

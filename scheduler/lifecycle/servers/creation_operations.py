@@ -280,6 +280,7 @@ def new_volume(transaction: TransactionContext, name: str, project: str, device:
         display_name=device.display_name and names["display_name"],
         metadata=changed_metadata({}, Labels(metadata=device.metadata)),
         creator=transaction.user,
+        attached_s=transaction.now_s,
     )
 
 
