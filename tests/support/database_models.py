@@ -257,9 +257,12 @@ class ModelGuest:
 
     def _answer_about_transfers(self, verb: str, call: dict):
         """An import keeps its script in `dump`, and an export writes that."""
+        if self.config is None or self._bucket is None:
+            raise Refusal("unavailable", "the store answers 503")
         name, pieces, length = call["id"], self._bucket.pieces, guest_protocol.TRANSFER_PIECE_BYTES
         if verb == "StartImport":
-            self.jobs[name], self.import_options = Job(name, "running"), call
+            self.jobs.setdefault(name, Job(name, "running"))
+            self.import_options = call
         elif verb == "StartExport":
             for index in range(len(self.dump) // length + 1):
                 pieces[piece_path(name, index)] = gzip.compress(b"--\n" + self.dump[index * length :][:length])
@@ -268,7 +271,7 @@ class ModelGuest:
             own = [gzip.decompress(data).partition(b"\n")[2] for path, data in pieces.items() if name in path]
             if verb == "CancelTransfer":
                 self.jobs[name] = Job(name, "failed", "it was cancelled")
-            elif len(own[-1]) < length:
+            elif own and len(own[-1]) < length:
                 self.dump, self.jobs[name] = b"".join(own), Job(name, "done", "imported", notes=("mind this",))
         return asdict(self.jobs.get(name, Job(name, "unknown"))) if verb == "AwaitJob" else None
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextvars import Context
+from contextvars import Context, ContextVar
 from copy import copy, deepcopy
 from functools import cache
 from typing import Any
@@ -21,6 +21,9 @@ from tests.sim.world import World
 from tests.support.database_models import ModelRepositories
 from tests.support.databases import MEMBER, DatabaseCloud, model_world
 
+IS_SPARED = ContextVar("is_spared", default=False)
+"""Set for users' requests that call a guest. Only the engine's work is held after deaths, so no guest kills these."""
+
 
 @cache
 def _first() -> tuple[records.World, bytes]:
@@ -37,7 +40,7 @@ class _SteppedStore:
 
     def __getattr__(self, verb: str) -> Callable:
         async def call(*arguments: object) -> object:
-            if verb in ("put", "grant", "revoke", "purge"):
+            if verb in ("put", "grant", "revoke", "purge", "put_piece", "delete_pieces"):
                 await self._step("store", verb, "")
             return await getattr(self._store, verb)(*arguments)
 
@@ -64,7 +67,7 @@ class Process:
 
     async def _step(self, verb: str, step: str, subject: str) -> None:
         cloud, is_change = self.cloud, verb not in ("database", "inventory", "read_marks", "find_server")
-        if cloud.deadly and self is cloud.active and cloud.deadly.kills(verb, subject):
+        if cloud.deadly and self is cloud.active and not IS_SPARED.get() and cloud.deadly.kills(verb, subject):
             self.scope.cancel()
             cloud.start(self.name if cloud.deadly.death_count % 2 else "", self.skew_s)
             await trio.lowlevel.checkpoint()

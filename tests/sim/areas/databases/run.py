@@ -26,6 +26,7 @@ from scheduler.requests import databases, tasks
 from scheduler.tasks import executor, periodic
 from tests.sim.areas.databases.checks import DAY_S, RETENTION_DAYS, Checks
 from tests.sim.areas.databases.cloud import Cloud
+from tests.sim.areas.databases.transfers import Transfers
 from tests.sim.areas.stacks.cloud import failing_on_defects
 from tests.sim.deadly import DeadlyStep
 from tests.sim.world import Violation, World
@@ -40,6 +41,7 @@ class Story:
     def __init__(self, cloud: Cloud, kinds: tuple[str, ...]) -> None:
         self.cloud, self.world, self.checks, self.kinds = cloud, cloud.world, Checks(cloud), kinds
         self.random, self.seen = self.world.stream("story"), set[str]()
+        self.transfers = Transfers(self.checks)
         self._due: list[tuple[int, str]] = []
         self._deadly: list[DeadlyStep] = []
         self._doomed: set[str] = set()
@@ -53,7 +55,9 @@ class Story:
         for index, operation in enumerate(("create", *self.world.choice("operations", drawn))):
             count = self.random.choice((1, 1, 2, 3)) * bool(self.kinds)
             self._disturb(*self.random.choices(self.kinds, k=count))
-            await OPERATIONS[operation](self)
+            async with trio.open_nursery() as nursery:
+                self._start_transfers(nursery)
+                await OPERATIONS[operation](self)
             await self._until_none(self.checks.work, self.random.choice((1.0, 60.0, 60.0)) if index else 90.0)
         await self._heal()
         await self._require_none(self.checks.unsettled, "not settled")
@@ -173,6 +177,11 @@ class Story:
         await self._heal()
         await self._require_none(unended, "the copy does not end")
         setattr(guest, how, False)
+
+    def _start_transfers(self, nursery: trio.Nursery) -> None:
+        in_use = [each for each in self.checks.present if self.checks.known[each.id].is_in_use and not each.tested_id]
+        if self.world.choice("transfers", self.transfers.random.random() < 0.3) and in_use:
+            nursery.start_soon(self.transfers.run_both, self.transfers.random.choice(in_use))
 
     async def delete(self) -> None:
         if record := self._pick():
