@@ -43,7 +43,9 @@ _PACE_BYTES: Final = 32 << 10
 
 TOO_DEEP: Final = f"lists and maps are nested more than {DEPTH_MAX} deep; flatten them"
 TOO_MANY: Final = f"a stack can have {RESOURCES_MAX:,} resources with those of its nested stacks; split it"
-TOO_MUCH: Final = f"the stack's values take more than {WORK_BYTES_MAX // MIB} MiB to compute; split the stack"
+TOO_MUCH: Final = (
+    f"the stack's values take more than {WORK_BYTES_MAX // MIB} MiB to compute; split the stack, or repeat less"
+)
 
 
 class Meter:

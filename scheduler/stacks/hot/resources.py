@@ -190,5 +190,6 @@ def _depends_on(template: Template, name: str, meter: Meter) -> list[str]:
         if isinstance(each, dict):
             raise BadProperty("depends_on takes no functions; write the resource's name", *at)
         if str(each) not in template.resources:
-            raise unknown("resource", each, template.resources, *at, index)
+            others = (other for other in template.resources if other != name)
+            raise unknown("resource", each, others, *at, index)
     return list(map(str, names))
