@@ -102,9 +102,8 @@ def calls(version: str, in_condition: bool) -> dict[str, str]:
             found[name] = f"a condition can't use {name}; use {', '.join(CONDITION_FUNCTIONS)}"
         elif version >= each.since:
             found[name] = ""
-        elif (
-            "_" in name or name == "yaql" or in_condition
-        ):  # in an older template, a plain word such as `filter` may be data
+        elif "_" in name or name == "yaql" or in_condition:
+            # In an older template, a plain word such as `filter` may be data.
             found[name] = needs(f"the function {name}", each.since)
     return found
 

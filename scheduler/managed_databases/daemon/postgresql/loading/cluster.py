@@ -166,9 +166,8 @@ class _ExactCopy:
                     _run_outside(inside, statement)
         for statement in chain.from_iterable(self._properties.values()):
             _run_outside(self._admin, statement)
-        self._admin.query(
-            "REVOKE ALL ON DATABASE postgres, template1 FROM PUBLIC"
-        )  # pg_dumpall leaves their grants out
+        # pg_dumpall leaves their grants out.
+        self._admin.query("REVOKE ALL ON DATABASE postgres, template1 FROM PUBLIC")
 
 
 def _run_outside(admin: Connection, statement: Statement) -> None:
