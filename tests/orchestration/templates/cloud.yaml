@@ -36,6 +36,7 @@ resources:
   config: {type: OS::Heat::CloudConfig, properties: {cloud_config: {packages: [{get_param: package}]}}}
   server:
     type: OS::Nova::Server
+    depends_on: address # Heat keeps the addresses that a server had when it was complete
     properties:
       name: web
       image: bench
