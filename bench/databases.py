@@ -272,7 +272,8 @@ def report(figures: dict[str, list[float]]) -> bool:
     """Print the medians and their ratios; whether the targets are met."""
     median = {name: statistics.median(each) for name, each in figures.items()}
     for name, each in figures.items():
-        print(f"{name}: {median[name]:.1f} ({min(each):.1f} to {max(each):.1f}) {'tps' if 'pgbench' in name else 's'}")
+        unit = "tps" if name.startswith("pgbench") else "s"
+        print(f"{name}: {median[name]:.1f} ({min(each):.1f} to {max(each):.1f}) {unit}")
     is_import_fast = True
     for rows in IMPORTS:
         ratio = median[f"pg_restore of {rows} by hand"] / median[f"database import of {rows}"]
