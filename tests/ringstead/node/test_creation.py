@@ -18,6 +18,7 @@ import trio
 from ringstead.cli import cli
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.node.certificates import Authority, issue_date
+from ringstead.node.compute import _missing_packages
 from ringstead.node.disks import check_mount, parse_mounts
 from ringstead.node.location import node_file
 from ringstead.node.protocol import ask_with_token
@@ -40,6 +41,9 @@ MOUNTS = parse_mounts(
     "5 4 0:51 / /srv/nas rw - nfs4 nas:/export rw\n"
     "6 1 0:52 / /srv/ssh rw - fuse.sshfs host: rw\n"
     "7 1 0:53 / /srv/ram rw - tmpfs tmpfs rw\n"
+)
+NEEDS_PACKAGES = pytest.mark.skipif(
+    bool(_missing_packages(is_xen=False, has_networks=True)), reason="a compute host's packages are missing"
 )
 
 
@@ -93,10 +97,14 @@ def test_unfit_mounts_are_refused(path: str, allow_folders: bool, reason: str) -
         ("disk --set proxy.tls_certificate_file=missing.pem", "missing.pem"),
         ("disk --bridge br0", "add --compute"),
         ("disk --compute --bridge a/b", "not a bridge name"),
-        ("disk --compute --bridge rs-missing0", "no bridge rs-missing0"),
+        pytest.param("disk --compute --bridge rs-missing0", "no bridge rs-missing0", marks=NEEDS_PACKAGES),
         ("disk --compute --set compute.zone=2", "assigned by the node"),
         ("disk --compute --port 6300", "needs the port 6300"),
-        ("disk --compute --set compute.libvirt_uri=qemu+unix:///system?socket=missing", "libvirt does not answer"),
+        pytest.param(
+            "disk --compute --set compute.libvirt_uri=qemu+unix:///system?socket=missing",
+            "libvirt does not answer",
+            marks=NEEDS_PACKAGES,
+        ),
         ("--from used", "holds no cluster"),
     ],
 )
