@@ -19,6 +19,7 @@ from ringstead.api.console.frame.view import Beside, Block, Button, Cell, Facts,
 from ringstead.api.console.frame.visit import Visit
 from scheduler.records.databases import DatabasePart
 from scheduler.requests.guests import CreateConsoleToken
+from scheduler.service.request_limits import ITEMS_MAX
 from scheduler.transactions.database_parts import is_guarded
 
 _COPIES: Final = "/servers/copies"
@@ -30,7 +31,9 @@ async def mark_parts(visit: Visit, routes: Mapping[str, Route], page: Page) -> P
     if not routes[visit.path].rule.needs_cloud or visit.path.startswith("/databases"):
         return page
     queries = [each.query for each in page.buttons] + [each.query for each in page.tabs] + _queries_in(page.blocks)
-    parts = await database_parts(visit, tuple({str(query.get("name", "")) for query in queries}))
+    ids = tuple({str(query.get("name", "")) for query in queries})
+    fits_in_request = len(ids) <= ITEMS_MAX
+    parts = await database_parts(visit, ids if fits_in_request else None)
     return _Marker(parts, routes, visit.admin).page(page) if parts else page
 
 

@@ -19,8 +19,9 @@ from scheduler.managed_databases.guest_protocol import Backup
 from scheduler.managed_databases.repositories import bucket_of
 from scheduler.records import store
 from scheduler.records.databases import BaseBackup, RepositoryDescription, RepositoryRecord
-from scheduler.records.types import ImageRecord
+from scheduler.records.types import ImageRecord, VolumeRecord, VolumeState
 from scheduler.requests import databases
+from scheduler.service.request_limits import ITEMS_MAX
 from tests.ringstead.api.console.browser import ODD_NAME, ODD_NAME_SHOWN
 from tests.ringstead.api.console.database_sample import DAY_S, served_databases
 from tests.ringstead.api.console.visitor import new_visitor
@@ -87,6 +88,21 @@ async def test_no_page_offers_what_is_refused_for_a_part(tmp_path: Path) -> None
         assert "/buckets/delete?" not in (await member.get("/buckets")).text
         for tab in ("browse", "settings"):
             assert "backups of a database instance" in await member.read(f"/buckets/{tab}?bucket={bucket}")
+
+
+@pytest.mark.slow
+async def test_a_list_may_have_more_rows_than_a_request_has_ids(tmp_path: Path) -> None:
+    async with served_databases(tmp_path) as sample:
+        await sample.cloud.create("shop")
+
+        def add_volumes(connection) -> None:
+            for number in range(ITEMS_MAX):
+                name = f"v{number}"
+                store.add(connection, VolumeRecord(name, name, "demo", VolumeState.AVAILABLE, 1 << 30, 1.0))
+
+        await sample.cloud.controller.tools.database.transact(add_volumes)
+        member = await new_visitor(sample.api)
+        assert "Part of database" in await member.read("/volumes")
 
 
 @pytest.mark.slow
