@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import errno
+import math
 import os
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -57,6 +59,18 @@ def device(tmp_path: Path) -> Any:
     opened = open_device(tmp_path / "sda")
     yield opened
     opened.close()
+
+
+@contextmanager
+def real_time(clock: trio.testing.MockClock) -> Iterator[None]:
+    """Keep the clock from jumping while a device writes: it does so in threads, and a jump would end in a time-out."""
+    clock.autojump_threshold = math.inf
+    clock.rate = 1
+    try:
+        yield
+    finally:
+        clock.rate = 0
+        clock.autojump_threshold = 0
 
 
 def header(number: int = 1, timestamp: int = NOW) -> PutBlobHeader:
@@ -574,29 +588,31 @@ async def test_slow_transfers_make_way_up_to_a_limit(
 ) -> None:
     """Slow clients keep their transfers, others are served beside them, and every place comes back."""
     settings = ClientSettings(bulk_connections_max=1, bulk_slow_max=2)
-    async with serving(device, address), connected(address, settings=settings) as client:
+    async with serving(device, address, housekeeping=False), connected(address, settings=settings) as client:
         for first in (1, 4):
             slow = [await client.open_write() for _ in range(3)]
             with pytest.raises(BulkFailed, match="too many transfers"):
                 await client.open_write()
             await slow.pop(0).abort()
-            assert (await write(client, b"quick", first)).status == Status.APPLIED
-            for number, transfer in enumerate(slow, first + 1):
-                await transfer.send(b"slow")
-                assert (await transfer.commit(header(number))).status == Status.APPLIED
-                assert await read(client, number) == b"slow"
+            with real_time(autojump_clock):
+                assert (await write(client, b"quick", first)).status == Status.APPLIED
+                for number, transfer in enumerate(slow, first + 1):
+                    await transfer.send(b"slow")
+                    assert (await transfer.commit(header(number))).status == Status.APPLIED
+                    assert await read(client, number) == b"slow"
 
 
 async def test_a_writer_may_pause(autojump_clock: trio.testing.MockClock, address: str, device: Device) -> None:
     """The server cuts off what stands still, but not a write whose client is there and has nothing to send yet."""
-    async with serving(device, address), connected(address) as client:
+    async with serving(device, address, housekeeping=False), connected(address) as client:
         for data in (BIG, b"short"):
             transfer = await client.open_write()
             await transfer.send(data[:3])
             await trio.sleep(50)
-            await transfer.send(data[3:])
-            assert (await transfer.commit(header(len(data)))).status == Status.APPLIED
-            assert await read(client, len(data)) == data
+            with real_time(autojump_clock):
+                await transfer.send(data[3:])
+                assert (await transfer.commit(header(len(data)))).status == Status.APPLIED
+                assert await read(client, len(data)) == data
 
 
 async def test_what_was_replaced_during_a_pause_is_not_mixed(address: str, device: Device) -> None:
