@@ -57,13 +57,6 @@ def test_faults_break_no_promise(area: str, seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [930006, 930068])
-def test_the_deletion_of_a_database_ends_by_itself(seed: int) -> None:
-    """Also if a wrong clock has removed its server's tasks, or its disk was refused more room."""
-    assert run_seed(seed, RunPlan("databases")).failure is None
-
-
-@pytest.mark.slow
 def test_runs_with_versions_meet_locks() -> None:
     """Clients try to delete locked versions, so that the model's rule on locks is tested at all."""
     seeds = range(1, CANARY_SEEDS + 1)  # any change of the product gives each seed another run

@@ -16,12 +16,12 @@ from scheduler.managed_databases.engine.step import Step
 from scheduler.managed_databases.guest_protocol import Job, Phase, Status
 from scheduler.records import store
 from scheduler.records.databases import DatabaseRecord, DatabaseState
-from scheduler.records.types import TaskRecord
+from scheduler.records.types import ServerRecord, TaskRecord
 from scheduler.requests import databases as requests
 from scheduler.requests.servers import SwitchServer
 from scheduler.requests.stats import ShowCloudHealth
 from scheduler.requests.tasks import RunTask
-from tests.support.database_models import ModelGuest
+from tests.support.database_models import ModelDriver, ModelGuest
 from tests.support.databases import GIB, OPERATOR, database_cloud
 
 pytestmark = pytest.mark.slow
@@ -179,6 +179,43 @@ async def test_a_change_ends_if_the_guest_was_shut_down_for_a_forgotten_deletion
         cloud.guest(await cloud.create("shop")).is_finished = True
         await cloud.ask(requests.UpdateDatabase("shop", "demo", retention_days=3))
         assert "shut down for a deletion" in (await cloud.settled("shop")).record.fault
+
+
+async def test_a_deletion_ends_if_its_servers_tasks_are_forgotten(autojump_clock, monkeypatch):
+    """A wrong clock can remove them as soon as the server is gone."""
+    async with database_cloud() as cloud:
+        server_id, tasks = (await cloud.create("shop")).record.server_id, Step.tasks
+
+        async def remembered(step, subject):
+            is_forgotten = subject == server_id and not cloud.world.records(ServerRecord)
+            return [] if is_forgotten else await tasks(step, subject)
+
+        monkeypatch.setattr(Step, "tasks", remembered)
+        await cloud.delete("shop")
+        assert (cloud.pool.vms, cloud.pool.disks) == ({}, {})
+
+
+async def test_a_deletion_ends_if_its_disk_is_refused_more_room(autojump_clock, monkeypatch):
+    """The last transactions are archived from the disk as it is."""
+    refused = []
+
+    async def refuse(driver, disk_id, size_bytes):
+        refused.append(size_bytes)
+        raise Refused("the storage is full")
+
+    async with database_cloud() as cloud:
+        guest = cloud.guest(await cloud.create("shop"))
+        guest.commit("last")
+        guest.is_silent = True
+        monkeypatch.setattr(ModelDriver, "resize_disk", refuse)
+        await cloud.ask(requests.DeleteDatabase("shop", "demo"))
+        await cloud.ask(requests.ResizeDatabase("shop", "demo", size_bytes=2 * GIB))
+        await trio.sleep(60)
+        assert set(refused) == {2 * GIB}
+        guest.is_silent = False
+        await cloud.gone("shop")
+        monkeypatch.undo()
+        assert cloud.guest(await cloud.create("again", source="shop")).values == ["last"]
 
 
 async def test_a_copy_of_a_silent_instance_fails(autojump_clock, monkeypatch):
