@@ -12,7 +12,7 @@ LIBVIRT_STAMP := $(VENV)/.ringstead-libvirt-setup
 # libvirt-python is compiled against libvirt's headers, so `make dev` installs it only where they are.
 LIBVIRT ?= $(if $(shell pkg-config --exists libvirt 2>/dev/null && echo yes),yes,no)
 LIBVIRT_PIN := /^libvirt-python==/,/\# via/
-PACKAGES := old_imports ring storage_node replicator proxy scheduler ringstead
+PACKAGES := old_imports ringstead_common ring storage_node replicator proxy scheduler ringstead
 SOURCES := $(wildcard $(PACKAGES) tests bench docs packaging)
 ARGS ?=
 SEED ?= 1

@@ -1,7 +1,8 @@
 """The rooms' imports point down only: the tree is the architecture.
 
 `ringstead` stands on `proxy`, `replicator` and `scheduler`, which do not know each other; those stand on `storage_node` and
-`ring`, which do not know each other either. Inside `ringstead` arrows point down from its command line to its settings.
+`ring`, which do not know each other either. All may use `ringstead_common`.
+Inside `ringstead` arrows point down from its command line to its settings.
 Inside every package, at every level, what stands side by side is in an order: no two import each other, not even through
 others, nor for their types alone.
 """
@@ -23,6 +24,7 @@ from old_imports.table import MOVED
 ROOT = Path(__file__).resolve().parent.parent
 MAY_IMPORT: dict[str, frozenset[str]] = {
     "old_imports": frozenset(),
+    "ringstead_common": frozenset(),
     "ring": frozenset(),
     "storage_node": frozenset(),
     "proxy": frozenset({"ring", "storage_node"}),
@@ -99,7 +101,7 @@ INSIDE: dict[str, frozenset[str]] = {
     "commands/ring": frozenset({"one_machine", "commands"}),
 }
 """What each package of `ringstead` may import of the others. `errors` all may; `cli`, above them, none."""
-STORE_MAY_IMPORT = frozenset({"proxy.concurrency", "proxy.store", "ring", "storage_node"})
+STORE_MAY_IMPORT = frozenset({"proxy.concurrency", "proxy.store", "ring", "ringstead_common", "storage_node"})
 """What the object store stands on. Identity, access rights and both dialects stand on it."""
 SCHEDULER_MAY_IMPORT = {
     "drivers": frozenset({"errors", "records"}),
@@ -176,7 +178,7 @@ def package_inside(module: str) -> str:
 @pytest.mark.parametrize("room", sorted(MAY_IMPORT))
 def test_rooms_import_downwards_only(room: str) -> None:
     """No room imports one beside it or above it."""
-    forbidden = set(MAY_IMPORT) - MAY_IMPORT[room] - {room, "old_imports"}
+    forbidden = set(MAY_IMPORT) - MAY_IMPORT[room] - {room, "old_imports", "ringstead_common"}
     wrong = [
         f"{path.relative_to(ROOT)}:{line} imports {package}"
         for path in python_files(room)

@@ -50,7 +50,7 @@ def pages() -> list[Path]:
 
 
 PAGES = pages()
-PACKAGES = ("ring", "storage_node", "replicator", "proxy", "scheduler", "ringstead")
+PACKAGES = ("ring", "storage_node", "replicator", "proxy", "scheduler", "ringstead", "ringstead_common")
 FILE_NAME = re.compile(rf"(?:{'|'.join(PACKAGES)}|old_imports|tests|bench|docs|packaging)/[\w./-]*")
 SETTINGS_FILE = re.compile(r'^    service = "(\w+)"\n(?:    .+\n)*', re.MULTILINE)
 

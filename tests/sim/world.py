@@ -303,7 +303,7 @@ PERF_COUNTERS = (
 """Modules that import perf_counter by name."""
 CLOCKS = (storage_node.device.device, storage_node.device.reads.reader, storage_node.timestamp)
 """Modules that import time."""
-PACKAGES = ("proxy", "replicator", "ring", "ringstead", "scheduler", "storage_node")
+PACKAGES = ("proxy", "replicator", "ring", "ringstead", "ringstead_common", "scheduler", "storage_node")
 _URANDOM = os.urandom
 GC_ALLOCATIONS = 200_000
 """Between two garbage collections. Python's default of 700 costs a tenth of a run."""

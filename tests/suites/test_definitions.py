@@ -25,7 +25,7 @@ from tests.suites.record import RECORD_FILE
 ROOT = Path(__file__).parents[2]
 DEFINITIONS = read_definitions(ROOT / SUITES_FILE)
 SUITES = list(DEFINITIONS.suites.values())
-PRODUCT = ("proxy", "replicator", "ring", "ringstead", "scheduler", "storage_node")
+PRODUCT = ("proxy", "replicator", "ring", "ringstead", "ringstead_common", "scheduler", "storage_node")
 PACKAGES = (*PRODUCT, "bench", "old_imports", "packaging")
 
 
