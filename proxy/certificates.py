@@ -33,6 +33,7 @@ from proxy.forwarding import UNIX, host_of
 from proxy.http.tls_socket import Tls
 from proxy.networks import is_within, parse_networks
 from ring.text import plain_utf8
+from ringstead_common.tls import https_server_context
 from storage_node.linux import memory_file
 from storage_node.wire.transport import TlsTransport
 
@@ -173,21 +174,17 @@ def _in_order(own: x509.Certificate, certificates: Sequence[x509.Certificate]) -
 
 
 def _context(chain: Sequence[x509.Certificate], key: bytes, path: Path) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.options |= ssl.OP_NO_RENEGOTIATION
-    context.set_alpn_protocols(["http/1.1"])
+    """Return the context that serves this chain. `path` names it in messages. Raises CertificateError."""
     try:
         with memory_file("certificate") as file:  # it gets the private key
             file.write(b"".join(certificate.public_bytes(Encoding.PEM) for certificate in chain) + key)
             file.flush()
-            context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+            return https_server_context(f"/proc/self/fd/{file.fileno()}")
     except ssl.SSLError as error:
         reason = (error.reason or str(error)).replace("_", " ").lower()
         raise CertificateError(f"{path}: OpenSSL rejects this certificate: {reason}") from error
     except OSError as error:
         raise CertificateError(f"{path}: OpenSSL can't load this certificate: {error}") from error
-    return context
 
 
 def _subject(certificate: x509.Certificate) -> str:

@@ -1,16 +1,5 @@
-"""How clients check the certificates of other people's servers."""
+"""The former place of `ringstead_common.tls.client_context`."""
 
-from __future__ import annotations
+from ringstead_common.tls import client_context
 
-import ssl
-from pathlib import Path
-
-
-def client_context(*, ca_file: str | Path | None = None, ca_pem: str | None = None) -> ssl.SSLContext:
-    """Return a context that checks chain and name, by these authorities or else the system's. Raises OSError, ValueError.
-
-    Python 3.13 and later would also demand extensions that a CA from a plain `openssl req -x509` lacks.
-    """
-    context = ssl.create_default_context(cafile=ca_file or None, cadata=ca_pem or None)
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    return context
+__all__ = ["client_context"]

@@ -24,7 +24,7 @@ from typing import Any, Final, TypeAlias
 import trio
 
 from proxy.iam.protocol import IamError
-from storage_node.tls_trust import client_context
+from ringstead_common.tls import client_context
 
 FRESH_S: Final = 300.0
 STALE_S: Final = 3600.0

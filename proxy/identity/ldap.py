@@ -45,7 +45,7 @@ from proxy.identity.users import (
     with_profile,
 )
 from proxy.store.model import StoreError, Unavailable
-from storage_node.tls_trust import client_context
+from ringstead_common.tls import client_context
 
 log = structlog.get_logger("proxy.identity.ldap")
 

@@ -33,7 +33,7 @@ from proxy.migration.sources import SourceBucket
 from proxy.s3.signature.sigv4 import signing_key
 from proxy.s3.xml import MalformedDocument
 from proxy.store.model import NoSuchObject, SourceUnavailable
-from storage_node.tls_trust import client_context
+from ringstead_common.tls import client_context
 
 if TYPE_CHECKING:
     from urllib3 import BaseHTTPResponse

@@ -21,7 +21,7 @@ from contextlib import closing, suppress
 from typing import Any, Final, NamedTuple, Protocol
 from urllib.parse import unquote, urlsplit
 
-from storage_node.tls_trust import client_context
+from ringstead_common.tls import client_context
 
 TIMEOUT_S: Final = 10.0
 ANSWER_BYTES_MAX: Final = 64 * 1024

@@ -8,11 +8,11 @@ Invariant: no message repeats the input. It may be a key in the wrong field, and
 from __future__ import annotations
 
 import re
-import ssl
 from typing import Final
 from urllib.parse import urlsplit
 
 from proxy.sites.errors import SiteError
+from ringstead_common.tls import has_certificate
 
 CERTIFICATES_CHARS_MAX: Final = 16 * 1024
 KEY_CHARS_MAX: Final = 1024
@@ -56,10 +56,8 @@ def parse_certificates(text: str, origin: str) -> str:
         limit = f"{CERTIFICATES_CHARS_MAX // 1024} KiB"
         raise FieldInvalid("ca", f"{origin} is longer than {limit}; keep only the CA of the remote")
     pem = "\n".join(line.strip() for line in text.splitlines() if line.strip() and line.isascii())
-    try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem)
-    except (ssl.SSLError, ValueError):
-        raise FieldInvalid("ca", f"{origin} has no certificate in PEM format; give the CA's certificate") from None
+    if not has_certificate(pem):
+        raise FieldInvalid("ca", f"{origin} has no certificate in PEM format; give the CA's certificate")
     if "PRIVATE KEY-----" in pem:  # certificates are shown again
         raise FieldInvalid("ca", f"{origin} holds a private key; give only the CA's certificate")
     return pem

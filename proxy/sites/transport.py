@@ -25,7 +25,7 @@ import trio
 from proxy.migration.client import DOCUMENT_BYTES_MAX
 from proxy.migration.sources import SourceBucket
 from proxy.sites.errors import RemoteError
-from storage_node.tls_trust import client_context
+from ringstead_common.tls import client_context
 
 CONNECT_TIMEOUT_S: Final = 10.0
 TIMEOUT_S: Final = 60.0

@@ -28,6 +28,7 @@ from ringstead.node.tokens import Token
 from ringstead.processes.sockets import tcp_address
 from ringstead.settings.cluster_key import load_cluster_key
 from ringstead.settings.wire_tls import client_context
+from ringstead_common.tls import unchecked_context
 
 REQUEST_BYTES_MAX: Final = 64 * 1024
 ANSWER_BYTES_MAX: Final = 64 * 1024**2
@@ -102,10 +103,7 @@ async def receive(stream: trio.abc.Stream, bytes_max: int) -> dict[str, Any]:
 
 async def ask_with_token(token: Token, request: Mapping[str, Any]) -> dict[str, Any]:
     """Ask the node that issued a token. Raises RingsteadError."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE  # the pin is checked instead
+    context = unchecked_context(minimum_version=ssl.TLSVersion.TLSv1_3)  # the pin is checked instead
     return await _ask(token.address, token.port, context, token.pin, {**request, "secret": token.secret})
 
 

@@ -110,16 +110,15 @@ def _load_others() -> None:
 
 def _load_node() -> None:
     _load_others()
-    import ssl
-
     import ringstead.api.service
     import ringstead.node.agent
     import ringstead.services.proxy  # noqa: F401
     from proxy.store.encryption.sealing import Sealer
     from proxy.version import installed_version
+    from ringstead_common.tls import unchecked_context
 
     # Each of these builds tables at its first use, of 1 to 2 MB. Built here, they are shared.
-    ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    unchecked_context()
     Sealer(bytes(32), b"")
     installed_version()
 

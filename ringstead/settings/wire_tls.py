@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ringstead.errors import ConfigError
+from ringstead_common.tls import node_client_context, node_server_context
 
 
 @dataclass(frozen=True)
@@ -42,32 +43,27 @@ class TlsFiles:
 
 
 def client_context(key_file: Path) -> ssl.SSLContext | None:
-    """The TLS context for connections to other nodes; None in a cluster without TLS. Raises ConfigError."""
+    """Return the TLS context for connections to other nodes; None in a cluster without TLS. Raises ConfigError."""
     files = TlsFiles(key_file)
     if not files.node.exists():
         return None
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
     try:
-        context.load_verify_locations(files.authority)
+        return node_client_context(files.authority)
     except OSError as error:
         raise _unusable(files.authority, error) from error
-    return context
 
 
-def server_context(key_file: Path) -> ssl.SSLContext | None:
-    """The TLS context for connections from other nodes; None in a cluster without TLS. Raises ConfigError."""
+def server_context(
+    key_file: Path, *, minimum_version: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3
+) -> ssl.SSLContext | None:
+    """Return the TLS context for connections from other nodes; None in a cluster without TLS. Raises ConfigError."""
     files = TlsFiles(key_file)
     if not files.node.exists():
         return None
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.num_tickets = 0  # no client resumes sessions
     try:
-        context.load_cert_chain(files.node)
+        return node_server_context(files.node, minimum_version=minimum_version)
     except OSError as error:
         raise _unusable(files.node, error) from error
-    return context
 
 
 def _unusable(path: Path, error: OSError) -> ConfigError:

@@ -1,0 +1,97 @@
+"""Makes the TLS contexts of all packages, so that one file shows who is trusted, and with which versions of TLS.
+
+| the other end is | function | what is checked |
+| --- | --- | --- |
+| somebody else's server | `client_context` | chain and name |
+| a node of the cluster | `node_client_context` | chain, by the cluster's CA alone, and address; TLS 1.3 |
+| a server whose certificate is known | `pinned_context` | that certificate, but no name |
+| a server that the caller checks itself | `unchecked_context` | nothing |
+| a client | `server_context`, `node_server_context`, `https_server_context` | nothing: clients log in inside TLS |
+
+Each call returns a new context. What a function does not mention, such as the ciphers, is Python's default.
+
+The installer of physical machines makes its own context, because its image has none of our other packages.
+"""
+
+from __future__ import annotations
+
+import ssl
+from pathlib import Path
+
+
+def client_context(*, ca_file: str | Path | None = None, ca_pem: str | None = None) -> ssl.SSLContext:
+    """Return a context that checks chain and name, by these authorities or else the system's. Raises OSError, ValueError.
+
+    Python 3.13 and later would also demand extensions that a CA from a plain `openssl req -x509` lacks.
+    """
+    context = ssl.create_default_context(cafile=ca_file or None, cadata=ca_pem or None)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    return context
+
+
+def node_client_context(ca_file: Path) -> ssl.SSLContext:
+    """Return a context for connections to other nodes: TLS 1.3, trusting only the cluster's CA. Raises OSError."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.load_verify_locations(ca_file)
+    return context
+
+
+def pinned_context(certificate_pem: str) -> ssl.SSLContext:
+    """Return a context that trusts this certificate, whoever issued it and whatever names it has.
+
+    Raises OSError or ValueError if the text has no certificate.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.load_verify_locations(cadata=certificate_pem)
+    return context
+
+
+def unchecked_context(*, minimum_version: ssl.TLSVersion | None = None) -> ssl.SSLContext:
+    """Return a context that accepts any certificate.
+
+    It is for callers that compare the certificate after the handshake, and for operators who turned checks off.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    if minimum_version is not None:
+        context.minimum_version = minimum_version
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    return context
+
+
+def server_context(chain_file: str | Path, key_file: str | Path | None = None) -> ssl.SSLContext:
+    """Return a context that serves this certificate. Without `key_file`, the key is in `chain_file`. Raises OSError."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(chain_file, key_file)
+    return context
+
+
+def node_server_context(
+    chain_and_key_file: Path, *, minimum_version: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3
+) -> ssl.SSLContext:
+    """Return a context that serves a node's own certificate, and issues no session tickets. Raises OSError."""
+    context = server_context(chain_and_key_file)
+    context.minimum_version = minimum_version
+    context.num_tickets = 0  # no client resumes sessions
+    return context
+
+
+def https_server_context(chain_and_key_file: str | Path) -> ssl.SSLContext:
+    """Return a context for the public endpoints: HTTP/1.1 over TLS 1.2 or later, without renegotiation. Raises OSError."""
+    context = server_context(chain_and_key_file)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.options |= ssl.OP_NO_RENEGOTIATION
+    context.set_alpn_protocols(["http/1.1"])
+    return context
+
+
+def has_certificate(pem: str) -> bool:
+    """Return whether OpenSSL can load this text as one or more trusted certificates."""
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem)
+    except (ssl.SSLError, ValueError):
+        return False
+    return True
