@@ -1,1 +1,4 @@
-"""Small tools that every package may use. They need only the standard library, and know nothing about the product."""
+"""Small tools that every package may use. They know nothing about the product.
+
+They need only the standard library, except `trio_waiting.py`.
+"""
