@@ -13,7 +13,7 @@ from typing import Any
 from sqlalchemy import Connection
 
 from scheduler.errors import ServiceError
-from scheduler.managed_databases.engine.step import Step, Tenure, Waiting, is_final
+from scheduler.managed_databases.engine.step import LeaseHolder, Step, Waiting, is_final
 from scheduler.managed_databases.guest_protocol import JobKind, Phase
 from scheduler.managed_databases.repositories import bucket_of
 from scheduler.records import store
@@ -39,7 +39,7 @@ async def note_backups(step: Step) -> None:
     """Backups prove that the volume has held data. The record may be too old to know, or the guest may be silent."""
     if step.record.has_data or step.record.tested_id:
         return
-    if any(await step.tenure.repositories.moments(repository := repository_of(step))):
+    if any(await step.holder.repositories.moments(repository := repository_of(step))):
         await store_description(step, repository.description)
         await step.note(has_data=True)
 
@@ -57,8 +57,8 @@ async def store_description(step: Step, description: RepositoryDescription) -> N
         ):
             store.add(transaction.connection, wanted)
 
-    await step.tenure.repositories.put(wanted, step.tenure.check_lease)
-    await step.tenure.commit(note)
+    await step.holder.repositories.put(wanted, step.holder.check_lease)
+    await step.holder.commit(note)
     step.instance = replace(step.instance, repository=wanted)
 
 
@@ -74,9 +74,9 @@ def _forget_expired(connection: Connection, repository_id: str, earliest_s: floa
             store.remove(connection, DatabaseBackupRecord, backup.id)
 
 
-async def read_moments(tenure: Tenure, repository: RepositoryRecord) -> float:
+async def read_moments(holder: LeaseHolder, repository: RepositoryRecord) -> float:
     """Record the restorable moments, and return the latest."""
-    is_time_agreed, moments = tenure.tools.is_time_agreed(), await tenure.repositories.moments(repository)
+    is_time_agreed, moments = holder.tools.is_time_agreed(), await holder.repositories.moments(repository)
 
     def note(transaction: TransactionContext) -> None:
         note_moments(transaction.connection, repository.id, *moments)
@@ -84,7 +84,7 @@ async def read_moments(tenure: Tenure, repository: RepositoryRecord) -> float:
             _forget_expired(transaction.connection, repository.id, moments[0])
 
     if moments != (repository.earliest_s, repository.latest_s):
-        await tenure.commit(note)
+        await holder.commit(note)
     return moments[1]
 
 
@@ -101,8 +101,8 @@ async def take_backups(step: Step) -> bool:
         kind = JobKind.INCREMENTAL_BACKUP if backup.parent_id else JobKind.FULL_BACKUP
         try:
             job = await step.run_job(backup.id, kind, "")
-            await step.tenure.repositories.view(step.instance.repository, job.moment_s)  # the store is the witness
-            await read_moments(step.tenure, step.instance.repository)
+            await step.holder.repositories.view(step.instance.repository, job.moment_s)  # the store is the witness
+            await read_moments(step.holder, step.instance.repository)
             result: dict[str, Any] = {"moment_s": job.moment_s, "stored_bytes": job.stored_bytes}
             result["state"] = DatabaseBackupState.COMPLETED
         except Waiting:
@@ -111,7 +111,7 @@ async def take_backups(step: Step) -> bool:
             if not is_final(error):
                 raise
             result = {"state": DatabaseBackupState.FAILED, "fault": str(error)}
-        await step.tenure.commit(partial(_end_backup, backup.id, result))
+        await step.holder.commit(partial(_end_backup, backup.id, result))
     return False
 
 
@@ -119,7 +119,7 @@ def _end_backup(backup_id: str, result: dict[str, Any], transaction: Transaction
     store.change(transaction.connection, DatabaseBackupRecord, backup_id, **result)
 
 
-async def maintain_repositories(tenure: Tenure) -> None:
+async def maintain_repositories(holder: LeaseHolder) -> None:
     """Look after the repositories that have no instance here. One that fails does not stop the others."""
 
     def read(connection: Connection) -> tuple[list[RepositoryRecord], set[str]]:
@@ -128,27 +128,27 @@ async def maintain_repositories(tenure: Tenure) -> None:
         own = {each.id for each in instances}
         return [each for each in store.all_of(connection, RepositoryRecord) if each.id not in own], read_now
 
-    (repositories, in_use), errors = await tenure.tools.database.transact(read), []
+    (repositories, in_use), errors = await holder.tools.database.transact(read), []
     for each in repositories:
         deleted_s = each.description.deleted_s
-        has_ended = deleted_s and tenure.tools.now_s() > deleted_s + each.description.retention_days * 86400
+        has_ended = deleted_s and holder.tools.now_s() > deleted_s + each.description.retention_days * 86400
         try:
-            if has_ended and not each.is_replica and each.id not in in_use and tenure.tools.is_time_agreed():
-                await _purge(tenure, each)
+            if has_ended and not each.is_replica and each.id not in in_use and holder.tools.is_time_agreed():
+                await _purge(holder, each)
             else:
-                await read_moments(tenure, each)
+                await read_moments(holder, each)
         except ServiceError as error:
             errors += [] if is_final(error) else [error]
     if errors:
         raise errors[0]
 
 
-async def _purge(tenure: Tenure, repository: RepositoryRecord) -> None:
+async def _purge(holder: LeaseHolder, repository: RepositoryRecord) -> None:
     def forget(transaction: TransactionContext) -> None:
         for backup in store.all_of(transaction.connection, DatabaseBackupRecord, instance_id=repository.id):
             store.remove(transaction.connection, DatabaseBackupRecord, backup.id)
         store.remove(transaction.connection, RepositoryRecord, repository.id)
 
-    while not await tenure.repositories.purge(repository, tenure.check_lease):
+    while not await holder.repositories.purge(repository, holder.check_lease):
         pass
-    await tenure.commit(forget)
+    await holder.commit(forget)

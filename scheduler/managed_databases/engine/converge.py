@@ -67,7 +67,7 @@ async def converge(step: Step, grants: Grants) -> None:
 
 async def configure(step: Step, grants: Grants) -> str:
     """Send the guest its configuration if it answers and has another. Returns the digest."""
-    record, tenure = step.record, step.tenure
+    record, holder = step.record, step.holder
     bucket = "" if record.tested_id else bucket_of(record.id)
     reads = (record.source.bucket, record.source.view) if record.source.view and not record.has_data else None
     if reads not in grants:
@@ -75,7 +75,7 @@ async def configure(step: Step, grants: Grants) -> str:
         grants[reads] = await _grant(step, bucket, reads)
     key, tls = grants[reads], await _certified(step)
     endpoint, settings = await step.read(
-        lambda c: (store_endpoint(c, tenure.secrets, record.subnet_id), _settings(c, step))
+        lambda c: (store_endpoint(c, holder.secrets, record.subnet_id), _settings(c, step))
     )
     if endpoint is None:
         raise ServiceError(ErrorKind.CONFLICT, "its subnet has no DHCP, so its guest can't reach the object store")
@@ -92,7 +92,7 @@ async def configure(step: Step, grants: Grants) -> str:
         record.backup_every_hours * 3600,
         _source(record),
     )
-    digest = tenure.secrets.digest(json.dumps(asdict(wanted), sort_keys=True))
+    digest = holder.secrets.digest(json.dumps(asdict(wanted), sort_keys=True))
     if step.status is not None and step.status.digest != digest:
         if reads:
             await step.note(source=replace(record.source, is_sent=True))
@@ -102,8 +102,8 @@ async def configure(step: Step, grants: Grants) -> str:
 
 async def _grant(step: Step, bucket: str, reads: tuple[str, str] | None) -> AccessKey:
     """A grant can stall until another controller has deleted the instance. Then it is taken back."""
-    record, repositories = step.record, step.tenure.repositories
-    await step.tenure.check_lease()
+    record, repositories = step.record, step.holder.repositories
+    await step.holder.check_lease()
     try:
         return await repositories.grant(record.project, record.id, bucket, reads)
     finally:
@@ -135,11 +135,11 @@ def _settings(connection: Connection, step: Step) -> dict[str, str]:
 
 
 async def _certified(step: Step) -> secrets.InstanceSecrets:
-    instance, key, cipher = step.instance, step.record.id, step.tenure.secrets
+    instance, key, cipher = step.instance, step.record.id, step.holder.secrets
     names = (instance.host_name, instance.address, *([instance.floating.name] if instance.floating else []))
     before = await step.read(lambda connection: secrets.unseal(connection, cipher, key))
     if (after := secrets.with_certificate(before, key, *names)) is not before:
-        await step.tenure.commit(lambda transaction: secrets.seal(transaction.connection, cipher, key, after))
+        await step.holder.commit(lambda transaction: secrets.seal(transaction.connection, cipher, key, after))
     return after
 
 
@@ -152,8 +152,8 @@ async def _export(step: Step) -> None:
     if old.server is None:
         raise ServiceError(ErrorKind.CONFLICT, f"the server of {source.name} has no record; see `ringstead reconcile`")
     try:
-        status = await call_guest(step.tenure.tools.pools, old.server, ReadStatus())
-        await Step(step.tenure, old, status).run_job(step.record.id, JobKind.EXPORT, stage)
+        status = await call_guest(step.holder.tools.pools, old.server, ReadStatus())
+        await Step(step.holder, old, status).run_job(step.record.id, JobKind.EXPORT, stage)
     except Waiting:
         step.export.unreachable_since_s = None
         if not any(job.id == step.record.id for job in status.jobs):
@@ -163,7 +163,7 @@ async def _export(step: Step) -> None:
         if is_final(error):
             raise
         raise _unreachable(step, old.record, error) from error
-    await step.note(source=replace(source, view=await step.tenure.repositories.view(old.repository, None)))
+    await step.note(source=replace(source, view=await step.holder.repositories.view(old.repository, None)))
 
 
 def _unreachable(step: Step, old: DatabaseRecord, error: ServiceError) -> ServiceError:
@@ -177,7 +177,7 @@ def _unreachable(step: Step, old: DatabaseRecord, error: ServiceError) -> Servic
 
 def _age_s(step: Step) -> float:
     """The time since the instance was asked for. A wrong clock neither hastens nor prevents an end."""
-    tools = step.tenure.tools
+    tools = step.holder.tools
     by_clock_s = tools.now_s() - step.record.created_s if tools.is_time_agreed() else 0.0
     return max(by_clock_s, step.waited_s)
 
@@ -226,7 +226,7 @@ async def _await_guest(step: Step, digest: str) -> None:
 
 
 async def _add_first_users(step: Step) -> None:
-    key, cipher = step.record.id, step.tenure.secrets
+    key, cipher = step.record.id, step.holder.secrets
     kept = await step.read(lambda connection: secrets.unseal(connection, cipher, key))
 
     def forget(transaction: TransactionContext) -> None:
@@ -237,6 +237,6 @@ async def _add_first_users(step: Step) -> None:
             await step.call(kept.first)
         except ServiceError as error:
             if is_final(error):
-                await step.tenure.commit(forget)
+                await step.holder.commit(forget)
             raise
-        await step.tenure.commit(forget)
+        await step.holder.commit(forget)

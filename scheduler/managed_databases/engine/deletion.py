@@ -51,11 +51,11 @@ async def delete(step: Step, grants: Grants) -> None:
         await step.ask(DeletePort(record.port_id, project))
     if instance.group:
         await step.ask(DeleteSecurityGroup(record.group_id, project, with_referring_rules=True))
-    await step.tenure.check_lease()
-    await step.tenure.repositories.revoke(project, record.id)
+    await step.holder.check_lease()
+    await step.holder.repositories.revoke(project, record.id)
     if not record.tested_id:
         await _start_retention(step)
-    await step.tenure.commit(lambda transaction: _forget(transaction, record.id))
+    await step.holder.commit(lambda transaction: _forget(transaction, record.id))
 
 
 async def _may_have_log(step: Step) -> bool:
@@ -89,7 +89,7 @@ async def _archive(step: Step, grants: Grants) -> None:
         ):
             await configure(step, grants)
         job = await step.run_job(step.record.operation_id, JobKind.FINISH, _ARCHIVING)
-        await step.tenure.repositories.view(backups.repository_of(step), job.moment_s)
+        await step.holder.repositories.view(backups.repository_of(step), job.moment_s)
     except ServiceError as error:
         with suppress(ServiceError):
             await step.call(StartJob(step.record.operation_id, JobKind.FINISH))
@@ -109,7 +109,7 @@ async def _remove(step: Step, subject: str, kind: str, request: Request[Any], st
 
 
 async def _start_retention(step: Step) -> None:
-    known, tools = step.instance.repository, step.tenure.tools
+    known, tools = step.instance.repository, step.holder.tools
     if not tools.is_time_agreed():
         raise Waiting(
             "starting the retention of its backups", fault="the clocks of the nodes disagree", pause_s=RETRY_S
@@ -123,7 +123,7 @@ async def _start_retention(step: Step) -> None:
             raise
     if step.instance.repository:
         with suppress(ServiceError):  # the upkeep of repositories does it later
-            await backups.read_moments(step.tenure, step.instance.repository)
+            await backups.read_moments(step.holder, step.instance.repository)
 
 
 def _forget(transaction: TransactionContext, instance_id: str) -> None:

@@ -105,7 +105,7 @@ async def create_server(step: Step) -> None:
 
 def _require_no_disk(step: Step) -> None:
     """The records may be older than the hosts. A build would take over the volume, and its rollback would delete it."""
-    for link in step.tenure.tools.pools.links.values():
+    for link in step.holder.tools.pools.links.values():
         if link.inventory is None and program_verbs(link.hypervisor):
             raise Waiting("waiting for the hosts", pause_s=2.0)
         if link.inventory and any(disk.disk_id == step.record.volume_id for disk in link.inventory.disks):

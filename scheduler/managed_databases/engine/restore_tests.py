@@ -33,7 +33,7 @@ def is_due(record: DatabaseRecord, now_s: float) -> bool:
 
 async def start_if_due(step: Step) -> None:
     """Scheduled tests run one at a time in the whole cloud."""
-    record, repository, tools = step.record, step.instance.repository, step.tenure.tools
+    record, repository, tools = step.record, step.instance.repository, step.holder.tools
     is_asked = record.test_asked_s > record.last_test.at_s
     is_scheduled = tools.is_time_agreed() and is_due(record, tools.now_s())  # a result in the future delays the next
     if not (repository and repository.latest_s and (is_asked or is_scheduled)):
@@ -41,8 +41,8 @@ async def start_if_due(step: Step) -> None:
     running = {each.tested_id for each in await step.read(lambda c: store.all_of(c, DatabaseRecord))} - {""}
     if record.id in running or (running and not is_asked):
         return
-    _, moment_s = await step.tenure.repositories.moments(repository)
-    view = await step.tenure.repositories.view(repository, moment_s)
+    _, moment_s = await step.holder.repositories.moments(repository)
+    view = await step.holder.repositories.view(repository, moment_s)
     source = DatabaseSource(
         repository_id=record.id, name=record.name, moment_s=moment_s, bucket=repository.bucket, view=view
     )
@@ -62,11 +62,11 @@ async def start_if_due(step: Step) -> None:
         fields |= {"image_id": image_id, "settings": settings, "source": source, "tested_id": record.id}
         store.add(connection, new_record(transaction, key, None, **fields))
 
-    await step.tenure.commit(add)
+    await step.holder.commit(add)
 
 
 def check_time(step: Step) -> None:
-    tools = step.tenure.tools
+    tools = step.holder.tools
     if tools.is_time_agreed() and tools.now_s() - step.record.created_s > TEST_S_MAX:
         raise ServiceError(ErrorKind.CONFLICT, "it had not ended after a day")
 
@@ -82,7 +82,7 @@ async def end(step: Step, passed: bool | None, text: str) -> None:
         scratch = store.get(transaction.connection, DatabaseRecord, step.record.id, lock=True)
         ask_for(transaction, scratch, state=DatabaseState.DELETING)
 
-    await step.tenure.commit(work)
+    await step.holder.commit(work)
 
 
 def _note_result(transaction: TransactionContext, instance_id: str, passed: bool | None, text: str) -> None:

@@ -15,7 +15,7 @@ from scheduler.errors import ErrorKind, SchedulerError, ServiceError
 from scheduler.leases.lease import DATABASES, Lease
 from scheduler.leases.standing import StandingLease
 from scheduler.managed_databases.engine import backups
-from scheduler.managed_databases.engine.step import Ask, Tenure
+from scheduler.managed_databases.engine.step import Ask, LeaseHolder
 from scheduler.managed_databases.engine.worker import OnStatus, Worker
 from scheduler.managed_databases.repositories import Repositories
 from scheduler.records import store
@@ -54,7 +54,7 @@ class DatabaseRunner:
         self.on_status: OnStatus = lambda *_: None
         self._woken = trio.Event()
         self._lease = StandingLease(DATABASES, LEASE_KEY, name, tools)
-        self._tenure: tuple[Tenure, trio.Nursery] | None = None
+        self._holder: tuple[LeaseHolder, trio.Nursery] | None = None
         self._workers: dict[str, tuple[Worker, object]] = {}
 
     def wake(self) -> None:
@@ -73,12 +73,12 @@ class DatabaseRunner:
         if not has_work or self.repositories is None:
             return
         await self._hold_lease(outer, self.repositories)
-        if self._tenure is None:
+        if self._holder is None:
             return
-        tenure, nursery = self._tenure
+        holder, nursery = self._holder
         for key, mark in marks.items():
             if key not in self._workers:
-                worker = Worker(tenure, self._lease, key, lambda *news: self.on_status(*news))
+                worker = Worker(holder, self._lease, key, lambda *news: self.on_status(*news))
                 nursery.start_soon(self._work, self._workers, key, worker)
             elif (worker := self._workers[key][0]) and mark != self._workers[key][1]:
                 worker.wake()
@@ -96,17 +96,17 @@ class DatabaseRunner:
         before = self._lease.lease
         if (lease := await self._lease.keep()) is before:
             return
-        if self._tenure is not None:
-            self._tenure[1].cancel_scope.cancel()
-        self._tenure, self._workers = None, {}
+        if self._holder is not None:
+            self._holder[1].cancel_scope.cancel()
+        self._holder, self._workers = None, {}
         if lease is not None:
-            tenure = Tenure(self._tools, self._secrets, repositories, self._ask, partial(_require, lease))
-            self._tenure = tenure, await outer.start(self._serve, tenure)
+            holder = LeaseHolder(self._tools, self._secrets, repositories, self._ask, partial(_require, lease))
+            self._holder = holder, await outer.start(self._serve, holder)
 
-    async def _serve(self, tenure: Tenure, task_status: trio.TaskStatus[trio.Nursery]) -> None:
+    async def _serve(self, holder: LeaseHolder, task_status: trio.TaskStatus[trio.Nursery]) -> None:
         async def maintain() -> None:
             try:
-                await backups.maintain_repositories(tenure)
+                await backups.maintain_repositories(holder)
             except ServiceError as error:
                 raise SchedulerError(str(error)) from error
 

@@ -52,7 +52,7 @@ def is_final(error: ServiceError) -> bool:
 
 
 @dataclass(frozen=True)
-class Tenure:
+class LeaseHolder:
     """What the holder of the lease works with."""
 
     tools: Tools
@@ -81,7 +81,7 @@ class Step:
     export     what the earlier passes of a copy have seen of its source
     """
 
-    tenure: Tenure
+    holder: LeaseHolder
     instance: Instance
     status: Status | None = None
     waited_s: float = 0.0
@@ -93,21 +93,21 @@ class Step:
         return self.instance.record
 
     async def read(self, work: Callable[[Connection], T]) -> T:
-        return await self.tenure.tools.database.look_up(work)
+        return await self.holder.tools.database.look_up(work)
 
     async def ask(self, request: Request[T]) -> T:
-        answer: T = await self.tenure.ask(self.record, self.tenure.guard, request)
+        answer: T = await self.holder.ask(self.record, self.holder.guard, request)
         return answer
 
     async def call(self, call: GuestCall[T]) -> T:
         """Change something in the guest."""
-        await self.tenure.check_lease()
-        return await call_guest(self.tenure.tools.pools, self.instance.server, call)
+        await self.holder.check_lease()
+        return await call_guest(self.holder.tools.pools, self.instance.server, call)
 
     async def note(self, **facts: Any) -> None:
         """Record what is true whatever has been asked for since."""
         if any(getattr(self.record, name) != value for name, value in facts.items()):
-            await self.tenure.commit(
+            await self.holder.commit(
                 lambda each: store.change(each.connection, DatabaseRecord, self.record.id, **facts)
             )
             self.instance = replace(self.instance, record=replace(self.record, **facts))
@@ -121,7 +121,7 @@ class Step:
                 store.change(transaction.connection, DatabaseRecord, now.id, **changes)
 
         if any(getattr(self.record, name) != value for name, value in changes.items()):
-            await self.tenure.commit(work)
+            await self.holder.commit(work)
 
     async def tasks(self, subject: str) -> list[TaskRecord]:
         return await self.read(lambda connection: store.all_of(connection, TaskRecord, subject=subject))

@@ -22,7 +22,7 @@ from scheduler.managed_databases.engine import backups, parts, restore_tests
 from scheduler.managed_databases.engine.converge import Grants, converge
 from scheduler.managed_databases.engine.copy_limits import ExportWatch
 from scheduler.managed_databases.engine.deletion import delete
-from scheduler.managed_databases.engine.step import Step, Tenure, Waiting, is_final
+from scheduler.managed_databases.engine.step import LeaseHolder, Step, Waiting, is_final
 from scheduler.managed_databases.guest import call_guest
 from scheduler.managed_databases.guest_protocol import ReadStatus, Status
 from scheduler.managed_databases.instances import ask_for, find_instance
@@ -87,8 +87,8 @@ def _essence(report: DatabaseReport) -> tuple[object, ...]:
 
 
 class Worker:
-    def __init__(self, tenure: Tenure, lease: StandingLease, instance_id: str, on_status: OnStatus) -> None:
-        self._tenure, self._id, self._on_status = tenure, instance_id, on_status
+    def __init__(self, holder: LeaseHolder, lease: StandingLease, instance_id: str, on_status: OnStatus) -> None:
+        self._holder, self._id, self._on_status = holder, instance_id, on_status
         self._lease = lease
         self.error: Exception | None = None
         """A defect that ended the last pass."""
@@ -108,10 +108,10 @@ class Worker:
         while True:
             self._woken, began_s = trio.Event(), trio.current_time()
             try:
-                instance = await self._tenure.tools.database.look_up(lambda each: find_instance(each, self._id))
+                instance = await self._holder.tools.database.look_up(lambda each: find_instance(each, self._id))
                 if instance is None:
                     return
-                step = Step(self._tenure, instance, export=self._export)
+                step = Step(self._holder, instance, export=self._export)
                 waiting = await self._attempt(step, status)
                 self.error, status = None, await self._wait(step, waiting, began_s)
             except Exception as error:
@@ -193,7 +193,7 @@ class Worker:
         return None
 
     async def _observe(self, step: Step, fresh: Status | None) -> None:
-        tools, server, error = self._tenure.tools, step.instance.server, ""
+        tools, server, error = self._holder.tools, step.instance.server, ""
         is_new, self._generation = step.record.generation != self._generation, step.record.generation
         if is_new or server is None or server.state is ServerState.BUILDING:
             self._began_s = trio.current_time()
@@ -224,10 +224,10 @@ class Worker:
             if status and (size_bytes := grown_bytes(record, status)) > record.size_bytes:
                 await self._grow(step, size_bytes)
             if repository and (not latest_s or trio.current_time() - self._recorded_s >= RECORD_S):
-                latest_s, self._recorded_s = await backups.read_moments(self._tenure, repository), trio.current_time()
+                latest_s, self._recorded_s = await backups.read_moments(self._holder, repository), trio.current_time()
         finally:
             if status:
-                self._on_status(record, status, max(0.0, self._tenure.tools.now_s() - latest_s) if latest_s else None)
+                self._on_status(record, status, max(0.0, self._holder.tools.now_s() - latest_s) if latest_s else None)
         await restore_tests.start_if_due(step)
         has_no_backup = status is not None and not latest_s and not status.backup_error
         return await backups.take_backups(step) or has_no_backup
@@ -240,7 +240,7 @@ class Worker:
 
         if not step.record.fault or trio.current_time() - self._grown_s >= GROW_RETRY_S:
             self._grown_s = trio.current_time()
-            await self._tenure.commit(work)
+            await self._holder.commit(work)
 
     async def _wait(self, step: Step, waiting: Waiting | None, began_s: float) -> Status | None:
         """Until there may be something to do. Returns the guest's status if that is what has changed."""
@@ -269,7 +269,7 @@ class Worker:
         question, status = ReadStatus(step.status.token, WAIT_S) if step.status else ReadStatus(), None
         for _ in range(1 if step.status else SILENT_QUESTION_COUNT):
             with suppress(ServiceError):
-                status = await call_guest(self._tenure.tools.pools, step.instance.server, question)
+                status = await call_guest(self._holder.tools.pools, step.instance.server, question)
             await trio.sleep_until(began_s := began_s + min(max(PAUSE_S_MIN, step.silent_s / 200), WAIT_S))
             if status:
                 break

@@ -26,7 +26,7 @@ async def _nothing(*_: object) -> None:
 
 
 async def _retain_from_yesterday(step) -> None:
-    await backups.store_description(step, step.instance.description(step.tenure.tools.now_s() - DAY_S))
+    await backups.store_description(step, step.instance.description(step.holder.tools.now_s() - DAY_S))
 
 
 async def _only_own(lease, keep=StandingLease.keep):
