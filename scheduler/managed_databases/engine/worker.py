@@ -87,20 +87,37 @@ def _essence(report: DatabaseReport) -> tuple[object, ...]:
 
 
 class Worker:
-    def __init__(self, holder: LeaseHolder, lease: StandingLease, instance_id: str, on_status: OnStatus) -> None:
-        self._holder, self._id, self._on_status = holder, instance_id, on_status
+    """Makes the passes over one instance. `revision` is a value that changes with every request for the instance."""
+
+    def __init__(
+        self, holder: LeaseHolder, lease: StandingLease, instance_id: str, revision: object, on_status: OnStatus
+    ) -> None:
+        self._holder = holder
         self._lease = lease
+        self._id = instance_id
+        self._revision = revision
+        self._on_status = on_status
         self.error: Exception | None = None
         """A defect that ended the last pass."""
         self._woken = trio.Event()
         self._grants: Grants = {}
         self._export = ExportWatch()
-        self._generation, self._began_s, self._heard_s = -1, 0.0, 0.0
-        self._recorded_s = self._grown_s = -math.inf
+        self._generation = -1
+        self._began_s = 0.0
+        """When the present wait began; see `Step.waited_s`."""
+        self._heard_s = 0.0
+        """When the guest last answered."""
+        self._recorded_s = -math.inf
+        """When the restorable moments were last read."""
+        self._grown_s = -math.inf
+        """When a larger disk was last asked for."""
         self._failure_count = 0
 
-    def wake(self) -> None:
-        self._woken.set()
+    def wake_if_changed(self, revision: object) -> None:
+        """End the wait for the next pass if the instance has had a request since the last call."""
+        if revision != self._revision:
+            self._revision = revision
+            self._woken.set()
 
     async def run(self) -> None:
         """Until the instance is gone."""

@@ -20,6 +20,7 @@ from scheduler.errors import ErrorKind, ServiceError
 from scheduler.leases import attempts, suspects
 from scheduler.leases.attempts import Attempt
 from scheduler.leases.lease import STACK
+from scheduler.leases.runner import Runner
 from scheduler.records import store
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.stacks import CREATE, DELETE, IN_PROGRESS, ROLLBACK, UPDATE, StackRecord
@@ -73,18 +74,21 @@ class Engine:
     """The stacks of one controller. `name` is the controller's."""
 
     def __init__(self, name: str, tools: Tools, secrets: PoolSecrets, log_in: LogIn) -> None:
-        self._name, self.tools, self.secrets, self.log_in = name, tools, secrets, log_in
+        self._name = name
+        self.tools = tools
+        self.secrets = secrets
+        self.log_in = log_in
         self.random_bytes: Callable[[int], bytes] = os.urandom
         self.api_url: Callable[[], str] = lambda: ""
-        """For the signal URLs of stacks that were not created through the API."""
+        """Returns the API's URL, for the signal URLs of stacks that were not created through the API."""
         self.scopes = Scopes(tools.database)
-        self._turns, self._woken = Turns(), trio.Event()
-        self._working: dict[str, _Work] = {}
+        self._turns = Turns()
+        self._runner: Runner[_Work] = Runner(tools.jobs)
         self._started_s = tools.now_s()
 
     def wake(self) -> None:
-        """Call it after a commit that has left work."""
-        self._woken.set()
+        """Look for work at once. Call it after a commit that has left some."""
+        self._runner.wake()
 
     async def run(self) -> None:
         """Until cancelled."""
@@ -96,24 +100,28 @@ class Engine:
             nursery.start_soon(jobs.repeat, "deleted stacks", self._expire, EXPIRY_S)
             nursery.start_soon(Healer(self._name, self.tools, self.secrets, self.log_in, self.scopes).run)
             nursery.start_soon(guest_signals.run, self.tools, self.secrets)
-            await jobs.repeat("stacks", partial(self._poll, nursery), POLL_S, wake=lambda: self._woken.wait())
+            await self._runner.run("stacks", self._poll, POLL_S)
 
     async def _expire(self) -> None:
         await self.tools.database.transact(partial(forget_expired, now_s=self.tools.now_s()))
 
-    async def _poll(self, nursery: trio.Nursery) -> None:
-        self._woken, database = trio.Event(), self.tools.database
+    async def _poll(self) -> None:
+        """Stop the runs that are superseded or cancelled, and start one for each stack whose lease can be taken."""
+        database = self.tools.database
+        running = self._runner.workers
         self.scopes.expire()
-        due, free = await database.look_up(self._read_due)
-        for key, work in self._working.items():
-            if key not in due or (due[key].version, due[key].fence) != (work.stack.version, work.stack.fence):
+        due, free_ids = await database.look_up(self._read_due)
+        for stack_id, work in running.items():
+            stack = due.get(stack_id)
+            if stack is None or (stack.version, stack.fence) != (work.stack.version, work.stack.fence):
                 work.scope.cancel()
-            elif due[key].status != work.stack.status:
+            elif stack.status != work.stack.status:
                 work.cancelled.set()
-        for key in [key for key in due if key in free and key not in self._working]:
-            if taken := await database.transact(partial(self._take, key, seen_marks(self.tools.pools))):
-                self._working[key] = taken
-                nursery.start_soon(self._drive, taken)
+        idle_ids = [each for each in due if each in free_ids and each not in running]
+        for stack_id in idle_ids:
+            taken = await database.transact(partial(self._take, stack_id, seen_marks(self.tools.pools)))
+            if taken is not None:
+                self._runner.start_worker(stack_id, taken, partial(self._drive, taken))
 
     def _read_due(self, connection: Connection) -> tuple[dict[str, StackRecord], set[str]]:
         """The stacks that have work, and the ids of those whose lease this controller can take."""
@@ -166,8 +174,6 @@ class Engine:
         except Exception as error:
             log.warning("a stack has to wait", stack=work.stack.id, reason=describe(error))
             await trio.sleep(POLL_S)
-        finally:
-            del self._working[work.stack.id]
         self.wake()
 
     async def _await_turn(self, work: _Work, run: suspects.Run) -> bool:
