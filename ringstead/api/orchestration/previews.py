@@ -44,7 +44,7 @@ async def preview_creation(call: Call) -> Json:
     for one, shown in await _resources(call, stack, plan):
         lists[one.path.rpartition("/")[0]].append(lists[one.path] if one.is_nested else shown)
     details = StackDetails(stack, {**plan.parameters, "OS::stack_id": _NO_ID})
-    findings = _own(problems=plan.problems, warnings=plan.warnings)
+    findings = _extension_fields(problems=plan.problems, warnings=plan.warnings)
     return {"stack": shown_stack(call, details) | {"resources": lists[""]} | findings}
 
 
@@ -62,12 +62,15 @@ async def preview_update(call: Call) -> Json:
         if old := present.get(one.path):
             shown.update(creation_time=time_z(old.created_s), updated_time=time_z(old.updated_s or old.created_s))
         if show_nested or "/" not in one.path:
-            changes[_CHANGES[one.action]].append(shown | _own(reason=one.reason, changes=one.changes))
+            changes[_CHANGES[one.action]].append(shown | _extension_fields(reason=one.reason, changes=one.changes))
     at_risk = {one.path: one.data_at_risk for one in plan.resources if one.data_at_risk}
-    return {"resource_changes": changes | _own(problems=plan.problems, warnings=plan.warnings, data_at_risk=at_risk)}
+    return {
+        "resource_changes": changes
+        | _extension_fields(problems=plan.problems, warnings=plan.warnings, data_at_risk=at_risk)
+    }
 
 
-def _own(**fields: object) -> Json:
+def _extension_fields(**fields: object) -> Json:
     return {f"ringstead:{name}": value for name, value in fields.items() if value}
 
 

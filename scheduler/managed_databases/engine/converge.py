@@ -73,7 +73,7 @@ async def configure(step: Step, grants: Grants) -> str:
     if reads not in grants:
         grants.clear()
         grants[reads] = await _grant(step, bucket, reads)
-    key, tls = grants[reads], await _certified(step)
+    key, tls = grants[reads], await _ensure_certificate(step)
     endpoint, settings = await step.read(
         lambda c: (store_endpoint(c, holder.secrets, record.subnet_id), _settings(c, step))
     )
@@ -134,7 +134,7 @@ def _settings(connection: Connection, step: Step) -> dict[str, str]:
     return ENGINES[record.engine].tuned(memory_mib, vcpus, size_bytes) | step.instance.settings
 
 
-async def _certified(step: Step) -> secrets.InstanceSecrets:
+async def _ensure_certificate(step: Step) -> secrets.InstanceSecrets:
     instance, key, cipher = step.instance, step.record.id, step.holder.secrets
     names = (instance.host_name, instance.address, *([instance.floating.name] if instance.floating else []))
     before = await step.read(lambda connection: secrets.unseal(connection, cipher, key))
@@ -162,11 +162,11 @@ async def _export(step: Step) -> None:
     except ServiceError as error:
         if is_final(error):
             raise
-        raise _unreachable(step, old.record, error) from error
+        raise _unreachable_error(step, old.record, error) from error
     await step.note(source=replace(source, view=await step.holder.repositories.view(old.repository, None)))
 
 
-def _unreachable(step: Step, old: DatabaseRecord, error: ServiceError) -> ServiceError:
+def _unreachable_error(step: Step, old: DatabaseRecord, error: ServiceError) -> ServiceError:
     """The error of a copy whose source takes no call. It is final once that has lasted too long."""
     away_s = step.export.unreachable_s(trio.current_time())
     if not old.report.phase:  # this outlasts the controller, but it stands still while the source is held

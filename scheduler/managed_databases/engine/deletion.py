@@ -75,7 +75,7 @@ async def _archive(step: Step, grants: Grants) -> None:
     """Returns once the store has all that was committed."""
     if (server := step.instance.server) is None or server.state is ServerState.BUILDING:
         reason = f"the records show no finished server; see `ringstead {'task list' if server else 'reconcile'}`"
-        raise Waiting(_ARCHIVING, fault=_unarchived(reason), pause_s=RETRY_S)
+        raise Waiting(_ARCHIVING, fault=_unarchived_fault(reason), pause_s=RETRY_S)
     try:
         with suppress(ServiceError):  # the disk may have room enough as it is
             await parts.grow_volume(step)
@@ -83,7 +83,7 @@ async def _archive(step: Step, grants: Grants) -> None:
         if step.status is None and step.silent_s > HUNG_S:
             await parts.reset_server(step)
         if step.status is None and step.silent_s > SILENT_S_MAX:
-            raise Waiting(_ARCHIVING, fault=_unarchived(step.record.report.error))
+            raise Waiting(_ARCHIVING, fault=_unarchived_fault(step.record.report.error))
         if step.status is not None and not any(
             job.id == step.record.operation_id and job.state == "done" for job in step.status.jobs
         ):
@@ -93,17 +93,17 @@ async def _archive(step: Step, grants: Grants) -> None:
     except ServiceError as error:
         with suppress(ServiceError):
             await step.call(StartJob(step.record.operation_id, JobKind.FINISH))
-        raise Waiting(_ARCHIVING, fault=_unarchived(str(error)), pause_s=RETRY_S) from error
+        raise Waiting(_ARCHIVING, fault=_unarchived_fault(str(error)), pause_s=RETRY_S) from error
 
 
-def _unarchived(reason: str) -> str:
+def _unarchived_fault(reason: str) -> str:
     return f"its last transactions are not archived: {reason}; to give them up, use `ringstead database delete --force`"
 
 
 async def _remove(step: Step, subject: str, kind: str, request: Request[Any], stage: str) -> None:
     """A deletion cancels other tasks, and is repeated if it fails."""
     tasks = await step.tasks(subject)
-    step.await_open([each for each in tasks if each.kind == kind], stage)
+    step.require_tasks_ended([each for each in tasks if each.kind == kind], stage)
     task_id, earlier = (await step.ask(request)).task_id, step.own_task(tasks, kind)
     raise Waiting(stage, fault=earlier.error, pause_s=RETRY_S) if earlier and earlier.error else Waiting(stage, task_id)
 

@@ -97,7 +97,7 @@ async def create_server(step: Step) -> None:
     if server.state is ServerState.ERROR:
         raise ServiceError(ErrorKind.CONFLICT, f"its server has failed: {server.fault}")
     if server.state is ServerState.BUILDING:
-        step.await_open(await step.tasks(server.id), stage)
+        step.require_tasks_ended(await step.tasks(server.id), stage)
         raise Waiting(stage)
     if server.restart is not Restart.ALWAYS:
         await step.ask(SetServer(server.id, record.project, Restart.ALWAYS.value))
@@ -118,7 +118,9 @@ async def change_server(step: Step) -> None:
     record, server = step.record, step.instance.server
     assert server is not None
     tasks = [each for each in await step.tasks(server.id) if each.kind in ("resize", "rebuild")]
-    step.await_open([each for each in tasks if each.data.request != record.operation_id], "ending an earlier change")
+    step.require_tasks_ended(
+        [each for each in tasks if each.data.request != record.operation_id], "ending an earlier change"
+    )
     await grow_volume(step)
     if record.wants_other_flavor(server):
         resize = ResizeServer(server.id, record.project, record.flavor, server.disk_bytes, or_hard=True)
@@ -146,11 +148,11 @@ async def start_server(step: Step) -> None:
     """After a failed change, or a stop by an administrator."""
     server, stage = step.instance.server, "starting its server"
     if server and server.state is ServerState.STOPPED:
-        step.await_open(await step.tasks(server.id), stage)
+        step.require_tasks_ended(await step.tasks(server.id), stage)
         await step.run_task(server.id, "power", SwitchServer(server.id, server.project, PowerAction.START), stage)
 
 
-def as_it_is(step: Step) -> dict[str, Any]:
+def actual_fields(step: Step) -> dict[str, Any]:
     """The wanted values that undo a change that has failed."""
     server, volume = step.instance.server, step.instance.volume
     fields: dict[str, Any] = {} if step.instance.floating else {"public_network_id": ""}

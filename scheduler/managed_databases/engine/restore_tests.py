@@ -65,7 +65,7 @@ async def start_if_due(step: Step) -> None:
     await step.holder.commit(add)
 
 
-def check_time(step: Step) -> None:
+def check_deadline(step: Step) -> None:
     tools = step.holder.tools
     if tools.is_time_agreed() and tools.now_s() - step.record.created_s > TEST_S_MAX:
         raise ServiceError(ErrorKind.CONFLICT, "it had not ended after a day")

@@ -48,7 +48,7 @@ def _read_work(connection: Connection) -> tuple[dict[str, object], bool]:
     return revisions, True
 
 
-def _require(lease: Lease, connection: Connection) -> None:
+def _require_lease(lease: Lease, connection: Connection) -> None:
     """Raise ServiceError if the lease is lost. It begins each transaction of the holder, also those of its requests."""
     if not lease.is_held(connection, shared=True):
         raise ServiceError(ErrorKind.UNAVAILABLE, "another controller has taken over the databases")
@@ -107,7 +107,9 @@ class DatabaseRunner:
         self._runner.cancel_all()
         self._holder = None
         if lease is not None:
-            self._holder = LeaseHolder(self._tools, self._secrets, repositories, self._ask, partial(_require, lease))
+            self._holder = LeaseHolder(
+                self._tools, self._secrets, repositories, self._ask, partial(_require_lease, lease)
+            )
             self._runner.start_task(partial(self._maintain_repositories, self._holder))
 
     async def _maintain_repositories(self, holder: LeaseHolder) -> None:

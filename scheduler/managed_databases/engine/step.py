@@ -112,7 +112,7 @@ class Step:
             )
             self.instance = replace(self.instance, record=replace(self.record, **facts))
 
-    async def conclude(self, **changes: Any) -> None:
+    async def record_progress(self, **changes: Any) -> None:
         """Record how the present change is doing, unless a request has replaced it."""
 
         def work(transaction: TransactionContext) -> None:
@@ -129,7 +129,7 @@ class Step:
     async def run_task(self, subject: str, kind: str, request: Request[Any], stage: str) -> None:
         """Returns once a task of this kind has succeeded in this operation. It sends the request only if none was made."""
         tasks = await self.tasks(subject)
-        self.await_open(tasks, stage)
+        self.require_tasks_ended(tasks, stage)
         if (task := self.own_task(tasks, kind)) is None:
             raise Waiting(stage, (await self.ask(request)).task_id)
         if task.state is TaskState.FAILED:
@@ -140,7 +140,7 @@ class Step:
         return next(own, None)
 
     @staticmethod
-    def await_open(tasks: list[TaskRecord], stage: str) -> None:
+    def require_tasks_ended(tasks: list[TaskRecord], stage: str) -> None:
         for task in tasks:
             if task.state is TaskState.OPEN:
                 raise Waiting(stage, task.id, f"task {task.id} is {task.error}" if is_held(task) else "")

@@ -82,7 +82,7 @@ def report_of(before: DatabaseReport, status: Status | None, error: str, now_s: 
     )
 
 
-def _essence(report: DatabaseReport) -> tuple[object, ...]:
+def _urgent_fields(report: DatabaseReport) -> tuple[object, ...]:
     return report.phase, report.version, report.needs_restart, report.has_root, report.capacity_bytes, report.holes
 
 
@@ -152,7 +152,7 @@ class Worker:
         if record.tested_id and record.state is not DatabaseState.DELETING:
             await restore_tests.end(step, None, CAUSE)
         else:
-            await step.conclude(fault=f"{HELD}. Restart the instance to go on, or delete it")
+            await step.record_progress(fault=f"{HELD}. Restart the instance to go on, or delete it")
         return None
 
     async def _pass(self, step: Step, fresh: Status | None) -> Waiting | None:
@@ -171,7 +171,7 @@ class Worker:
             self._failure_count = 0
         except Waiting as waiting:
             if not is_settled:
-                await step.conclude(stage=waiting.stage, fault=waiting.fault)
+                await step.record_progress(stage=waiting.stage, fault=waiting.fault)
             return waiting
         except (ServiceError, SchedulerError) as error:
             if not is_settled:
@@ -185,28 +185,30 @@ class Worker:
             await delete(step, self._grants)
             return
         if record.tested_id:
-            restore_tests.check_time(step)
+            restore_tests.check_deadline(step)
         await converge(step, self._grants)
         if record.tested_id:
             await restore_tests.check_data(step)
         elif not is_settled:
-            await step.conclude(state=DatabaseState.ACTIVE, applied_generation=record.generation, stage="", fault="")
+            await step.record_progress(
+                state=DatabaseState.ACTIVE, applied_generation=record.generation, stage="", fault=""
+            )
 
     async def _fail(self, step: Step, error: Exception) -> Waiting | None:
         """Repeat the step later, or end the change."""
         record, fault = step.record, str(error)
         if record.state is DatabaseState.DELETING or (isinstance(error, ServiceError) and not is_final(error)):
             self._failure_count += 1
-            await step.conclude(fault=fault if self._failure_count > 2 else record.fault)
+            await step.record_progress(fault=fault if self._failure_count > 2 else record.fault)
             return Waiting(record.stage, pause_s=min(POLL_S, 2.0 ** (min(self._failure_count, 9) - 2)))
         if record.tested_id:
             has_no_room = isinstance(error, ServiceError) and error.kind in (ErrorKind.QUOTA, ErrorKind.CAPACITY)
             await restore_tests.end(step, None if has_no_room or step.instance.server is None else False, fault)
         elif record.has_data:
             ended = {"state": DatabaseState.ACTIVE, "applied_generation": record.generation, "stage": ""}
-            await step.conclude(fault=fault, **ended, **parts.as_it_is(step))
+            await step.record_progress(fault=fault, **ended, **parts.actual_fields(step))
         else:
-            await step.conclude(state=DatabaseState.ERROR, stage="", fault=fault)
+            await step.record_progress(state=DatabaseState.ERROR, stage="", fault=fault)
         return None
 
     async def _observe(self, step: Step, fresh: Status | None) -> None:
@@ -228,7 +230,7 @@ class Worker:
         step.silent_s = min(step.waited_s, trio.current_time() - self._heard_s)
         before, has_data = step.record.report, step.record.has_data or bool(step.status and step.status.has_data)
         report = report_of(before, step.status, error, tools.now_s())
-        if _essence(report) != _essence(before) or not 0 <= report.at_s - before.at_s < RECORD_S:
+        if _urgent_fields(report) != _urgent_fields(before) or not 0 <= report.at_s - before.at_s < RECORD_S:
             await step.note(report=report, has_data=has_data)
         else:
             await step.note(has_data=has_data)

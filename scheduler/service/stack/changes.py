@@ -53,7 +53,7 @@ TIMEOUT_DAYS_MAX: Final = 30
 
 @handles(CreateStack)
 @repeatable(StackRecord, lambda _, record: summary_of(record))
-@sources.one_of_few
+@sources.limit_concurrency
 async def create_stack(request: CreateStack, context: Context) -> StackSummary:
     check_stack_name(request.name)
     project, settings = check_name("project", request.project), _settings(request, context)
@@ -80,7 +80,7 @@ async def create_stack(request: CreateStack, context: Context) -> StackSummary:
 
 
 @handles(UpdateStack)
-@sources.one_of_few
+@sources.limit_concurrency
 async def update_stack(request: UpdateStack, context: Context) -> StackSummary:
     seen = await context.read(lambda connection: locked_root(connection, request.name, request.project))
     _check_updatable(seen, request.revision)
@@ -121,9 +121,9 @@ async def cancel_stack(request: CancelStack, context: Context) -> StackSummary:
             operations.end_requests()
             return
         if stack.status != IN_PROGRESS:
-            raise WrongStateForThis(f"{_state(stack)}, so there is nothing to cancel")
+            raise WrongStateForThis(f"{_state_text(stack)}, so there is nothing to cancel")
         if request.roll_back and stack.action not in (CREATE, UPDATE):
-            raise WrongStateForThis(f"{_state(stack)}, which can't be rolled back; cancel it without a rollback")
+            raise WrongStateForThis(f"{_state_text(stack)}, which can't be rolled back; cancel it without a rollback")
         # A controller of release 0.4 would not notice that its operation winds down.
         if request.roll_back or not context.tools.has_format_5():
             operations.fail(cancel_reason(stack.action), roll_back=request.roll_back, actor=_actor(context))
@@ -136,20 +136,20 @@ async def cancel_stack(request: CancelStack, context: Context) -> StackSummary:
 @handles(CheckStack)
 async def check_stack(request: CheckStack, context: Context) -> StackSummary:
     await look_for_missing(context.tools, request.project)
-    return await _act(request, context, CHECK)
+    return await _begin_action(request, context, CHECK)
 
 
 @handles(SuspendStack)
 async def suspend_stack(request: SuspendStack, context: Context) -> StackSummary:
-    return await _act(request, context, SUSPEND)
+    return await _begin_action(request, context, SUSPEND)
 
 
 @handles(ResumeStack)
 async def resume_stack(request: ResumeStack, context: Context) -> StackSummary:
-    return await _act(request, context, RESUME)
+    return await _begin_action(request, context, RESUME)
 
 
-async def _act(request: InProject[Any], context: Context, action: str) -> StackSummary:
+async def _begin_action(request: InProject[Any], context: Context, action: str) -> StackSummary:
     def begin(_: TransactionContext, operations: Operations) -> None:
         stack = operations.stack
         require_idle(stack)
@@ -158,7 +158,7 @@ async def _act(request: InProject[Any], context: Context, action: str) -> StackS
         if action == CHECK and stack.is_due and not is_winding_down(stack):
             raise Busy(f"a group of stack {stack.name} is changing its size; check the stack after that")
         if action == RESUME and stack.action not in (SUSPEND, RESUME):
-            raise WrongStateForThis(f"{_state(stack)}, and not suspended")
+            raise WrongStateForThis(f"{_state_text(stack)}, and not suspended")
         operations.begin(action, actor=_actor(context))
 
     return await _operate(request, context, begin)
@@ -166,7 +166,7 @@ async def _act(request: InProject[Any], context: Context, action: str) -> StackS
 
 def require_idle(stack: StackRecord) -> None:
     if stack.status == IN_PROGRESS:
-        raise Busy(f"{_state(stack)}; wait until that has ended, or cancel it")
+        raise Busy(f"{_state_text(stack)}; wait until that has ended, or cancel it")
 
 
 async def _operate(
@@ -187,7 +187,7 @@ async def _operate(
 
 def _check_updatable(stack: StackRecord, revision: int | None) -> None:
     if stack.action == SUSPEND:
-        raise WrongStateForThis(f"{_state(stack)}; resume it first")
+        raise WrongStateForThis(f"{_state_text(stack)}; resume it first")
     if stack.action in (DELETE, RESUME):
         require_idle(stack)
     if revision not in (None, stack.version):
@@ -229,5 +229,5 @@ def _actor(context: Context) -> Actor:
     return Actor(user=caller.user, created_us=caller.created_us, is_admin=caller.admin)
 
 
-def _state(stack: StackRecord) -> str:
+def _state_text(stack: StackRecord) -> str:
     return f"stack {stack.name} is {stack.action}_{stack.status}"

@@ -27,7 +27,7 @@ from scheduler.transactions.operations import WrongStateForThis, check_name
 
 
 @handles(PlanStack)
-@sources.one_of_few
+@sources.limit_concurrency
 async def plan_stack(request: PlanStack, context: Context) -> StackPlan:
     new = StackRecord("", request.name, check_name("project", request.project), 0.0)
     found = None
@@ -45,7 +45,7 @@ async def plan_stack(request: PlanStack, context: Context) -> StackPlan:
 async def _plan(request: PlanStack, context: Context, tree: Tree) -> StackPlan:
     stack, planner = tree.stack, _planner(context, tree, with_properties=request.with_properties)
     if stack.action == SUSPEND:
-        planner.preview.refuse(f"stack {stack.name} is suspended; resume it first")
+        planner.preview.add_problem(f"stack {stack.name} is suspended; resume it first")
     if stack.id:
         wanted = await sources.for_update(
             context, stack, request.source, patch=request.patch, cleared=request.clear_parameters
@@ -67,7 +67,7 @@ async def _plan(request: PlanStack, context: Context, tree: Tree) -> StackPlan:
     problems = await planner.preview.problems()
     if missing:  # the request itself would be refused, so this is an error
         others = [text for text in problems if not any(each.problem in text for each in missing)]
-        raise sources.all_of(missing, others)
+        raise sources.joined_error(missing, others)
     return StackPlan(
         stack.id,
         stack.version,

@@ -64,7 +64,7 @@ def refuse_restricted(context: Context, why: str) -> None:
         raise ServiceError(ErrorKind.FORBIDDEN, f"{why}; {advice}")
 
 
-def one_of_few(handler: Callable[[R, Context], Awaitable[A]]) -> Callable[[R, Context], Awaitable[A]]:
+def limit_concurrency(handler: Callable[[R, Context], Awaitable[A]]) -> Callable[[R, Context], Awaitable[A]]:
     """Decorate a handler that holds a bound template. A project runs only a few at a time, which bounds their memory."""
 
     @wraps(handler)
@@ -140,10 +140,10 @@ async def for_update(
 async def check_lookups(cloud: CallersCloud, wanted: Wanted) -> None:
     """Raise a TemplateError that has all the names that the cloud lacks."""
     if missing := await missing_names(cloud, wanted):
-        raise all_of(missing)
+        raise joined_error(missing)
 
 
-def all_of(errors: Sequence[TemplateError], more: Sequence[str] = ()) -> TemplateError:
+def joined_error(errors: Sequence[TemplateError], more: Sequence[str] = ()) -> TemplateError:
     """Join errors and further findings into one error, with a line for each."""
     if len(errors) == 1 and not more:
         return errors[0]

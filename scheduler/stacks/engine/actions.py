@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from functools import partial
 
 from scheduler.records.stacks import CHECK, COMPLETE, IN_PROGRESS, RESUME, SUSPEND
-from scheduler.stacks.engine.graph import Graph, backwards, combined, walk
+from scheduler.stacks.engine.graph import Graph, merged_graph, reversed_graph, walk
 from scheduler.stacks.engine.run import Run
 from scheduler.stacks.engine.step import RunningStep
 from scheduler.stacks.redaction import without_secrets
@@ -14,7 +14,7 @@ from scheduler.stacks.resource_type import Outcome, ResourceFailed
 from scheduler.stacks.state import Node, State
 
 
-async def act(run: Run, stack_id: str, action: str) -> None:
+async def run_action(run: Run, stack_id: str, action: str) -> None:
     """Raises StepFailed. A check goes on after a failure, so that it finds all."""
     nodes = {
         each.id: each for each in run.tree.children(stack_id) if each.record.is_current and each.state.phase != "new"
@@ -25,20 +25,20 @@ async def act(run: Run, stack_id: str, action: str) -> None:
         if action != CHECK and (node.state.external_id or not (node.is_nested or node.state.phase == "created")):
             return
         with run.recording_failure(node, action):
-            run.journal.report(node, action, IN_PROGRESS)
+            run.journal.set_status(node, action, IN_PROGRESS)
             await run.journal.commit()
             if node.is_nested:
-                await act(run, node.id, action)
+                await run_action(run, node.id, action)
             if action != CHECK:
                 method = node.type.suspend if action == SUSPEND else node.type.resume
                 await run.attempt(node, partial(method, RunningStep(run, node)))
             elif problem := await inspect(run, node):
                 raise ResourceFailed(problem)
-            run.journal.report(node, action, COMPLETE)
+            run.journal.set_status(node, action, COMPLETE)
 
     def order() -> Graph:
-        needs = combined({key: () if action == CHECK else each.state.needs for key, each in nodes.items()}, {})
-        return needs if action == RESUME else backwards(needs)
+        needs = merged_graph({key: () if action == CHECK else each.state.needs for key, each in nodes.items()}, {})
+        return needs if action == RESUME else reversed_graph(needs)
 
     await walk(await run.compute(order), visit, run)
 

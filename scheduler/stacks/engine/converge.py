@@ -84,7 +84,7 @@ class Change:
         """For a signal: update it with the properties that it has."""
         self.wanted = recorded_values(self.node)
         await self._perform(UPDATE)
-        self._journal.report(self.node, UPDATE, COMPLETE)
+        self._journal.set_status(self.node, UPDATE, COMPLETE)
 
     async def _apply(self) -> None:
         run = self.run
@@ -101,10 +101,10 @@ class Change:
         chosen = choose(self._type, self._creations(), self.wanted.properties, self._external_id, undone=undone)
         if chosen is None:
             return await self._create()
-        node, decision = chosen[0], self._permitted(*chosen)
+        node, decision = chosen[0], self._allowed_decision(*chosen)
         if decision.action == "replace":
             return await self._replace()
-        await self._go_on_with(node)
+        await self._make_current(node)
         return await (self._finish_creation() if node.state.phase != "created" else self._update(decision.changed))
 
     async def _finish_creation(self) -> None:
@@ -117,7 +117,7 @@ class Change:
         chosen = choose(self._type, [node], self.wanted.properties, self._external_id)
         if chosen and chosen[1].action == "update":
             await run.pause_at(node, "pre-update")
-            await self._update(self._permitted(*chosen).changed)
+            await self._update(self._allowed_decision(*chosen).changed)
 
     def _take_over_renamed(self) -> None:
         """An equal link that has left the template is this one. Deleting it at the end would undo both."""
@@ -130,7 +130,7 @@ class Change:
                 self.node = old
                 return
 
-    def _permitted(self, node: Node, decision: Decision) -> Decision:
+    def _allowed_decision(self, node: Node, decision: Decision) -> Decision:
         if not (decision.changed or decision.reason) and (self.run.has_created(node) or self.run.is_rollback):
             return Decision("keep")  # a type that every update replaces is replaced only once
         is_restricted = decision.action in self._definition.restricted_actions and node.state.phase == "created"
@@ -147,7 +147,7 @@ class Change:
             self.node = self._add_node()
         await self._create()
 
-    async def _go_on_with(self, node: Node) -> None:
+    async def _make_current(self, node: Node) -> None:
         """It may be an earlier creation, whose replacement is no longer wanted."""
         if node is not self.node:
             await self.run.require_consent(self.node)
@@ -155,12 +155,12 @@ class Change:
             self._journal.set_columns(node, is_current=True)
             self.node = node
         if node.state.is_released:
-            await self._make_way()
+            await self._release_other_creations()
             await self._journal.commit()
             await self.run.attempt(node, partial(node.type.reclaim, RunningStep(self.run, node)))
             self._journal.set_state(node, is_released=False)
 
-    async def _make_way(self) -> None:
+    async def _release_other_creations(self) -> None:
         """Have the other creations give up what this one needs. Nothing uses an unfinished one, so it goes at once."""
         for other in (each for each in self._creations() if each is not self.node):
             if other.state.phase != "created":
@@ -174,7 +174,7 @@ class Change:
     async def _create(self) -> None:
         node = self.node
         await self.run.pause_at(node, "pre-create")
-        await self._make_way()
+        await self._release_other_creations()
         if node.state.phase == "new":
             self._journal.set_state(
                 node,
@@ -196,7 +196,7 @@ class Change:
             raise
         await self.run.pause_at(node, "post-create")
         self._journal.set_state(node, phase="created")
-        self._journal.report(node, CREATE, COMPLETE)
+        self._journal.set_status(node, CREATE, COMPLETE)
 
     async def _update(self, changed: Set[str]) -> None:
         node, state = self.node, self.node.state
@@ -215,12 +215,12 @@ class Change:
                 await self.run.pause_at(node, "post-update")
         self._record_wanted()
         if is_reported:
-            self._journal.report(node, UPDATE, COMPLETE)
+            self._journal.set_status(node, UPDATE, COMPLETE)
 
     async def _perform(self, action: str, changed: Set[str] = frozenset()) -> None:
         node, tree = self.node, self.run.tree
         if (node.record.action, node.record.status) != (action, IN_PROGRESS):
-            self._journal.report(node, action, IN_PROGRESS)
+            self._journal.set_status(node, action, IN_PROGRESS)
         await self._journal.commit()
         outcome = await self.run.attempt(node, partial(self._call_type, action, changed), self._redact)
         physical_id = outcome.physical_id or node.state.external_id or node.id

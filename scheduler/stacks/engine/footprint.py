@@ -53,20 +53,20 @@ class Footprint:
 
     def check(self, row_id: str, name: str) -> None:
         """Raise ResourceFailed if this row, or the whole stack, has grown beyond its limit."""
-        if row_id in self._rows and _is_beyond(
+        if row_id in self._rows and _exceeds_limit(
             self._rows[row_id][0], self._first_rows.get(row_id, Size()), RESOURCE_MAX
         ):
             raise ResourceFailed(
                 f"resources.{name}: a resource can store {RESOURCE_MAX} of properties and attributes, "
                 "including those of a group's members; use smaller values, or split it"
             )
-        if _is_beyond(self.total, self._first_total, STACK_MAX):
+        if _exceeds_limit(self.total, self._first_total, STACK_MAX):
             raise ResourceFailed(
                 f"resources.{name}: a stack can store {STACK_MAX} of properties and attributes; "
                 "split it, or let servers download large files from a bucket"
             )
 
 
-def _is_beyond(size: Size, first: Size, limit: Size) -> bool:
+def _exceeds_limit(size: Size, first: Size, limit: Size) -> bool:
     kept = first + SLACK
     return size.exceeds(Size(max(limit.items, kept.items), max(limit.chars, kept.chars)))

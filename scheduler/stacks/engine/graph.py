@@ -45,7 +45,7 @@ async def walk(graph: Graph, visit: Callable[[str], Awaitable[None]], run: Run, 
     async with trio.open_nursery() as nursery:
         while True:
             for key in () if failures and grace_s < math.inf else sorter.get_ready():
-                async with run.pace:
+                async with run.start_lock:
                     nursery.start_soon(visit_one, key)
                 running += 1
             if not running:
@@ -56,7 +56,7 @@ async def walk(graph: Graph, visit: Callable[[str], Awaitable[None]], run: Run, 
         raise failures[0]
 
 
-def backwards(graph: Graph) -> Graph:
+def reversed_graph(graph: Graph) -> Graph:
     turned: dict[str, list[str]] = {key: [] for key in graph}
     for key, earlier in paced(graph.items()):
         for each in earlier:
@@ -64,7 +64,7 @@ def backwards(graph: Graph) -> Graph:
     return turned
 
 
-def combined(firm: Graph, weak: Graph) -> Graph:
+def merged_graph(firm: Graph, weak: Graph) -> Graph:
     """The edges of both. Those that several templates have left may form a cycle, which loses a weak edge if it can."""
     edges = {key: sorted({*earlier, *weak.get(key, ())}) for key, earlier in paced(firm.items())}
     while True:

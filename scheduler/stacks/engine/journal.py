@@ -54,7 +54,7 @@ class _Batch:
     states: dict[str, State] = field(default_factory=dict)
     sealed: dict[str, Sealed] = field(default_factory=dict)
     needs_quota: bool = False
-    further: list[Callable[[Connection], object]] = field(default_factory=list)
+    extra_writes: list[Callable[[Connection], object]] = field(default_factory=list)
     removed: list[str] = field(default_factory=list)
     events: list[StackEventRecord] = field(default_factory=list)
     is_wanted: trio.Event = field(default_factory=trio.Event)
@@ -94,7 +94,7 @@ class Journal:
 
     def add(self, node: Node) -> None:
         self._tree.add(node)
-        self._open().added[node.id] = node.record
+        self._pending_batch().added[node.id] = node.record
         self.set_state(node)
 
     def remove(self, node: Node) -> None:
@@ -102,7 +102,7 @@ class Journal:
         for child in self._tree.children(node.id):
             self.remove(child)
         self._tree.remove(node)
-        self._open().removed.append(node.id)
+        self._pending_batch().removed.append(node.id)
         self._batch.columns.pop(node.id, None)
 
     def move(self, node: Node, stack_id: str, name: str) -> None:
@@ -112,13 +112,13 @@ class Journal:
 
     def set_columns(self, node: Node, **changes: Any) -> None:
         node.record = replace(node.record, **changes)
-        self._open().columns.setdefault(node.id, {}).update(changes)
+        self._pending_batch().columns.setdefault(node.id, {}).update(changes)
 
     def set_state(self, node: Node, **changes: Any) -> None:
-        node.state = self._open().states[node.id] = replace(node.state, **changes)
+        node.state = self._pending_batch().states[node.id] = replace(node.state, **changes)
         self._batch.columns.setdefault(node.id, {})
 
-    def report(self, node: Node, action: str, status: str, reason: str = "state changed") -> None:
+    def set_status(self, node: Node, action: str, status: str, reason: str = "state changed") -> None:
         """Give it a new status, with an event."""
         now_s = self._tools.now_s()
         self.set_columns(node, action=action, status=status, reason=plain(reason), updated_s=now_s)
@@ -126,17 +126,19 @@ class Journal:
         if status == COMPLETE and (node.id, action) not in self._done_before:
             self.on_progress()
 
-    def remark(self, node: Node, reason: str, action: str = "", status: str = "") -> None:
+    def add_event(self, node: Node, reason: str, action: str = "", status: str = "") -> None:
         """An event that leaves the status as it is."""
         action, status = action or node.record.action, status or node.record.status
-        self._open().events.append(events.of_resource(self._tree, node, action, status, reason, self._tools.now_s()))
+        self._pending_batch().events.append(
+            events.of_resource(self._tree, node, action, status, reason, self._tools.now_s())
+        )
 
     def write(self, work: Callable[[Connection], object]) -> None:
-        self._open().further.append(work)
+        self._pending_batch().extra_writes.append(work)
 
     async def commit(self) -> None:
         """Wait until all changes so far are durable. It never returns once the operation is superseded."""
-        await self._open().is_committed.wait()
+        await self._pending_batch().is_committed.wait()
 
     async def run(self, superseded: Callable[[], None]) -> None:
         """Commit until cancelled. An error of the database ends the work like a crash."""
@@ -194,7 +196,7 @@ class Journal:
         has_grown = bool(batch.added) or (self._footprint.total - before).exceeds(SLACK)
         batch.needs_quota = has_grown or self._tree.stack.status == IN_PROGRESS
 
-    def _open(self) -> _Batch:
+    def _pending_batch(self) -> _Batch:
         self._batch.is_wanted.set()
         return self._batch
 
@@ -218,7 +220,7 @@ class Journal:
                 store.add(connection, replace(batch.added[node_id], **columns))
             else:
                 store.change(connection, StackResourceRecord, node_id, **columns)
-        for work in batch.further:
+        for work in batch.extra_writes:
             work(connection)
         if batch.removed:
             table = store.TABLES[StackResourceRecord]

@@ -49,7 +49,7 @@ def _move_to_root(run: Run, node: Node, needs: list[str], reason: str) -> None:
     journal.move(node, run.tree.stack.id, kept_name(run.tree, node))
     journal.set_columns(node, is_current=False, source_id="")
     journal.set_state(node, is_kept=True, requires=[], needs=needs, needed=[], hooks=[])
-    journal.report(node, UPDATE, COMPLETE, reason)
+    journal.set_status(node, UPDATE, COMPLETE, reason)
 
 
 async def forget_kept(run: Run) -> None:

@@ -39,7 +39,7 @@ DELETED_COUNT_MAX: Final = 100
 """Of one project."""
 _RESOURCES: Final = store.TABLES[StackResourceRecord]
 _SOURCES: Final = store.TABLES[StackSourceRecord]
-_WAYS_ON: Final = {
+_ADVICE_BY_ACTION: Final = {
     SUSPEND: "suspend the stack again, resume it, or delete it",
     RESUME: "resume the stack again, or delete it",
     DELETE: "delete the stack again",
@@ -61,21 +61,21 @@ class Operations:
             "converges": False,
             "started_s": self._now_s,
         }
-        self._report(action, IN_PROGRESS, is_due=True, **fresh | changes)
+        self._set_status(action, IN_PROGRESS, is_due=True, **fresh | changes)
 
     def succeed(self, **changes: Any) -> None:
         stack = self.stack
         if stack.action in (CREATE, UPDATE):
             changes |= {"good_source_id": stack.source_id, "good_by_admin": stack.author.is_admin}
-        self._report(stack.action, COMPLETE, is_due=self._has_requests(), **changes)
+        self._set_status(stack.action, COMPLETE, is_due=self._has_requests(), **changes)
         if stack.action == DELETE:
-            self._bury()
+            self._replace_with_tombstone()
 
     def fail(self, reason: str, *, roll_back: bool, **changes: Any) -> None:
         """Only a creation or an update is rolled back."""
         stack = self.stack
         self._abort_steps()
-        self._report(stack.action, FAILED, reason, is_due=self._has_requests())
+        self._set_status(stack.action, FAILED, reason, is_due=self._has_requests())
         if roll_back and stack.action in (CREATE, UPDATE):
             self.begin(
                 ROLLBACK, operation=stack.operation, source_id=stack.good_source_id or stack.source_id, **changes
@@ -100,7 +100,7 @@ class Operations:
             update(_RESOURCES).where(_RESOURCES.c.root_id == self.stack.id).values(update_requests=0)
         )
         self._abort_steps()
-        self._report(self._running_action, FAILED, reason, is_due=False)
+        self._set_status(self._running_action, FAILED, reason, is_due=False)
 
     def hold(self) -> None:
         """Halt a stack that controllers keep dying in."""
@@ -111,7 +111,7 @@ class Operations:
         for node in Tree.read(self._connection, self._secrets, self.stack).nodes.values():
             if node.state.phase == "new":
                 change_state(self._connection, self._secrets, node.id, created_by=-1)
-        advice = _WAYS_ON.get(self._running_action, "check the stack, and then update or delete it")
+        advice = _ADVICE_BY_ACTION.get(self._running_action, "check the stack, and then update or delete it")
         self.halt(f"Stopped, because {cause}. {advice.capitalize()}")
 
     def change(self, **changes: Any) -> None:
@@ -124,7 +124,7 @@ class Operations:
         """The work that signals ask for counts as an update."""
         return self.stack.action if self.stack.status == IN_PROGRESS else UPDATE
 
-    def _report(self, action: str, status: str, reason: str = "", **changes: Any) -> None:
+    def _set_status(self, action: str, status: str, reason: str = "", **changes: Any) -> None:
         reason = plain(reason) or events.usual_reason(action, status)
         self.change(action=action, status=status, reason=reason, halt_cause="", **changes)
         stack = self.stack
@@ -136,7 +136,7 @@ class Operations:
         drop_unused_texts(self._connection, stack.id)
 
     def _has_requests(self) -> bool:
-        return self.stack.action not in (SUSPEND, DELETE) and bool(requested(self._connection, self.stack.id))
+        return self.stack.action not in (SUSPEND, DELETE) and bool(requested_updates(self._connection, self.stack.id))
 
     def _abort_steps(self) -> None:
         """Only the status changes. The sealed state already says what an unfinished step may have done."""
@@ -154,7 +154,7 @@ class Operations:
             aborted += events.of_change(tree, node, self._now_s)
         events.add(connection, root_id, aborted)
 
-    def _bury(self) -> None:
+    def _replace_with_tombstone(self) -> None:
         connection, stack = self._connection, self.stack
         assert not store.count_of(connection, StackResourceRecord, root_id=stack.id)
         connection.execute(delete(_SOURCES).where(_SOURCES.c.root_id == stack.id))
@@ -179,10 +179,10 @@ def is_winding_down(stack: StackRecord) -> bool:
 
 def way_on(action: str) -> str:
     """Say what continues a stack that was halted in this action. A half-suspended one takes no update."""
-    return _WAYS_ON.get(action, "update the stack, or delete it")
+    return _ADVICE_BY_ACTION.get(action, "update the stack, or delete it")
 
 
-def requested(connection: Connection, root_id: str) -> list[StackResourceRecord]:
+def requested_updates(connection: Connection, root_id: str) -> list[StackResourceRecord]:
     """The resources whose update a signal has asked for."""
     query = select(_RESOURCES).where(_RESOURCES.c.root_id == root_id, _RESOURCES.c.update_requests > 0)
     return [store.from_row(StackResourceRecord, row) for row in connection.execute(query.order_by(_RESOURCES.c.id))]

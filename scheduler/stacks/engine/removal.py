@@ -14,7 +14,7 @@ import trio
 from scheduler.errors import SchedulerError, ServiceError
 from scheduler.loop_turns import in_turns
 from scheduler.records.stacks import COMPLETE, DELETE, IN_PROGRESS, UPDATE
-from scheduler.stacks.engine.graph import backwards, combined, walk
+from scheduler.stacks.engine.graph import merged_graph, reversed_graph, walk
 from scheduler.stacks.engine.keeping import keep_data
 from scheduler.stacks.engine.run import Run
 from scheduler.stacks.engine.step import RunningStep
@@ -26,7 +26,7 @@ async def clean_up(run: Run, stack_id: str, untouched: Set[str] = frozenset()) -
     """Delete what is replaced or not in `run.wanted`, also in the nested templates. Raises StepFailed."""
     wanted = run.wanted.get(stack_id, set())
     if stack_id in run.wanted:
-        await _see_members_off(run, stack_id, wanted)
+        await _keep_data_of_leaving_members(run, stack_id, wanted)
     is_deletion = run.tree.stack.action == DELETE
     present = [each for each in run.tree.children(stack_id) if is_deletion or not each.state.is_kept]
     nodes = {each.id: each for each in present if each.name not in untouched}
@@ -49,13 +49,13 @@ async def clean_up(run: Run, stack_id: str, untouched: Set[str] = frozenset()) -
     if leftovers or any(key in run.wanted for key in nodes):
         needs = {key: each.state.needs for key, each in nodes.items()}
         needed = {key: each.state.needed for key, each in nodes.items()}
-        await walk(await run.compute(lambda: backwards(combined(needs, needed))), visit, run)
+        await walk(await run.compute(lambda: reversed_graph(merged_graph(needs, needed))), visit, run)
     async for node in in_turns([each for key, each in nodes.items() if each.state.needed and key not in leftovers]):
         run.journal.set_state(node, needed=[])
     run.wanted.pop(stack_id, None)
 
 
-async def _see_members_off(run: Run, stack_id: str, wanted: Set[str]) -> None:
+async def _keep_data_of_leaving_members(run: Run, stack_id: str, wanted: Set[str]) -> None:
     """Keep the data of the members that leave, if the stack is a scaling group."""
     group = run.tree.nodes.get(stack_id)
     if group is None or not group.type.is_scaling_group:
@@ -78,9 +78,9 @@ async def remove(run: Run, node: Node) -> None:
             await clean_up(run, node.id)
         await _delete(run, node)
         await run.pause_at(node, "post-delete")
-        journal.report(node, DELETE, COMPLETE)
+        journal.set_status(node, DELETE, COMPLETE)
     elif node.state.phase != "new":
-        journal.report(node, DELETE, COMPLETE, "It has left the stack, and was not deleted")
+        journal.set_status(node, DELETE, COMPLETE, "It has left the stack, and was not deleted")
     journal.remove(node)
 
 
@@ -88,7 +88,7 @@ async def _begin_deletion(run: Run, node: Node) -> None:
     """Record that a deletion begins. Raises ResourceFailed, and leaves the resource usable, if a cancel came first."""
     phase = node.state.phase
     run.journal.set_state(node, phase="deleting")
-    run.journal.report(node, DELETE, IN_PROGRESS)
+    run.journal.set_status(node, DELETE, IN_PROGRESS)
     await run.journal.commit()
     try:
         run.stop_if_cancelled()

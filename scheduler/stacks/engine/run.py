@@ -63,7 +63,7 @@ class Run:
     random_bytes: Callable[[int], bytes]
     cancelled: trio.Event = field(default_factory=trio.Event)
     """Set by a cancel without rollback. From then on, no step begins."""
-    pace: trio.Lock = field(default_factory=trio.Lock)
+    start_lock: trio.Lock = field(default_factory=trio.Lock)
     wanted: dict[str, set[str]] = field(default_factory=dict)
     """The names in each stack that has converged, until its leftovers are deleted."""
     doomed: set[str] = field(default_factory=set)
@@ -96,7 +96,7 @@ class Run:
             try:
                 return self._held(await self.scopes.root(self.tree, source_id))
             except ServiceError as error:
-                if not _is_passing(error):
+                if not _is_transient(error):
                     raise
             await trio.sleep(RETRY_PAUSE_S_MAX)
             while not self.binding.has_room:  # noqa: ASYNC110 - templates shrink without an event
@@ -123,10 +123,10 @@ class Run:
                 await self.access.log_in()
                 return await work()
             except Exception as error:
-                if not _is_passing(cause_of(error)):
+                if not _is_transient(cause_of(error)):
                     raise
                 if pause_s == RETRY_PAUSE_S_MAX and not has_said_why:
-                    self.journal.remark(node, f"Trying again: {_text(node, error, redact)}")
+                    self.journal.add_event(node, f"Trying again: {_redacted_text(node, error, redact)}")
                     has_said_why = True
             await trio.sleep(pause_s)
             pause_s = min(2 * pause_s, RETRY_PAUSE_S_MAX)
@@ -144,11 +144,11 @@ class Run:
 
     def failure(self, node: Node, action: str, error: Exception, redact: Callable[[str], str] = str) -> StepFailed:
         """Record that a step has failed."""
-        reason = f"resources.{node.name}{'.' if isinstance(error, StepFailed) else ': '}{_text(node, error, redact)}"
+        reason = f"resources.{node.name}{'.' if isinstance(error, StepFailed) else ': '}{_redacted_text(node, error, redact)}"
         if isinstance(error, Refused):
-            self.journal.remark(node, reason, action, FAILED)
+            self.journal.add_event(node, reason, action, FAILED)
         else:
-            self.journal.report(node, action, FAILED, reason)
+            self.journal.set_status(node, action, FAILED, reason)
         return StepFailed(reason)
 
     @contextmanager
@@ -167,7 +167,7 @@ class Run:
             reached = [each for each in node.state.hooks_reached if each.startswith(prefix)]
             self.journal.set_state(node, hooks_reached=[*reached, prefix + hook])
             self.journal.set_columns(node, hook=hook)
-            self.journal.remark(node, f"{hook.partition('-')[2].upper()} paused until Hook {hook} is cleared")
+            self.journal.add_event(node, f"{hook.partition('-')[2].upper()} paused until Hook {hook} is cleared")
             await self.journal.commit()
 
         def is_cleared(connection: Connection) -> bool | None:
@@ -239,13 +239,13 @@ def describe(error: Exception) -> str:
     return f"an internal error ({type(error).__name__}); the controller's log has its place"
 
 
-def _text(node: Node, error: Exception, redact: Callable[[str], str]) -> str:
+def _redacted_text(node: Node, error: Exception, redact: Callable[[str], str]) -> str:
     if isinstance(error, StepFailed | Refused):
         return str(error)
     return without_secrets(redact(describe(error)), node.state.properties, node.state.secret)
 
 
-def _is_passing(error: Exception) -> bool:
+def _is_transient(error: Exception) -> bool:
     if isinstance(error, ServiceError):
         return error.kind in (ErrorKind.BUSY, ErrorKind.UNAVAILABLE)
     return isinstance(error, DATABASE_ERRORS)

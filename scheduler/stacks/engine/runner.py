@@ -27,7 +27,7 @@ from scheduler.records.stacks import CREATE, DELETE, IN_PROGRESS, ROLLBACK, UPDA
 from scheduler.sql.statements import stored_rows
 from scheduler.stacks.engine import guest_signals
 from scheduler.stacks.engine.access import Access, Turns
-from scheduler.stacks.engine.actions import act
+from scheduler.stacks.engine.actions import run_action
 from scheduler.stacks.engine.converge import converge
 from scheduler.stacks.engine.healing import Healer
 from scheduler.stacks.engine.journal import Journal, renew_lease
@@ -59,7 +59,7 @@ _FREE: Final = select(STACK.table.c.id).where(STACK.table.c.is_due, STACK.is_fre
 
 
 @dataclass
-class _Work:
+class _LeasedStack:
     """A stack as it was when its lease was taken, and how its run has ended."""
 
     stack: StackRecord
@@ -83,7 +83,7 @@ class Engine:
         """Returns the API's URL, for the signal URLs of stacks that were not created through the API."""
         self.scopes = Scopes(tools.database)
         self._turns = Turns()
-        self._runner: Runner[_Work] = Runner(tools.jobs)
+        self._runner: Runner[_LeasedStack] = Runner(tools.jobs)
         self._started_s = tools.now_s()
 
     def wake(self) -> None:
@@ -113,10 +113,10 @@ class Engine:
         due, free_ids = await database.look_up(self._read_due)
         for stack_id, work in running.items():
             stack = due.get(stack_id)
-            if stack is None or (stack.version, stack.fence) != (work.stack.version, work.stack.fence):
-                work.scope.cancel()
-            elif stack.status != work.stack.status:
-                work.cancelled.set()
+            if stack is None or (stack.version, stack.fence) != (leased.stack.version, leased.stack.fence):
+                leased.scope.cancel()
+            elif stack.status != leased.stack.status:
+                leased.cancelled.set()
         idle_ids = [each for each in due if each in free_ids and each not in running]
         for stack_id in idle_ids:
             taken = await database.transact(partial(self._take, stack_id, seen_marks(self.tools.pools)))
@@ -129,7 +129,7 @@ class Engine:
         values = {"lease_now_s": self.tools.lease_now_s(connection), "taker": self._name}
         return due, {row[0] for row in stored_rows(connection, _FREE, values)} if due else set()
 
-    def _take(self, stack_id: str, marks: set[Mark], connection: Connection) -> _Work | None:
+    def _take(self, stack_id: str, marks: set[Mark], connection: Connection) -> _LeasedStack | None:
         """Take a stack's lease. A stack that must not go on is halted instead."""
         before = store.find(connection, StackRecord, stack_id, lock=True)
         if before is None or not before.is_due:
@@ -146,7 +146,7 @@ class Engine:
             log.warning("a stack is held", stack=stack_id, reason=attempts.CAUSE)
             operations.hold()
         else:
-            return _Work(stack, attempt)
+            return _LeasedStack(stack, attempt)
         attempt.forget(connection)
         attempt.lease.give_back(connection)
         return None
@@ -160,67 +160,69 @@ class Engine:
             return "a pool has seen work that the controller's database does not know"
         return ""
 
-    async def _drive(self, work: _Work) -> None:
+    async def _drive(self, leased: _LeasedStack) -> None:
         try:
             try:
-                with self.tools.suspects.running(work.attempt) as run:
-                    if await self._await_turn(work, run):
-                        await self._supervise(work, run)
+                with self.tools.suspects.running(leased.attempt) as run:
+                    if await self._await_turn(leased, run):
+                        await self._supervise(leased, run)
             except Exception as error:
                 if isinstance(cause_of(error), DATABASE_ERRORS):
                     raise
-                work.failure = describe(error)
-            await self.tools.database.transact(partial(self._finish, work))
+                leased.failure = describe(error)
+            await self.tools.database.transact(partial(self._finish, leased))
         except Exception as error:
-            log.warning("a stack has to wait", stack=work.stack.id, reason=describe(error))
+            log.warning("a stack has to wait", stack=leased.stack.id, reason=describe(error))
             await trio.sleep(POLL_S)
         self.wake()
 
-    async def _await_turn(self, work: _Work, run: suspects.Run) -> bool:
+    async def _await_turn(self, leased: _LeasedStack, run: suspects.Run) -> bool:
         """False if another controller or another operation takes over first."""
         database = self.tools.database
         while not await self.tools.suspects.admit(run, database, TURN_POLL_S):
-            if not await database.transact(partial(renew_lease, self.tools, work.stack)):
+            if not await database.transact(partial(renew_lease, self.tools, leased.stack)):
                 return False
         return True
 
-    def _note_progress(self, work: _Work, run: suspects.Run, journal: Journal) -> None:
-        if work.attempt.death_count:
-            journal.write(work.attempt.note_progress)
-            work.attempt = replace(work.attempt, death_count=0)
+    def _note_progress(self, leased: _LeasedStack, run: suspects.Run, journal: Journal) -> None:
+        if leased.attempt.death_count:
+            journal.write(leased.attempt.note_progress)
+            leased.attempt = replace(leased.attempt, death_count=0)
             self.tools.suspects.clear(run)
 
-    async def _supervise(self, work: _Work, run: suspects.Run) -> None:
-        stack = work.stack
+    async def _supervise(self, leased: _LeasedStack, run: suspects.Run) -> None:
+        stack = leased.stack
         tree = await self.scopes.tree(self.secrets, stack)
         log_in = partial(self.log_in, stack, partial(_require_lease, stack))
         async with trio.open_nursery() as nursery:
             journal = Journal(self.tools, tree, self.scopes.computing.of(stack.project))
             access = Access(stack.project, log_in, self._turns, nursery)
-            journal.on_progress = partial(self._note_progress, work, run, journal)
-            nursery.start_soon(journal.run, work.scope.cancel)
-            with work.scope, journal.accepting, self.scopes.bindings.operation(stack.project) as binding:
-                steps = Run(self.tools, tree, journal, access, self.scopes, binding, self.random_bytes, work.cancelled)
-                work.failure = await _operate(steps, work)
+            journal.on_progress = partial(self._note_progress, leased, run, journal)
+            nursery.start_soon(journal.run, leased.scope.cancel)
+            with leased.scope, journal.accepting, self.scopes.bindings.operation(stack.project) as binding:
+                steps = Run(
+                    self.tools, tree, journal, access, self.scopes, binding, self.random_bytes, leased.cancelled
+                )
+                leased.failure = await _operate(steps, leased)
                 await journal.commit()
-            work.failure = journal.refusal or work.failure
+            leased.failure = journal.refusal or leased.failure
             with trio.move_on_after(DRAIN_S):
                 await access.drain()
             nursery.cancel_scope.cancel()
 
-    def _finish(self, work: _Work, connection: Connection) -> None:
-        if not work.attempt.lease.give_back(connection):
+    def _finish(self, leased: _LeasedStack, connection: Connection) -> None:
+        if not leased.attempt.lease.give_back(connection):
             return
-        stack = store.get(connection, StackRecord, work.stack.id)
-        if stack.version != work.stack.version or work.scope.cancelled_caught:
-            work.attempt.pause(connection)
+        stack = store.get(connection, StackRecord, leased.stack.id)
+        if stack.version != leased.stack.version or leased.scope.cancelled_caught:
+            leased.attempt.pause(connection)
             return
-        work.attempt.forget(connection)
+        leased.attempt.forget(connection)
         operations = Operations(connection, self.secrets, stack, self.tools.now_s())
-        is_cancelled = stack.status != work.stack.status
-        match stack.status == IN_PROGRESS, "" if is_cancelled else work.failure:
+        is_cancelled = stack.status != leased.stack.status
+        match stack.status == IN_PROGRESS, "" if is_cancelled else leased.failure:
             case True, "":
-                operations.succeed(**work.changes)
+                operations.succeed(**leased.changes)
             case True, reason:
                 operations.fail(reason, roll_back=stack.rolls_back)
             case False, "":
@@ -235,9 +237,9 @@ def _require_lease(held: StackRecord, connection: Connection) -> None:
         raise ServiceError(ErrorKind.UNAVAILABLE, f"another controller has taken over stack {held.name}")
 
 
-async def _operate(run: Run, work: _Work) -> str:
+async def _operate(run: Run, leased: _LeasedStack) -> str:
     """Returns why the operation has failed, if it has."""
-    stack = work.stack
+    stack = leased.stack
     timeout_s = stack.timeout_s or DEFAULT_TIMEOUT_S
     if run.is_unattended:
         await serve_requests(run, timeout_s)
@@ -252,13 +254,13 @@ async def _operate(run: Run, work: _Work) -> str:
                 await clean_up(run, stack.id)
             elif stack.action in (CREATE, UPDATE, ROLLBACK):
                 scope = await run.root_scope(stack.source_id)
-                work.changes["description"] = description_of(scope.template.description)
+                leased.changes["description"] = description_of(scope.template.description)
                 await converge(run, Level(run.tree, scope, stack.id), stack.source_id)
                 await protect_new_data(run)
                 await forget_kept(run)
                 await clean_up(run, stack.id)
             else:
-                await act(run, stack.id, stack.action)
+                await run_action(run, stack.id, stack.action)
             return ""
     except ResourceFailed as failure:
         return f"Resource {stack.action} failed: {failure}"

@@ -15,7 +15,7 @@ from sqlalchemy import Connection
 from scheduler.records import store
 from scheduler.records.stacks import UPDATE, StackResourceRecord
 from scheduler.stacks.engine.converge import Change
-from scheduler.stacks.engine.operations import requested
+from scheduler.stacks.engine.operations import requested_updates
 from scheduler.stacks.engine.run import Run, StepFailed
 from scheduler.stacks.engine.scopes import Level
 from scheduler.stacks.hot.schema import Values
@@ -34,7 +34,7 @@ async def serve_requests(run: Run, timeout_s: float) -> None:
     async def serve(node: Node, count: int) -> None:
         with suppress(StepFailed), run.recording_failure(node, UPDATE):
             await _update(run, node, timeout_s)
-        run.journal.write(partial(_take_off, node.id, count))
+        run.journal.write(partial(_subtract_requests, node.id, count))
         await run.journal.commit()
         ended.append(node.id)
         pause.cancel()
@@ -45,7 +45,7 @@ async def serve_requests(run: Run, timeout_s: float) -> None:
             while ended:
                 del running[ended.pop()]
             pause = trio.move_on_after(POLL_S)
-            for record, data in await run.tools.database.transact(partial(_requested, run.tree)):
+            for record, data in await run.tools.database.transact(partial(_read_requests, run.tree)):
                 lineage = {each.id for each in run.tree.lineage(record.id)}
                 if lineage and not any(key in lineage or record.id in above for key, above in running.items()):
                     node, running[record.id] = run.tree.nodes[record.id], lineage
@@ -68,10 +68,10 @@ async def _update(run: Run, node: Node, timeout_s: float) -> None:
     raise ResourceFailed(f"Timed out after {timeout_s:g} s")
 
 
-def _requested(tree: Tree, connection: Connection) -> list[tuple[StackResourceRecord, Values]]:
-    return [(each, open_data(connection, tree.secrets, each)) for each in requested(connection, tree.stack.id)]
+def _read_requests(tree: Tree, connection: Connection) -> list[tuple[StackResourceRecord, Values]]:
+    return [(each, open_data(connection, tree.secrets, each)) for each in requested_updates(connection, tree.stack.id)]
 
 
-def _take_off(resource_id: str, count: int, connection: Connection) -> None:
+def _subtract_requests(resource_id: str, count: int, connection: Connection) -> None:
     left = store.get(connection, StackResourceRecord, resource_id).update_requests - count
     store.change(connection, StackResourceRecord, resource_id, update_requests=left)

@@ -41,7 +41,7 @@ class Forecast:
             raise BadProperty(f"Error in {name} output {path[0]}: {error}")
         return self.scope.resources[name].schema.attribute(self.outcomes[name].attributes, path)
 
-    def matters(self, name: str) -> bool:
+    def is_read_by_others(self, name: str) -> bool:
         """Whether a change of its attributes can change another resource."""
         return self.is_read or name in self._read_names
 
@@ -51,12 +51,12 @@ class Forecast:
             read.resource for draft in self.scope.drafts.values() for read in draft.reads if read.attribute is not None
         }
 
-    def unknown(self, name: str) -> Outcome:
+    def outcome_of_creation(self, name: str) -> Outcome:
         """The outcome of a creation."""
         path, schema = self.scope.path + name, self.scope.resources[name].schema
         return Outcome(dict.fromkeys(schema.attributes, Unknown(path)), reference=Unknown(path, is_reference=True))
 
-    def updated(self, name: str, kind: ResourceType, last: Outcome, changed: Set[str]) -> Outcome:
+    def outcome_of_update(self, name: str, kind: ResourceType, last: Outcome, changed: Set[str]) -> Outcome:
         """The outcome of an update in place."""
         moving = kind.affected_attributes(changed) & kind.attributes.keys()
         return replace(last, attributes={**last.attributes, **dict.fromkeys(moving, Unknown(self.scope.path + name))})

@@ -70,13 +70,13 @@ class Planner:
     async def plan(self, level: Forecast, *, is_scaling: bool = False) -> None:
         """Plan one root or nested stack. Members leave a scaling group without consent."""
         for name in level.scope.resources:
-            level.outcomes[name] = level.unknown(name)
+            level.outcomes[name] = level.outcome_of_creation(name)
             try:
                 await self._plan_resource(level, name)
             except TemplateError as error:
                 level.opaque.add(name)
                 self.preview.wiring.is_complete = False
-                self.preview.refuse(error)
+                self.preview.add_problem(error)
         present = [each for each in self.tree.children(level.stack_id) if not each.state.is_kept]
         gone = [each for each in present if each.name not in level.scope.resources]
         if not is_scaling:
@@ -105,22 +105,22 @@ class Planner:
             self.resources.append(replace(entry, physical_id=shown_id(node), is_nested=node.is_nested))
             # A group deletes early, and a renamed link is kept. All else is deleted last, and holds its addresses.
             if node.type.is_link or self._is_in_group(node):
-                self._free([node])
+                self._mark_freed([node])
             if node.is_own:
                 await self.remove(self.tree.children(node.id), departure=departure)
 
     def _is_in_group(self, node: Node) -> bool:
         return any(isinstance(each.type, Group) for each in self.tree.lineage(node.record.stack_id))
 
-    def _held(self, node: Node) -> set[str]:
+    def _held_ids(self, node: Node) -> set[str]:
         """The ids under which the cloud knows what a resource holds in networks."""
         return {node.id, *node.type.held_ports(self._resource(node))}
 
-    def _free(self, nodes: Iterable[Node]) -> None:
+    def _mark_freed(self, nodes: Iterable[Node]) -> None:
         """Note that these may be gone before others need their addresses."""
         for node in nodes:
-            self.preview.wiring.freed |= self._held(node)
-            self._free(self.tree.children(node.id))
+            self.preview.wiring.freed |= self._held_ids(node)
+            self._mark_freed(self.tree.children(node.id))
 
     async def check_kept(self) -> None:
         """Refuse to delete a subnet that a kept database is on. Call it after the root stack's plan."""
@@ -130,7 +130,7 @@ class Planner:
         async for kept in in_turns(self.tree.kept()):
             for subnet in subnets:
                 if subnet.id in deleted and is_on(kept, subnet) and await self._has_port_on(kept, subnet):
-                    self.preview.refuse(f"{deleted[subnet.id]}: the kept {kept.name} is on it; delete that first")
+                    self.preview.add_problem(f"{deleted[subnet.id]}: the kept {kept.name} is on it; delete that first")
 
     async def _has_port_on(self, kept: Node, subnet: Node) -> bool:
         """Whether it surely has: it exists, and its network has no other subnet."""
@@ -149,7 +149,7 @@ class Planner:
         node, decision = chosen or (None, Decision("replace"))
         self.resources.append(entry := await self._entry(level, name, wanted.properties, node, decision))
         if entry.action in definition.restricted_actions and entry.is_certain:
-            self.preview.refuse(
+            self.preview.add_problem(
                 scope.locate(name, BadProperty(f"the environment's restricted_actions forbid to {entry.action} it"))
             )
         kept = None if decision.action == "replace" else node
@@ -158,9 +158,9 @@ class Planner:
             self._surely_new.update([entry.path] * entry.is_certain)
         for each in creations:
             if each is node and each.state.phase == "created" and not each.state.is_released:
-                self.preview.wiring.replaced |= set() if kept else self._held(each)
+                self.preview.wiring.replaced |= set() if kept else self._held_ids(each)
             elif not (each is kept and each.is_nested):
-                self._free([each])
+                self._mark_freed([each])
         if entry.is_nested:
             await self._plan_nested(level, name, wanted, kept)
         elif kept and entry.action == "keep":
@@ -247,7 +247,7 @@ class Planner:
             is_certain = level.is_certain and level.scope.resources[name].is_certain and (entry.is_certain or bool(old))
             await self.preview.check(level.scope, name, properties, old, is_certain=is_certain, has_begun=has_begun)
         if kept and old:
-            level.outcomes[name] = level.updated(name, kind, kept.outcome, decision.changed)
+            level.outcomes[name] = level.outcome_of_update(name, kind, kept.outcome, decision.changed)
         if predicted := kind.predict(properties):
             reference = level.reference(name) if predicted.reference is None else predicted.reference
             level.outcomes[name] = replace(predicted, reference=reference)
@@ -272,7 +272,7 @@ class Planner:
         inside = partial(
             Forecast,
             stack_id=kept.id if kept else "",
-            is_read=level.matters(name),
+            is_read=level.is_read_by_others(name),
             is_certain=bool(kept) or entry.is_certain,
         )
         if not isinstance(kind, Group):
@@ -285,7 +285,7 @@ class Planner:
         ) is None:
             level.opaque.add(name)
             self.preview.wiring.is_complete = False
-            self._free(self.tree.children(kept.id) if kept else ())
+            self._mark_freed(self.tree.children(kept.id) if kept else ())
             level.outcomes[name] = Outcome(reference=reference)
             entry = replace(entry, reason="its members are known only later, so this plan does not cover them")
         else:
@@ -298,9 +298,9 @@ class Planner:
             level.outcomes[name] = replace(outcome, reference=reference)
             level.opaque.update([name] * bool(inner.opaque))
             if not (policy := kind.rolling_policy(wanted.properties, wanted.update_policy)):
-                self._free_replaced(index)
+                self._mark_replaced_freed(index)
             elif kept:
-                notes = [self._roll(index, policy["max_batch_size"])]
+                notes = [self._plan_rolling_batches(index, policy["max_batch_size"])]
                 if spares := await self._spares(kind, kept, wanted.properties, index, list(members), policy):
                     await self._check_spares(level, name, kind, wanted.properties, spares)
                     notes.append(f"it has {len(spares)} spare {'member' if len(spares) == 1 else 'members'} meanwhile")
@@ -317,7 +317,7 @@ class Planner:
                 " buckets of the members that leave. Give them `deletion_policy: Retain`, or `Delete` to agree"
             )
 
-    def _roll(self, index: int, batch_size: int) -> str:
+    def _plan_rolling_batches(self, index: int, batch_size: int) -> str:
         """In a rolling update, only one batch of replacements needs room beside what it replaces."""
         depth = self.resources[index].path.count("/") + 1
         replaced = [
@@ -326,13 +326,13 @@ class Planner:
         first = set(list(dict(replaced))[:batch_size])
         for path in (path for member, path in replaced if member not in first):
             self.preview.demands.pop(path, None)
-            self.preview.wiring.doubt(path)
+            self.preview.wiring.mark_uncertain(path)
         return f"its members are replaced {batch_size} at a time" if replaced else ""
 
-    def _free_replaced(self, index: int) -> None:
+    def _mark_replaced_freed(self, index: int) -> None:
         """Note that a group deletes what it has replaced before the resources after it begin."""
         ids = [each.physical_id for each in self.resources[index + 1 :] if each.action == "replace"]
-        self._free(self.tree.nodes[key] for key in ids if key in self.tree.nodes)
+        self._mark_freed(self.tree.nodes[key] for key in ids if key in self.tree.nodes)
 
     async def _spares(
         self, kind: Group, group: Node, properties: Values, index: int, names: list[str], policy: Values
@@ -373,7 +373,7 @@ class Planner:
         try:
             data = await node.type.data_at_risk(self._resource(node)) if node.is_own else ""
             if data and is_certain and (refusal := node.type.refusal_to_destroy(node.properties)):
-                self.preview.refuse(f"{self.tree.path(node)}: {refusal}")
+                self.preview.add_problem(f"{self.tree.path(node)}: {refusal}")
         except ServiceError as error:
             data = f"whatever data it holds, which can't be checked now ({error})"
         return data and without_secrets(data, node.state.properties, node.state.secret)

@@ -28,7 +28,7 @@ T = TypeVar("T")
 PROBLEMS_MAX: Final = 50
 SPARE_CHECKS_MAX: Final = 10
 """The groups whose spares are checked. Each takes a trial of the whole plan."""
-_PASSING: Final = (ErrorKind.BUSY, ErrorKind.UNAVAILABLE)
+_TRANSIENT: Final = (ErrorKind.BUSY, ErrorKind.UNAVAILABLE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,7 +125,7 @@ class CloudPreview:
             try:
                 self._found[constraint, name] = await resolve(self, constraint, name)
             except ServiceError as error:
-                if error.kind in _PASSING:
+                if error.kind in _TRANSIENT:
                     raise
                 self._found[constraint, name] = error
         return self._found[constraint, name]
@@ -160,15 +160,15 @@ class CloudPreview:
             if not has_begun:
                 self.demands[path] = await kind.demand(self, properties, old)
         except (BadProperty, ServiceError, SchedulerError) as error:
-            _raise_if_passing(error)
-            self.refuse(checked.locate(error if isinstance(error, BadProperty) else BadProperty(str(error))))
+            _raise_if_transient(error)
+            self.add_problem(checked.locate(error if isinstance(error, BadProperty) else BadProperty(str(error))))
         is_sound = is_certain and path in self.demands
         if not is_sound:
             self._missing.pop(path, None)
         try:
             self.wiring.add(path, await kind.wiring(self, properties, old), is_certain=is_sound)
         except (BadProperty, ServiceError, SchedulerError) as error:  # `demand` or the engine words it
-            _raise_if_passing(error)
+            _raise_if_transient(error)
             self.wiring.is_complete = False
         if not (self.wiring.drafts.get(path) or path in self._missing):
             del self._checked[path]
@@ -178,7 +178,7 @@ class CloudPreview:
             key = CONSTRAINT_OF[kind.name], given if isinstance(given, str) else None
             self._names.setdefault(key, []).append(path)
 
-    def refuse(self, error: TemplateError | str) -> None:
+    def add_problem(self, error: TemplateError | str) -> None:
         """The members of a group share their mistakes, and each is named once."""
         self._problems[str(error)] = None
 
@@ -187,7 +187,7 @@ class CloudPreview:
         async for path, missing in in_turns(self._missing.items() if self.wiring.is_complete else ()):
             for constraint, name, error in missing:
                 if not self._may_be_planned(constraint, name, path):
-                    self.refuse(self._checked[path].locate(error))
+                    self.add_problem(self._checked[path].locate(error))
         all_spares = {path for paths in self.spares.values() for path in paths}
         found = await self._check_together(all_spares)
         # Groups may roll one after the other, so each one's spares are tried without the others'.
@@ -219,8 +219,8 @@ class CloudPreview:
         return text
 
 
-def _raise_if_passing(error: Exception) -> None:
-    if isinstance(error, ServiceError) and error.kind in _PASSING:
+def _raise_if_transient(error: Exception) -> None:
+    if isinstance(error, ServiceError) and error.kind in _TRANSIENT:
         raise error
 
 

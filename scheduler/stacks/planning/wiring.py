@@ -20,7 +20,7 @@ class PlannedWiring:
     def add(self, path: str, drafts: Iterable[Draft], *, is_certain: bool) -> None:
         self.drafts[path] = [replace(each, label=path, is_certain=each.is_certain and is_certain) for each in drafts]
 
-    def doubt(self, path: str) -> None:
+    def mark_uncertain(self, path: str) -> None:
         """Let a resource's drafts take nothing from the others."""
         self.add(path, self.drafts.get(path, ()), is_certain=False)
 

@@ -257,18 +257,18 @@ async def test_a_long_restore_has_no_fault(autojump_clock, monkeypatch):
     async with database_cloud() as cloud:
         await cloud.create("shop")
         monkeypatch.setattr("scheduler.managed_databases.engine.converge.PATIENCE_S", -1)
-        with patch.object(Step, "conclude", autospec=True, side_effect=Step.conclude) as conclude:
+        with patch.object(Step, "record_progress", autospec=True, side_effect=Step.record_progress) as record_progress:
             await cloud.create("again", source="shop")
-        assert {each.kwargs["fault"] for each in conclude.call_args_list} == {""}
+        assert {each.kwargs["fault"] for each in record_progress.call_args_list} == {""}
 
 
 async def test_a_slow_initdb_has_no_fault(autojump_clock, monkeypatch):
     async with database_cloud() as cloud:
         prepare, end_s = ModelGuest._prepare, trio.current_time() + 2 * PATIENCE_S
         monkeypatch.setattr(ModelGuest, "_prepare", lambda *args: trio.current_time() > end_s and prepare(*args))
-        with patch.object(Step, "conclude", autospec=True, side_effect=Step.conclude) as conclude:
+        with patch.object(Step, "record_progress", autospec=True, side_effect=Step.record_progress) as record_progress:
             await cloud.create("shop")
-        assert {each.kwargs["fault"] for each in conclude.call_args_list} == {""}
+        assert {each.kwargs["fault"] for each in record_progress.call_args_list} == {""}
 
 
 async def test_a_copy_of_an_instance_without_a_server_fails(autojump_clock):

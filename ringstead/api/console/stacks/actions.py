@@ -58,7 +58,7 @@ def _at_risk(plan: StackPlan) -> dict[str, str]:
     return {each.path: f"{each.path}: {each.data_at_risk}" for each in plan.resources if each.data_at_risk}
 
 
-def _question(visit: Visit, request: PlanStack, plan: StackPlan) -> Done | None:
+def _plan_to_confirm(visit: Visit, request: PlanStack, plan: StackPlan) -> Done | None:
     """The plan to show, or None if the visitor has seen and accepted this one. Raises Refused."""
     steps = [(each.path, each.action, bool(each.data_at_risk)) for each in plan.resources]
     digest = hashlib.sha256(ascii((astuple(request), plan.stack_id, plan.revision, steps)).encode()).hexdigest()
@@ -86,7 +86,7 @@ def _api_url(visit: Visit) -> str:
     return f"{visit.backend.url(visit.request)}/orchestration"
 
 
-def _follow(verb: str, stack: StackSummary) -> Done:
+def _go_to_stack(verb: str, stack: StackSummary) -> Done:
     return Done(f"{verb} {stack.name}", go=url("/stacks/show", things.key_of(stack)))
 
 
@@ -104,12 +104,12 @@ async def _create_form(visit: Visit) -> Form:
 async def create(visit: Visit) -> Done:
     wanted = visit.text("new_name"), visit.project, await read_source(visit, visit.project)
     planning = PlanStack(*wanted, is_new=True)
-    if question := _question(visit, planning, await visit.ask(planning)):
+    if question := _plan_to_confirm(visit, planning, await visit.ask(planning)):
         return question
     request = stacks.CreateStack(
         *wanted, rolls_back=visit.flag("rolls_back"), api_url=_api_url(visit), id=visit.text("id", "")
     )
-    return _follow("Creating", await visit.ask(request))
+    return _go_to_stack("Creating", await visit.ask(request))
 
 
 async def _update_form(visit: Visit) -> Form:
@@ -130,7 +130,7 @@ async def update(visit: Visit) -> Done:
     source = await read_source(visit, stack.project, present)
     planning = PlanStack(*target, source, patch, converge=converge)
     plan = await visit.ask(planning)
-    if question := _question(visit, planning, plan):
+    if question := _plan_to_confirm(visit, planning, plan):
         return question
     request = stacks.UpdateStack(
         *target,
@@ -142,7 +142,7 @@ async def update(visit: Visit) -> Done:
         rolls_back=visit.flag("rolls_back"),
         api_url=_api_url(visit),
     )
-    return _follow("Updating", await visit.ask(request))
+    return _go_to_stack("Updating", await visit.ask(request))
 
 
 async def _delete_form(visit: Visit) -> Form:
@@ -168,7 +168,7 @@ async def cancel(visit: Visit) -> Done:
 
 @routes.action("/stacks/delete", "Delete", cloud("stack.delete"), form=_delete_form, danger=True)
 async def delete(visit: Visit) -> Done:
-    return _follow("Deleting", await visit.ask(stacks.DeleteStack(*things.target(visit))))
+    return _go_to_stack("Deleting", await visit.ask(stacks.DeleteStack(*things.target(visit))))
 
 
 def _add_operation(

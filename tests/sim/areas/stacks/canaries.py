@@ -92,7 +92,7 @@ CANARIES = (
         scaling=1,
         **{"scaled type": "kept.yaml", "desired": None},
     ),
-    _canary("errors are not redacted", 1, (run, "_text", _unredacted), broken=True),
+    _canary("errors are not redacted", 1, (run, "_redacted_text", _unredacted), broken=True),
     _canary(
         "a plan takes unknown values as harmless",
         1,
