@@ -143,8 +143,9 @@ class Run:
             self._polling_count -= 1
 
     def failure(self, node: Node, action: str, error: Exception, redact: Callable[[str], str] = str) -> StepFailed:
-        """Record that a step has failed."""
-        reason = f"resources.{node.name}{'.' if isinstance(error, StepFailed) else ': '}{_redacted_text(node, error, redact)}"
+        """Record that a step has failed, and return the error to raise. A refused resource keeps its status."""
+        separator = "." if isinstance(error, StepFailed) else ": "
+        reason = f"resources.{node.name}{separator}{_redacted_text(node, error, redact)}"
         if isinstance(error, Refused):
             self.journal.add_event(node, reason, action, FAILED)
         else:

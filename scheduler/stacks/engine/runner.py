@@ -111,7 +111,7 @@ class Engine:
         running = self._runner.workers
         self.scopes.expire()
         due, free_ids = await database.look_up(self._read_due)
-        for stack_id, work in running.items():
+        for stack_id, leased in running.items():
             stack = due.get(stack_id)
             if stack is None or (stack.version, stack.fence) != (leased.stack.version, leased.stack.fence):
                 leased.scope.cancel()
