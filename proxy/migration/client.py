@@ -15,10 +15,6 @@ Invariants:
 
 from __future__ import annotations
 
-import hashlib
-import hmac
-import re
-import time
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -30,7 +26,6 @@ import trio
 from proxy.migration.history import SourcePage, SourceRow, parse_page, stamped
 from proxy.migration.plain_keys import has_exact_keys, key_obstacle
 from proxy.migration.sources import SourceBucket
-from proxy.s3.signature.sigv4 import signing_key
 from proxy.s3.xml import MalformedDocument
 from proxy.store.model import NoSuchObject, SourceUnavailable
 from ringstead_common.tls import client_context
@@ -50,9 +45,6 @@ DOCUMENT_BYTES_MAX: Final = 8 * 1024**2
 """Twice a page of a thousand keys of the greatest length, percent-encoded."""
 _CHUNK_BYTES: Final = 256 * 1024
 _HISTORY_PAGE: Final = 100
-_BLANK: Final = " \t"
-_SPACES: Final = re.compile(r"[ \t]+")
-_EMPTY_SHA256: Final = hashlib.sha256().hexdigest()
 
 
 class SourceClient:
@@ -65,6 +57,7 @@ class SourceClient:
         self.source = source
         self._now_us = now_us
         self._root = source.root
+        self._signer = source.signer()
         self._pool = urllib3.connection_from_url(
             f"{parts.scheme}://{source.host}",
             maxsize=CONNECTIONS,
@@ -90,7 +83,7 @@ class SourceClient:
             self._pool.urlopen,
             method,
             f"{path}?{text}" if text else path,
-            headers=signed_headers(self.source, self._now_us(), method, path, text, headers or {}),
+            headers=self._signer.signed_headers(method, path, text, headers or {}, now_s=self._now_us() // 1_000_000),
             redirect=False,
             preload_content=method == "HEAD",
             decode_content=False,
@@ -150,32 +143,6 @@ class SourceClient:
             self._paused_until_s = trio.current_time() + PAUSE_S
             log.warning("the old server does not answer", url=self.source.url, reason=str(error) or "timeout")
             raise SourceUnavailable("the old server does not answer") from error
-
-
-def signed_headers(
-    server: SourceBucket,
-    now_us: int,
-    method: str,
-    path: str,
-    query: str,
-    more: Mapping[str, str],
-    payload_hash: str = _EMPTY_SHA256,
-) -> dict[str, str]:
-    """A request's headers, with Signature Version 4. Path and query are canonical already, and names in lower case."""
-    date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(now_us // 1_000_000))
-    headers = {**more, "host": server.host, "x-amz-content-sha256": payload_hash, "x-amz-date": date}
-    if server.session_token:
-        headers["x-amz-security-token"] = server.session_token
-    names = ";".join(sorted(headers))
-    lines = "".join([f"{name}:{value.strip(_BLANK)}\n" for name, value in sorted(headers.items())])
-    if "  " in lines or "\t" in lines:
-        lines = _SPACES.sub(" ", lines)
-    canonical = "\n".join((method, path, query, lines, names, payload_hash)).encode("utf-8", "surrogateescape")
-    scope = f"{date[:8]}/{server.region}/s3/aws4_request"
-    to_sign = f"AWS4-HMAC-SHA256\n{date}\n{scope}\n{hashlib.sha256(canonical).hexdigest()}"
-    signature = hmac.digest(signing_key(server.secret_key, date[:8], server.region), to_sign.encode(), "sha256")
-    fields = f"Credential={server.access_key}/{scope}, SignedHeaders={names}, Signature={signature.hex()}"
-    return {**headers, "authorization": f"AWS4-HMAC-SHA256 {fields}"}
 
 
 class SourceResponse:

@@ -15,6 +15,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Final
 from urllib.parse import quote, urlsplit
 
+from proxy.s3.signature.signer import Signer
 from proxy.store.encryption.sealing import NONCE_BYTES as NONCE_BYTES
 from proxy.store.encryption.sealing import Sealer, SecretUnreadable
 from proxy.store.model import SourceUnavailable
@@ -54,6 +55,10 @@ class SourceBucket:
         """The path of the bucket's URL."""
         path = urlsplit(self.url).path
         return path if self.host_style else f"{path}/{quote(self.bucket)}"
+
+    def signer(self) -> Signer:
+        """Return the signer of requests to this bucket."""
+        return Signer(self.host, self.region, self.access_key, self.secret_key, self.session_token)
 
 
 def seal(source: SourceBucket, cluster_key: bytes, account: str, container: bytes, nonce: bytes) -> str:

@@ -8,11 +8,11 @@ from hashlib import sha256
 from typing import Final
 from urllib.parse import quote, urlencode
 
-from proxy.migration.client import signed_headers
 from proxy.migration.history import SourceRow, parse_page
 from proxy.migration.sources import SourceBucket
 from proxy.s3.request.replica_batches import BATCH, Entry, Result, pack, unpack_results
 from proxy.s3.request.replicas import REPLICA_HEADER
+from proxy.s3.signature.sigv4 import UNSIGNED
 from proxy.s3.xml import MalformedDocument, child_text, parse
 from proxy.sites.errors import RemoteError, SiteError
 from proxy.sites.transport import Body, Reply, Transport
@@ -29,6 +29,7 @@ class RemoteClient:
     def __init__(self, address: SourceBucket, transport: Transport, now_us: Callable[[], int]) -> None:
         self.address = address
         self._root = address.root
+        self._signer = address.signer()
         self._transport = transport
         self._now_us = now_us
 
@@ -49,7 +50,7 @@ class RemoteClient:
         _check_headers(sent)
         path = f"{self._root}/{quote(key)}" if key else self._root or "/"
         parameters = urlencode(sorted(query.items()), quote_via=quote) if query else ""
-        sent = signed_headers(self.address, self._now_us(), method, path, parameters, sent, "UNSIGNED-PAYLOAD")
+        sent = self._signer.signed_headers(method, path, parameters, sent, UNSIGNED, now_s=self._now_us() // 1_000_000)
         reply = await self._transport.send(method, f"{path}?{parameters}" if query else path, sent, body)
         if method == "POST" and reply.status == 200 and reply.body.rstrip().endswith(b"</Error>"):
             reply.status = 500  # a slow completion fails after its status was sent
@@ -61,7 +62,8 @@ class RemoteClient:
         """Store objects in a Ringstead bucket that takes batches; a result for each."""
         body, path = pack(entries), self._root or "/"
         sent = {REPLICA_HEADER.decode(): BATCH, "content-length": str(len(body))}
-        sent = signed_headers(self.address, self._now_us(), "POST", path, "", sent, sha256(body).hexdigest())
+        now_s = self._now_us() // 1_000_000
+        sent = self._signer.signed_headers("POST", path, "", sent, sha256(body).hexdigest(), now_s=now_s)
         reply = await self._transport.send("POST", path, sent, body)
         if reply.status != 200:
             raise error_of(reply)

@@ -1,19 +1,17 @@
-"""Presigned S3 URLs (Signature Version 4). Pure.
+"""The console's presigned S3 URLs. Pure.
 
-The canonical form is the verifier's own. Only the host is a signed header: what else a request needs goes into its query
-(`proxy.s3.request.query_headers`), so the bearer of a URL can change none of it.
+Only the host is a signed header: what else a request needs goes into its query (`proxy.s3.request.query_headers`), so the
+bearer of a URL can change none of it.
 """
 
 from __future__ import annotations
 
-import hmac
 from collections.abc import Mapping
-from time import gmtime, strftime
 from typing import Final
-from urllib.parse import quote, urlencode, urlsplit
+from urllib.parse import quote, urlsplit
 
 from proxy.identity.sessions import TemporaryCredentials
-from proxy.s3.signature import sigv4
+from proxy.s3.signature.signer import Signer
 
 LIFE_S_MAX: Final = 7 * 86_400
 _REGION: Final = "us-east-1"
@@ -22,9 +20,15 @@ _DEFAULT_PORTS: Final = {"http": ":80", "https": ":443"}
 
 
 def path_of(bucket: str, key: str = "") -> str:
-    """A browser removes `.` and `..` from a path, even if they are encoded. In such a key the slashes are encoded."""
-    safe = "/" if {".", ".."}.isdisjoint(key.split("/")) else ""
-    return f"/{quote(bucket, safe='')}" + (f"/{quote(key, safe=safe)}" if key else "")
+    """Return the URL path of a bucket or an object.
+
+    A browser removes `.` and `..` from a path, even if they are encoded. In such a key the slashes are encoded.
+    """
+    bucket_path = f"/{quote(bucket, safe='')}"
+    if not key:
+        return bucket_path
+    has_dot_segment = not {".", ".."}.isdisjoint(key.split("/"))
+    return f"{bucket_path}/{quote(key, safe='' if has_dot_segment else '/')}"
 
 
 def host_of(endpoint: str) -> str:
@@ -43,20 +47,6 @@ def presign(
     now_s: int,
     life_s: int,
 ) -> str:
-    stamp = strftime("%Y%m%dT%H%M%SZ", gmtime(now_s))
-    claim = sigv4.Claim(
-        credentials.access_key, stamp[:8], _REGION, (b"host",), b"", stamp, now_s, sigv4.UNSIGNED, life_s
-    )
-    signed = {
-        **parameters,
-        "X-Amz-Algorithm": "AWS4-HMAC-SHA256",
-        "X-Amz-Credential": f"{claim.access_key}/{claim.scope}",
-        "X-Amz-Date": stamp,
-        "X-Amz-Expires": str(life_s),
-        "X-Amz-Security-Token": credentials.token,
-        "X-Amz-SignedHeaders": "host",
-    }
-    query = urlencode(signed, quote_via=quote, errors="surrogateescape")
-    canonical = sigv4.canonical_request(claim, method, path.encode(), query.encode(), {b"host": host.encode()})
-    key = sigv4.signing_key(credentials.secret_key, claim.date, _REGION)
-    return f"{path}?{query}&X-Amz-Signature={hmac.digest(key, sigv4.string_to_sign(claim, canonical), 'sha256').hex()}"
+    """Return the path and query of a URL that is signed with a session's credentials, and valid for `life_s`."""
+    signer = Signer(host, _REGION, credentials.access_key, credentials.secret_key, credentials.token)
+    return signer.presign(method, path, parameters, now_s=now_s, life_s=life_s)
