@@ -2,7 +2,7 @@
 
 | the other end is | function | what is checked |
 | --- | --- | --- |
-| somebody else's server | `client_context` | chain and name |
+| somebody else's server | `client_context`, `strict_client_context` | chain and name |
 | a node of the cluster | `node_client_context` | chain, by the cluster's CA alone, and address; TLS 1.3 |
 | a server whose certificate is known | `pinned_context` | that certificate, but no name |
 | a server that the caller checks itself | `unchecked_context` | nothing |
@@ -27,6 +27,11 @@ def client_context(*, ca_file: str | Path | None = None, ca_pem: str | None = No
     context = ssl.create_default_context(cafile=ca_file or None, cadata=ca_pem or None)
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context
+
+
+def strict_client_context() -> ssl.SSLContext:
+    """Return a context that checks chain and name by the system's authorities, as strictly as this Python does."""
+    return ssl.create_default_context()
 
 
 def node_client_context(ca_file: Path) -> ssl.SSLContext:

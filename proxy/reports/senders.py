@@ -55,7 +55,7 @@ class Endpoint(NamedTuple):
         return f"Bearer {self.secret}" if self.secret else ""
 
     def tls(self) -> ssl.SSLContext:
-        """Verifies the target's certificate."""
+        """Return a context that verifies the target's certificate."""
         return client_context(ca_pem=self.ca_pem)
 
     def problem(self, secret_input: str, ca_input: str, schemes: tuple[str, ...] = SCHEMES, forms: str = FORMS) -> str:
@@ -96,37 +96,36 @@ def sender_for(endpoint: Endpoint) -> Sender:
 
 
 def send_test_event(endpoint: Endpoint, now_s: float) -> None:
-    """On a connection of its own. Raises NotDelivered."""
+    """Send S3's test event to a target, on a connection of its own. Raises NotDelivered."""
     now = time.strftime("%Y-%m-%dT%H:%M:%S.000Z", time.gmtime(now_s))
     with closing(sender_for(endpoint)) as sender:
         sender.send(json.dumps({"Service": "Ringstead", "Event": "s3:TestEvent", "Time": now}).encode())
 
 
 class _Webhook:
-    def __init__(self, endpoint: Endpoint) -> None:
-        import urllib3
+    """Posts each message as JSON. Only a status of success with a readable body confirms it."""
 
-        self._url = endpoint.url
-        url = urlsplit(endpoint.url)
-        headers = {"content-type": "application/json", "user-agent": "Ringstead"}
-        if endpoint.authorization:
-            headers["authorization"] = endpoint.authorization
-        tls = endpoint.tls() if url.scheme == "https" else None
-        self._pool = urllib3.PoolManager(headers=headers, ssl_context=tls, timeout=TIMEOUT_S, retries=False)
+    def __init__(self, endpoint: Endpoint) -> None:
+        from proxy.reports.webhooks import Webhook
+
+        tls = endpoint.tls() if urlsplit(endpoint.url).scheme == "https" else None
+        self._webhook = Webhook(endpoint.url, tls, TIMEOUT_S)
+        self._authorization = endpoint.authorization
 
     def send(self, message: bytes) -> None:
-        from urllib3.exceptions import HTTPError
+        from proxy.reports.webhooks import FAILURES
 
         try:
-            with self._pool.request("POST", self._url, body=message, redirect=False, preload_content=False) as answer:
-                answer.read(ANSWER_BYTES_MAX, decode_content=False)
-        except (HTTPError, OSError) as error:
+            answer = self._webhook.send(message, authorization=self._authorization, answer_bytes_max=ANSWER_BYTES_MAX)
+            if answer.body_error is not None:
+                raise answer.body_error
+        except FAILURES as error:
             raise NotDelivered(f"the webhook can't be reached: {error.__cause__ or error}") from error
-        if not 200 <= answer.status < 300:
+        if not answer.is_success:
             raise NotDelivered(f"the webhook answered {answer.status}")
 
     def close(self) -> None:
-        self._pool.clear()
+        self._webhook.close()
 
 
 class _Broker:
