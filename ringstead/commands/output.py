@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import sys
+import textwrap
 from collections.abc import Sequence
 from itertools import zip_longest
 from typing import Any
@@ -20,6 +22,7 @@ from scheduler.public_names import zone_label
 __getattr__ = renamed_in(__name__)
 
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
+_COLUMN_GAP = "  "
 size_text = decimal_size_text
 """Its released name."""
 
@@ -43,25 +46,106 @@ def count_text(count: int, noun: str) -> str:
     return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"
 
 
-def print_table(columns: Sequence[str], rows: Sequence[Sequence[object]], *, left: Sequence[str] = ()) -> None:
-    """Print a table with upper-case headers. Columns named in `left` are aligned to the left.
+def print_table(
+    columns: Sequence[str],
+    rows: Sequence[Sequence[object]],
+    *,
+    left: Sequence[str] = (),
+    right: Sequence[str] | None = None,
+    optional: Sequence[str] = (),
+) -> None:
+    """Print a table with upper-case headers. A cell may have several lines, or be a pair of text and colour.
 
-    A cell may have several lines, or be a pair of text and colour. No cell is cut off. Rich's tables look the same, but
-    take seconds for a thousand rows.
+    left       the columns that are aligned to the left; the others are numbers
+    right      instead of `left`: the columns that are numbers; the others are aligned to the left
+    optional   the columns that a narrow terminal leaves out, the least important first. A pipe gets all columns
+
+    No cell is cut off. Rich's tables look the same, but take seconds for a thousand rows.
     """
-    headers = [
-        (" ".join(w if w.endswith("iB") or w == "h" else w.upper() for w in c.split(" ")), "bold") for c in columns
-    ]
-    lines = [line for row in (headers, *rows) for line in zip_longest(*map(_cell_lines, row), fillvalue=("", ""))]
-    widths = [max(_width(text) for text, _ in cells) for cells in zip_longest(*lines, fillvalue=("", ""))]
+    if right is not None:
+        left = [column for column in columns if column not in right]
+    if optional and terminal_width():
+        _print_narrow_table(columns, rows, left, optional)
+    else:  # scripts count on all columns, and on one line for each row
+        _print_aligned(columns, rows, left)
+
+
+def _print_narrow_table(
+    columns: Sequence[str], rows: Sequence[Sequence[object]], left: Sequence[str], optional: Sequence[str]
+) -> None:
+    """Print the columns that fit the terminal, and name the others. A cell with commas gets a line for each item."""
+    cells: dict[str, list[str]] = {}
+    widths: dict[str, int] = {}
+    for index, column in enumerate(columns):
+        cells[column] = [str(row[index]).replace(", ", "\n") for row in rows]
+        lines = "\n".join([column, *cells[column]]).split("\n")
+        widths[column] = max(map(_width, lines)) + len(_COLUMN_GAP)
+
+    required_width = sum(width for column, width in widths.items() if column not in optional)
+    room = terminal_width() + len(_COLUMN_GAP) - required_width
+    left_out = []
+    for column in reversed(optional):
+        if widths[column] <= room:
+            room -= widths[column]
+        else:
+            left_out.append(column)
+
+    shown = [column for column in cells if column not in left_out]
+    shown_rows = zip(*(cells[column] for column in shown), strict=True)
+    _print_aligned(shown, list(shown_rows), left)
+    missing = [column for column in cells if column in left_out and any(cells[column])]
+    if missing:
+        click.echo(f"No room for {', '.join(missing)}; --json has all.", err=True)
+
+
+def _print_aligned(columns: Sequence[str], rows: Sequence[Sequence[object]], left: Sequence[str]) -> None:
+    """Print the headers and rows, with each column padded to its widest cell."""
+    empty = ("", "")
+    headers = [(_header_text(column), "bold") for column in columns]
+    lines: list[Sequence[tuple[str, str]]] = []
+    for row in (headers, *rows):
+        lines.extend(zip_longest(*map(_cell_lines, row), fillvalue=empty))
+    widths = [max(_width(text) for text, _ in cells) for cells in zip_longest(*lines, fillvalue=empty)]
     printed = []
     for line in lines:
         cells = []
         for column, width, (text, style) in zip(columns, widths, line, strict=False):
-            padding, styled = " " * (width - _width(text)), _styled(text, style)
+            padding = " " * (width - _width(text))
+            styled = _styled(text, style)
             cells.append(styled + padding if column in left else padding + styled)
-        printed.append("  ".join(cells).rstrip())
+        printed.append(_COLUMN_GAP.join(cells).rstrip())
     click.echo("\n".join(printed))
+
+
+def _header_text(column: str) -> str:
+    """Return a column's name in upper case, except for units such as `GiB` and `h`."""
+    words = [word if word.endswith("iB") or word == "h" else word.upper() for word in column.split(" ")]
+    return " ".join(words)
+
+
+def terminal_width() -> int:
+    """Return the number of columns of standard output's terminal, or 0 if it goes to no terminal."""
+    return shutil.get_terminal_size().columns if sys.stdout.isatty() else 0
+
+
+def wrap_after_label(text: str, indent: int) -> str:
+    """Return text with control characters escaped, wrapped for a terminal on which it starts at column `indent`.
+
+    A command between backticks stays on one line, so that it can be pasted.
+    """
+    text = safe_text(text)
+    room = terminal_width() - indent
+    if room <= 0:
+        return text
+    joined = re.sub("`[^`]*`", lambda found: found[0].replace(" ", "\0"), text)
+    lines = textwrap.wrap(joined, room, break_long_words=False, break_on_hyphens=False)
+    line_break = "\n" + " " * indent
+    return line_break.join(lines).replace("\0", " ")
+
+
+def print_note(text: str, label: str = "note") -> None:
+    """Print `LABEL: TEXT` on standard error, wrapped for a terminal and with control characters escaped."""
+    click.echo(f"{safe_text(label)}: {wrap_after_label(text, len(label) + 2)}", err=True)
 
 
 def safe_text(text: str, style: str = "") -> str:

@@ -2,39 +2,17 @@
 
 from __future__ import annotations
 
-import sys
-import time
 from collections.abc import Callable
 from typing import Any, Final
 
 import click
 
 from ringstead.commands.cloud.printing import action_text, stage_text, task_title
+from ringstead.commands.cloud.progress import Progress as Progress
 from ringstead.errors import RingsteadError
 
 REFUSALS_MAX: Final = 7
 """How often in a row a pool refuses what has to be done before nobody waits for it any longer: after half a minute."""
-
-
-class Progress:
-    """One line on standard error that is rewritten on a terminal, and printed when it changes elsewhere."""
-
-    def __init__(self) -> None:
-        self.began = time.monotonic()
-        self._shown = ""
-
-    def show(self, line: str) -> None:
-        """On a terminal, the seconds since the beginning follow the line."""
-        if sys.stderr.isatty():
-            click.echo(f"\r\x1b[K{line}  {time.monotonic() - self.began:.0f} s", nl=False, err=True)
-        elif line != self._shown:
-            click.echo(line, err=True)
-        self._shown = line
-
-    def clear(self) -> None:
-        """Erase the line from a terminal."""
-        if self._shown and sys.stderr.isatty():
-            click.echo("\r\x1b[K", nl=False, err=True)
 
 
 def _progress_line(task: dict[str, Any]) -> str:

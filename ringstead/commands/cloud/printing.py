@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Final, TypeVar
 
 import click
 
 from ringstead.commands.output import print_table
+
+T = TypeVar("T")
 
 PROJECTS_NAMED_MAX: Final = 5
 Columns = Mapping[str, str | Callable[[dict[str, Any]], object]]
@@ -41,6 +43,21 @@ def show_list(
 
 def rows_of(things: Sequence[dict[str, Any]], columns: Columns) -> list[list[object]]:
     return [[each[cell] if isinstance(cell, str) else cell(each) for cell in columns.values()] for each in things]
+
+
+def print_items(
+    items: Iterable[T],
+    columns: Mapping[str, Callable[[T], object]],
+    *,
+    right: Sequence[str] = (),
+    optional: Sequence[str] = (),
+) -> None:
+    """Print a table with a row for each item. `columns` maps each header to the function that makes its cell.
+
+    `right` and `optional` are those of `print_table`.
+    """
+    rows = [[make_cell(item) for make_cell in columns.values()] for item in items]
+    print_table(list(columns), rows, right=right, optional=optional)
 
 
 def note_if_empty(things: Sequence[object], everywhere: Callable[[], Sequence[dict[str, Any]]] | None = None) -> None:

@@ -294,7 +294,7 @@ async def test_lists_of_networks_and_subnets_fit_80_columns(hosts, cloud_of, mem
         await keeper.apply_for(cloud.controller.tools)
         assert ", ".join(cidrs) in await ringstead("network list")
         assert {"GATEWAY", "DHCP", "DNS", "USED", "FREE"} <= set((await ringstead("subnet list")).split())
-        monkeypatch.setattr("ringstead.commands.cloud.narrow_table.terminal_width", lambda: 80)
+        monkeypatch.setattr("ringstead.commands.output.terminal_width", lambda: 80)
         for noun, key in (("network", "mtu"), ("subnet", "service_address")):
             listed = await ringstead(f"{noun} list")
             assert max(map(len, listed.splitlines())) <= 80, listed
